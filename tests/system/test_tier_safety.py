@@ -51,15 +51,17 @@ class SafetyCase(TierCase):
         site.restart()
         self.assertFalse(daemon.get("/v1/tier")["is_copy"])
 
-    def site_behind(self, intercept, options):
+    def site_behind(self, intercept, options, refusal="InvalidObjectState"):
         """`intercept` sees each request for the store, and returns whether to refuse it."""
         store = self.store
 
         class Link(Proxy):
+            error_message_format = "<Error><Code>%(message)s</Code></Error>"
+
             def handle_request(self):
                 self.server.store, self.close_connection = store, True
                 if intercept(self.command, self.path):
-                    self.send_error(403, "InvalidObjectState")
+                    self.send_error(403, refusal)
                 else:
                     self.forward()
 
@@ -112,6 +114,16 @@ class Slow(SafetyCase):
         site = self.site_behind(lambda verb, path: verb == "PUT" and "/tier/" in path and time.sleep(12), "tier.wait = 4")
         self.release(site, "file")
         self.assert_same(site.get("file"), DATA)
+
+    def test_a_retained_object_does_not_hold_up_the_deletion_of_others(self):
+        retained = []
+        site = self.site_behind(lambda verb, path: verb == "DELETE" and path.endswith(tuple(retained)), "", "retention")
+        retained.append(self.release(site, "first"))
+        self.release(site, "second")
+        for name in ["first", "second"]:
+            site.delete(name)
+        wait_for("the other deletion", lambda: list(self.objects()) == retained)
+        self.assertIsNone(site.daemon.get("/v1/tier")["stores"][0]["problem"])
 
     def test_a_copy_of_a_cluster_deletes_no_object_until_it_is_adopted(self):
         cluster = Owners(self.scratch / "node", "", "128M")

@@ -60,7 +60,6 @@ impl Raised {
 /// Gives the frontend the stores of `table`, after it knows whether it may delete their objects.
 fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
     files.tier().keep_objects(location::is_copy());
-    files.tier().object_stores().set_copy(location::is_copy());
     table.apply(files.tier().object_stores(), opened);
     if !opened.is_empty() {
         location::record();

@@ -55,6 +55,8 @@ const RECORDS_MAX: usize = 1024;
 const UPLOADS_MAX: usize = 4;
 /// Damaged objects that are remembered.
 const DAMAGED_MAX: usize = 1000;
+/// Objects whose retention is remembered.
+const RETAINED_MAX: usize = 1 << 14;
 /// Files that a job or the search for damage names.
 const NAMED_FILES_MAX: usize = 1000;
 /// How often a writer without space looks for progress.
@@ -171,9 +173,9 @@ pub struct TierState {
     usage: Mutex<BTreeMap<FsId, TierUsage>>,
     outages: Mutex<BTreeMap<String, Outage>>,
     damaged: Mutex<BTreeMap<ObjectId, (String, String)>>,
+    /// Retired objects that their bucket still retains, and when to try again on the monotonic clock.
+    retained: Table<ObjectId, Duration>,
     search: Mutex<damage::Search>,
-    /// Set while another server may need the objects that this one has retired.
-    keeps_objects: AtomicBool,
     /// An object is closed when it has this many bytes.
     object_bytes: AtomicU64,
     jobs: Mutex<jobs::Jobs>,
@@ -202,8 +204,8 @@ impl Default for TierState {
             usage: Mutex::default(),
             outages: Mutex::default(),
             damaged: Mutex::default(),
+            retained: table(RETAINED_MAX),
             search: Mutex::default(),
-            keeps_objects: AtomicBool::new(false),
             object_bytes: AtomicU64::new(upload::OBJECT_BYTES),
             jobs: Mutex::default(),
             uploaded: AtomicU64::new(0),
@@ -247,9 +249,10 @@ impl<'a> Tier<'a> {
         &self.state.stores
     }
 
-    /// Stops or resumes the deletion of objects. Their records stay meanwhile.
+    /// Stops or resumes the deletion of objects, also those of archives. Their records stay meanwhile.
     pub fn keep_objects(self, keeps: bool) {
-        if self.state.keeps_objects.swap(keeps, Ordering::SeqCst) != keeps {
+        if self.state.stores.is_copy() != keeps {
+            self.state.stores.set_copy(keeps);
             self.state.needs_reclaim.store(true, Ordering::Relaxed);
         }
     }

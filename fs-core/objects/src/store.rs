@@ -272,8 +272,12 @@ impl Store {
             return self.list("snapshots", 1).await.map(drop);
         }
         let key = format!("probe-{nonce:016x}");
-        self.put(&key, vec![Bytes::from_static(b"plexus probe")]).await?;
-        let read = self.get_range(&key, 7..12).await;
+        // The bucket may retain the object of an earlier probe. If there is none, the read fails.
+        let written = self.put(&key, vec![Bytes::from_static(b"plexus probe")]).await;
+        if written.as_ref().is_err_and(|error| !error.is_retained()) {
+            return written;
+        }
+        let read = self.get_range(&key, 7..12).await.map_err(|error| written.err().unwrap_or(error));
         self.delete(&key).await.or_else(|error| if error.is_retained() { Ok(()) } else { Err(error) })?;
         if read? != b"probe"[..] {
             return Err(StoreError::Failed("the store returned other bytes than were written".into()));

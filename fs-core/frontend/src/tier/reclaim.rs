@@ -23,6 +23,8 @@ const REST_FACTOR: u32 = 4;
 const UPLOAD_SECONDS_MAX: i64 = 1800;
 /// How often a pass is repeated for the sake of such records and of damaged objects.
 const REVISIT: Duration = Duration::from_secs(30);
+/// The pause before another attempt to delete an object that its bucket retains.
+const RETENTION_PAUSE: Duration = Duration::from_secs(3600);
 /// Objects read in one step.
 const PAGE: usize = 8;
 /// The longest delay of the first scrub, and the pause after each object.
@@ -139,7 +141,7 @@ impl Tier<'_> {
         }
         // Policies first: an object is begun only under one.
         let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
-        let keeps = self.state.keeps_objects.load(Ordering::SeqCst);
+        let keeps = self.state.stores.is_copy();
         let needs_store = |it: &Object| {
             it.store == name && it.state != ObjectState::Abandoned && !(keeps && it.state.is_retired())
         };
@@ -256,10 +258,12 @@ impl Tier<'_> {
             && self.core.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
         // In this order: a copy learns that it is one before it gets its stores.
         let store = tier.stores.get(&object.store);
-        let keeps = tier.keeps_objects.load(Ordering::SeqCst);
+        let keeps = tier.stores.is_copy();
         // The store of an abandoned upload may have been removed, and so may that of a copy.
-        let is_unreachable = store.is_err() && (keeps || object.state == ObjectState::Abandoned);
-        if keeps && !is_unreachable {
+        let is_unreachable = matches!(store, Err(StoreError::Settings(_)))
+            && (keeps || object.state == ObjectState::Abandoned);
+        let is_retained = tier.retained.get(&id) > Some(self.core.clock.monotonic());
+        if (keeps || is_retained) && !is_unreachable {
             pass.needs_revisit = true;
             return Ok(());
         }
@@ -268,10 +272,20 @@ impl Tier<'_> {
         }
         if !is_unreachable {
             let key = layout::key(object);
-            let delete = |_| async move { store?.delete(&key).await };
-            self.request(&object.store, (self.core.options.tier_wait, false), delete)
-                .await
-                .map_err(failed)?;
+            // A bucket that retains an object has no outage.
+            let delete = |_| async move {
+                match store?.delete(&key).await {
+                    Err(error) if error.is_retained() => Ok(false),
+                    deleted => deleted.map(|()| true),
+                }
+            };
+            let deleted: Result<bool, StoreError> =
+                self.request(&object.store, (self.core.options.tier_wait, false), delete).await;
+            if !deleted.map_err(failed)? {
+                tier.retained.insert(id, self.core.clock.monotonic() + RETENTION_PAUSE);
+                pass.needs_revisit = true;
+                return Ok(());
+            }
         }
         if is_early {
             pass.needs_revisit = true;
