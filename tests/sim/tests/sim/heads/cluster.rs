@@ -244,7 +244,7 @@ impl Cluster {
     }
 
     /// Starts a mount, and waits until the next owner would wait for it.
-    pub(crate) async fn mount(&self, session: u128) -> Node {
+    pub(crate) async fn registered_mount(&self, session: u128) -> Node {
         let (address, links) = self.network().await;
         let options =
             ClientOptions { commit_after: Duration::from_secs(3600), ..ClientOptions::new(session) };

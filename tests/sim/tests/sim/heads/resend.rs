@@ -26,7 +26,7 @@ fn changes(from: FileId, file: FileId) -> [(Request, &'static str); 4] {
 }
 
 async fn lose_replies(mut cluster: Cluster, is_mount: bool) {
-    let node = if is_mount { cluster.mount(7).await } else { cluster.node(100).await };
+    let node = if is_mount { cluster.registered_mount(7).await } else { cluster.node(100).await };
     for way in 0..4 {
         let source = open(&*node.vfs, 7, cluster.root, &format!("source-{way}"), NONE).await.unwrap();
         let file = open(&*node.vfs, 7, cluster.root, &format!("file-{way}"), NONE).await.unwrap();
@@ -75,7 +75,7 @@ async fn a_mount_does_not_repeat_a_change_over_later_data() {
 #[tokio::test]
 async fn a_replay_keeps_the_modification_time() {
     let mut cluster = Cluster::start().await;
-    let mount = cluster.mount(7).await;
+    let mount = cluster.registered_mount(7).await;
     for is_durable in [true, false] {
         let file = open(&*mount.vfs, 7, cluster.root, &is_durable.to_string(), NONE).await.unwrap();
         let attr = async |vfs: &dyn Vfs| vfs.getattr(&of(7), GetAttr { file: file.id }).await.unwrap().attr;
