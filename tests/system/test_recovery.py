@@ -54,6 +54,11 @@ def listen_at(node, address):
     file.write_text("\n".join([*kept, f'cluster.listen = "{address}"', ""]))
 
 
+def tear_tail(node):
+    with max(node.data.glob("drive-0/**/*.raftlog")).open("ab") as file:
+        file.write(b"a torn record")
+
+
 def damage_last_record(node):
     newest = max(node.data.glob("drive-0/**/*.raftlog"))
     content = bytearray(newest.read_bytes())
@@ -196,11 +201,22 @@ class LostEntries(RecoveryCase):
         self.lose_entries(damage_last_record)
         behind.kill()
         for node in [complete, behind]:
-            with max(node.data.glob("drive-0/**/*.raftlog")).open("ab") as file:
-                file.write(b"a torn record")
+            tear_tail(node)
             node.start()
         self.assert_nothing_is_lost()
         self.assertTrue(all(ABSTAINS in log(node) for node in self.nodes))
+
+    @long_run("recovery")
+    def test_a_power_cut_that_kills_one_node_needs_no_administrator(self):
+        dead, *others = self.cluster()
+        self.create_filesystem(dead, "acknowledged")
+        for node in self.nodes:
+            node.kill()
+        for node in others:
+            tear_tail(node)
+            node.start()
+        wait_for("an owner", lambda: status(others[0]))
+        self.assertIn("acknowledged", others[0].plexus("filesystem", "list"))
 
     @long_run("recovery")
     def test_a_restored_voter_abstains_also_after_a_restart(self):

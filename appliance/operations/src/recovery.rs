@@ -66,7 +66,7 @@ fn report(
     warnings.push("Revocations may be lost too: deleted users, keys and tokens, and old passwords and permissions, may work again.".to_owned());
     if lost_groups > 0 {
         warnings.push(format!(
-            "{lost_groups} of {groups} stripe groups lose more chunks than their parity covers. Their data cannot be read."
+            "{lost_groups} of {groups} stripe groups lack more chunks than their parity covers. Their data cannot be read."
         ));
     }
     if node.cluster_version() < namespace::VERSION_6 {

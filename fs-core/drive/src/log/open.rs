@@ -17,6 +17,9 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 use types::ShardId;
 
+/// Exists from before the engine drops a record until the voter's shards have been marked.
+const DROPPING_FILE: &str = "dropping";
+
 /// The log of one drive. Its thread ends when this and all [`ShardLog`]s are gone, or on
 /// [`DriveLog::close`].
 pub struct DriveLog {
@@ -71,9 +74,14 @@ impl DriveLog {
         for last in listed.iter().filter_map(|queue| queue.iter().max()) {
             env::durable::forget_cached(last).map_err(|e| fail(e.to_string()))?;
         }
-        let mut drops_record = false;
+        let dropping = dir.join(DROPPING_FILE);
+        let mut drops_record = dropping.exists();
         for queue in &listed {
             drops_record |= verify::queue(&*files, queue, options.file_bytes)?;
+        }
+        // The log must also open on a full file system.
+        if drops_record && let Err(error) = fs::File::create(&dropping).and_then(|_| sync_dir(dir)) {
+            tracing::warn!(%error, "cannot note that the log's last record is being dropped");
         }
         let failed = Failed::default();
         let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat()));
@@ -91,6 +99,8 @@ impl DriveLog {
         store.forget_purged().map_err(fail)?;
         if drops_record {
             store.mark_voters_incomplete().map_err(fail)?;
+            // If it stays, the voter compares its log once more.
+            let _ = fs::remove_file(&dropping);
         }
         DriveLog::over(store, options, &Workers::default()).map_err(|e| fail(e.to_string()))
     }

@@ -7,6 +7,11 @@
 use super::Members;
 use super::wire::{Position, ShardState};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a replica that has only dropped its tail waits for more voters than a majority. A power loss often
+/// tears a record and may kill a node, which the cluster must survive. A damaged record would be a second failure.
+const TAIL_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Gap {
@@ -15,6 +20,8 @@ pub(crate) struct Gap {
     /// The leader whose entries it has accepted last, in this run.
     pub(super) leader: Option<u64>,
     pub(super) bound: Option<Bound>,
+    /// Since when a majority has answered without a new bound.
+    pub(super) waiting_since: Option<Duration>,
 }
 
 /// The most that the replica can have promised.
@@ -31,13 +38,23 @@ impl Gap {
     }
 
     /// Sets the bound, if `peers` include another member of every quorum that `own` was a part of.
-    pub(super) fn learn(&mut self, own: u64, members: &Members, peers: &BTreeMap<u64, ShardState>) {
+    pub(super) fn learn(
+        &mut self,
+        own: u64,
+        members: &Members,
+        peers: &BTreeMap<u64, ShardState>,
+        now: Duration,
+    ) {
         let is_unheard = |id| !peers.contains_key(&id);
         let suffice = !members.is_quorum(is_unheard)
             || members.voters().into_iter().all(|id| id == own || !is_unheard(id))
             // A leader has all committed entries. But a reverted replica would also follow a deposed one.
             || self.is_tail && self.leader.is_some_and(|leader| !is_unheard(leader));
-        if suffice && self.bound.is_none() {
+        let has_majority = members.is_quorum(|id| id == own || !is_unheard(id));
+        let is_overdue =
+            self.is_tail && has_majority && now >= *self.waiting_since.get_or_insert(now) + TAIL_TIMEOUT;
+        if is_overdue || (suffice && self.bound.is_none()) {
+            self.waiting_since = None;
             let last = peers.values().filter_map(|state| state.last).max();
             self.bound =
                 Some(Bound { last, term: peers.values().map(|state| state.term).max().unwrap_or(0) });
@@ -49,11 +66,25 @@ impl Gap {
 mod tests {
     use super::*;
 
-    fn is_bounded(mut gap: Gap, voters: u64, heard: &[u64]) -> bool {
+    fn is_bounded(gap: Gap, voters: u64, heard: &[u64]) -> bool {
+        is_bounded_after(TAIL_TIMEOUT / 2, gap, voters, heard)
+    }
+
+    fn is_bounded_after(time: Duration, mut gap: Gap, voters: u64, heard: &[u64]) -> bool {
         let members = Members { configs: vec![(1..=voters).collect()], nodes: (1..=voters).collect() };
         let state = ShardState { shard: types::ShardId(0), term: 1, last: None, is_voter: true };
-        gap.learn(1, &members, &heard.iter().map(|id| (*id, state)).collect());
+        for now in [Duration::ZERO, time] {
+            gap.learn(1, &members, &heard.iter().map(|id| (*id, state)).collect(), now);
+        }
         gap.bound.is_some()
+    }
+
+    #[test]
+    fn only_a_dropped_tail_settles_for_a_majority_in_the_end() {
+        let torn = Gap { is_tail: true, ..Gap::default() };
+        assert!(is_bounded_after(TAIL_TIMEOUT, torn, 3, &[3]));
+        assert!(!is_bounded_after(TAIL_TIMEOUT, torn, 3, &[]));
+        assert!(!is_bounded_after(TAIL_TIMEOUT, Gap::default(), 3, &[3]));
     }
 
     #[test]

@@ -142,6 +142,11 @@ impl Replica {
         self.gap.lock().is_some()
     }
 
+    /// Whether it may lack more than its last record.
+    pub(crate) fn is_reverted(&self) -> bool {
+        self.gap.lock().is_some_and(|gap| !gap.is_tail)
+    }
+
     /// Whether a log that ends with `last` has all entries that this replica may have lost.
     pub(crate) fn is_covered_by(&self, last: Option<Position>) -> bool {
         self.gap.lock().is_none_or(|gap| gap.is_covered_by(last))
@@ -153,7 +158,7 @@ impl Replica {
 
     /// Records that the log is older than it has been.
     pub(crate) async fn open_gap(&self) -> Result<(), MetadataError> {
-        if self.gap.lock().is_some_and(|gap| !gap.is_tail) {
+        if self.is_reverted() {
             return Ok(());
         }
         *self.gap.lock() = Some(Gap::default());
@@ -161,9 +166,13 @@ impl Replica {
     }
 
     /// Bounds the gap by the states of `peers`, and closes it if the log has reached that bound.
-    pub(crate) async fn narrow_gap(&self, peers: BTreeMap<u64, ShardState>) -> Result<(), MetadataError> {
+    pub(crate) async fn narrow_gap(
+        &self,
+        peers: BTreeMap<u64, ShardState>,
+        now: Duration,
+    ) -> Result<(), MetadataError> {
         let members = self.members();
-        self.gap.lock().iter_mut().for_each(|gap| gap.learn(self.voter, &members, &peers));
+        self.gap.lock().iter_mut().for_each(|gap| gap.learn(self.voter, &members, &peers, now));
         if self.has_gap() && self.may_lead() {
             self.log.set_incomplete(&[]).await?;
             *self.gap.lock() = None;

@@ -21,12 +21,14 @@ pub struct ShardProgress {
     pub term: u64,
     /// The index of the last entry in its log.
     pub last: u64,
+    /// The term of that entry.
+    pub last_term: u64,
     /// The last entry that it has applied. That is committed and durable, so its log never ends before it.
     pub applied: u64,
     /// False while a new voter is being filled.
     pub is_voter: bool,
-    /// It may lack entries that it has acknowledged.
-    pub has_gap: bool,
+    /// It is an older copy, and does not vote without the voters that may have what it lacks.
+    pub is_reverted: bool,
 }
 
 impl ReplicaSet {
@@ -40,9 +42,16 @@ impl ReplicaSet {
     #[must_use]
     pub fn progress(&self) -> Vec<ShardProgress> {
         let progress = |replica: &Arc<Replica>| {
-            let (applied, last) = (replica.applied(), replica.last().map_or(0, |last| last.index));
-            let (is_voter, has_gap) = (replica.members().is_voter(self.voter()), replica.has_gap());
-            ShardProgress { term: replica.term(), last, applied: applied.min(last), is_voter, has_gap }
+            let applied = replica.applied();
+            let (last_term, last) = replica.last().map_or((0, 0), |last| (last.term, last.index));
+            ShardProgress {
+                term: replica.term(),
+                last,
+                last_term,
+                applied: applied.min(last),
+                is_voter: replica.members().is_voter(self.voter()),
+                is_reverted: replica.is_reverted(),
+            }
         };
         self.0.0.replicas().map(progress).collect()
     }
@@ -93,7 +102,7 @@ async fn compare(voter: &Voter) -> Result<(), MetadataError> {
     let mut narrowing = Vec::new();
     for replica in voter.replicas() {
         let states = survey.iter().filter(|(_, state)| state.shard == replica.shard);
-        narrowing.push(replica.narrow_gap(states.copied().collect()));
+        narrowing.push(replica.narrow_gap(states.copied().collect(), voter.now()));
     }
     try_join_all(narrowing).await.map(drop)
 }

@@ -53,7 +53,7 @@ pub struct RecoveryPlan {
     pub recovery: Recovery,
     /// The number of stripe groups.
     pub groups: usize,
-    /// Those with more drives on the lost nodes than their parity covers.
+    /// Those with more drives down or incomplete than their parity covers.
     pub lost_groups: usize,
 }
 
@@ -70,14 +70,22 @@ impl ClusterNode {
         let Some(layout) = &topology.layout else { return refuse("the cluster is still forming") };
         let voting = |voter: &&topology::Voter| {
             let progress = survivors.get(&topology::node_of_voter(voter.id));
-            progress.is_some_and(|shards| shards.iter().all(|shard| !shard.has_gap))
+            progress.is_some_and(|shards| shards.iter().all(|shard| !shard.is_reverted))
         };
         // While voters are replaced, the shards may also need those that retire.
         let all: Vec<_> = layout.voters.iter().chain(&layout.retiring).collect();
         if 2 * all.iter().copied().filter(voting).count() > all.len() || survivors.len() >= all.len() {
-            return refuse("a majority of the voters works, so the cluster needs no recovery");
+            return refuse(
+                "a majority of the voters works, so the cluster needs no recovery; an election can take a minute",
+            );
         }
-        let length = |id: &u32| survivors[id].iter().map(|shard| shard.last).sum::<u64>();
+        let length = |id: &u32| {
+            let shards = &survivors[id];
+            (
+                shards.first().map(|anchor| anchor.last_term),
+                shards.iter().map(|shard| shard.last).sum::<u64>(),
+            )
+        };
         let best = survivors.keys().copied().max_by_key(|id| (length(id), *id == self.id));
         let voter = match (best, topology.voter_of(self.id)) {
             (Some(best), Some(voter)) if best == self.id => voter,
@@ -90,7 +98,9 @@ impl ClusterNode {
         let lost_nodes: BTreeSet<u32> =
             ids.filter(|id| topology.voter_of(*id).is_some() && !self.is_up(*id)).collect();
         let is_lost = |group: &&cluster::Group| {
-            let gone = group.cells.iter().filter(|cell| lost_nodes.contains(&node_of_drive(cell.drive)));
+            let gone = group.cells.iter().filter(|cell| {
+                cell.state != cluster::CellState::Serving || !self.is_up(node_of_drive(cell.drive))
+            });
             gone.count() > layout.map.scheme.parity()
         };
         let (groups, lost_groups) =
