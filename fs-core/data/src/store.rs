@@ -25,7 +25,7 @@ use cluster::{Cell, CellState, ClusterMap};
 use drive::{ChunkKey, DriveError, DriveReply, DriveRequest, Purpose, Writer};
 use env::Random;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -140,6 +140,8 @@ struct Inner {
     slow: Mutex<speed::SlowDrives>,
     /// See [`StripeStore::take_unreadable`].
     unreadable: Mutex<BTreeMap<StripeId, StripePlace>>,
+    /// See [`StripeStore::set_lost`].
+    lost: Mutex<BTreeSet<StripeId>>,
     /// See [`StripeStore::narrow_stripes`].
     narrow_stripes: AtomicU64,
 }
@@ -170,6 +172,7 @@ impl StripeStore {
             following: Mutex::default(),
             slow: Mutex::default(),
             unreadable: Mutex::default(),
+            lost: Mutex::default(),
             narrow_stripes: AtomicU64::new(0),
         };
         Ok(StripeStore { inner: Arc::new(inner) })

@@ -174,7 +174,10 @@ impl MapKeeper for Ownership {
         if map.drives.iter().any(|drive| drive.state == DriveState::Draining) {
             let finished = self.change(|topology, observed| {
                 // A drive without cells may have returned with chunks that are needed.
-                if map.is_complete(|drive| observed.serving.contains(&drive)) {
+                let serves = |drive: DriveId| observed.serving.contains(&drive);
+                let may_have_lost_chunks =
+                    !Ownership::lost_stripes(self).is_empty() && !crate::in_service(map).all(serves);
+                if map.is_complete(serves) && !may_have_lost_chunks {
                     topology.finish_drains();
                 }
                 Ok(())

@@ -148,8 +148,10 @@ impl Worker {
         planned: &mut Option<(u64, Option<Rebalance>)>,
         returns: &mut Returns,
     ) -> Result<Next, Failure> {
-        let has_returns = self.note_returns(map, returns).await;
-        if let Some(next) = self.refill(map, has_returns).await? {
+        self.note_returns(map, returns).await;
+        let refilled = self.refill(map, returns.is_unplanned).await?;
+        returns.is_unplanned &= matches!(refilled, Some(Next::Again));
+        if let Some(next) = refilled {
             return Ok(next);
         }
         if self.files.cluster_version() < namespace::VERSION_2 {

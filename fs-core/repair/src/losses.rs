@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// A review is followed by a pause this many times as long.
 const REST_FACTOR: u32 = 4;
 
-/// Adds stripes to the record. Returns whether it has space for all of them.
+/// Adds stripes to the record. Returns whether it has taken all of them.
 pub(crate) async fn record(keeper: &dyn MapKeeper, stripes: &LostStripes) -> Result<bool, Failure> {
     if stripes.is_empty() {
         return Ok(true);

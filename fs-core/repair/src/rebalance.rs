@@ -28,6 +28,7 @@ impl Worker {
                 self.progress.moved.fetch_add(bytes, Ordering::Relaxed);
                 self.progress.advance(bytes);
             };
+            store.set_lost(self.keeper.lost_stripes());
             let copies = self.dispatcher.copy_cells(epoch, &moves, &copied).await?;
             {
                 let _paused = self.progress.pause_moves().await;

@@ -73,6 +73,8 @@ struct Repairs {
     lacking: Cells,
     /// The stripes that are damaged beyond repair.
     lost: LostStripes,
+    /// The cells that lack their chunks.
+    with_losses: Cells,
 }
 
 impl Cursor {
@@ -91,7 +93,7 @@ pub(super) fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize),
 }
 
 impl Worker {
-    /// One pass over all stripes; `None` if no cell is filling. `has_returns`: a drive has just returned with chunks.
+    /// One pass over all stripes; `None` if no cell is filling. `has_returns`: a drive may have returned with chunks.
     pub(super) async fn refill(&self, map: &ClusterMap, has_returns: bool) -> Result<Option<Next>, Failure> {
         let Some((_, first)) = filling(map).next() else { return Ok(None) };
         let mut pass = Pass::new(map.clone(), self.keeper.serving());
@@ -144,6 +146,9 @@ impl Worker {
         let why = match away {
             Some(cell) => {
                 format!("{}, and some chunks cannot be rebuilt without it", does_not_answer(cell.drive))
+            }
+            None if self.files.cluster_version() < namespace::VERSION_6 && self.progress.has_met_loss() => {
+                "stripes are damaged beyond repair; `plexus fsck` names the files".to_owned()
             }
             None if self.keeper.lost_stripes().len() >= losses::LOST_MAX => {
                 losses::beyond_repair(losses::LOST_MAX)
@@ -232,7 +237,7 @@ impl Worker {
         }
         // A cell counts as complete without a stripe only if the record has that.
         if !losses::record(&*self.keeper, &repairs.lost).await? {
-            return Err(losses::beyond_repair(repairs.lost.len()).into());
+            repairs.lacking.append(&mut repairs.with_losses);
         }
         Ok(Some(repairs.lacking))
     }
@@ -249,7 +254,7 @@ impl Worker {
 
     /// Waits until at most `left` repairs are running.
     async fn end_repairs(&self, pass: &Arc<Pass>, repairs: &mut Repairs, left: usize) -> Result<(), Failure> {
-        let Repairs { running, order, lacking, lost } = repairs;
+        let Repairs { running, order, lacking, lost, with_losses } = repairs;
         while running.len() > left
             && let Some(ended) = running.join_next().await
         {
@@ -260,6 +265,7 @@ impl Worker {
             self.progress.advance(cells.len() as u64 * bytes);
             if is_lost && lost.len() < losses::LOST_MAX {
                 lost.insert(stripe.stripe);
+                with_losses.extend(cells.into_iter().map(|(cell, _)| cell));
             } else {
                 lacking.extend(
                     cells.into_iter().filter(|(_, index)| away.contains(index)).map(|(cell, _)| cell),

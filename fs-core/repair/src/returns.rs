@@ -15,11 +15,13 @@ pub(crate) struct Returns {
     known: BTreeSet<DriveId>,
     /// Those whose strays have yet to be deleted.
     unswept: BTreeSet<DriveId>,
+    /// Whether one may have chunks of filling cells, and the rebuild has not considered that yet.
+    pub(crate) is_unplanned: bool,
 }
 
 impl Returns {
     pub(crate) fn new(map: &ClusterMap) -> Returns {
-        Returns { known: in_service(map).collect(), unswept: BTreeSet::new() }
+        Returns { known: in_service(map).collect(), unswept: BTreeSet::new(), is_unplanned: true }
     }
 
     pub(crate) fn is_swept(&self) -> bool {
@@ -28,28 +30,34 @@ impl Returns {
 }
 
 impl Worker {
-    /// Returns whether a drive has returned since the last call.
-    pub(super) async fn note_returns(&self, map: &ClusterMap, returns: &mut Returns) -> bool {
-        let mut has_returns = false;
+    pub(super) async fn note_returns(&self, map: &ClusterMap, returns: &mut Returns) {
         let now: BTreeSet<DriveId> = in_service(map).collect();
         for drive in &now - &returns.known {
             // A drive that cannot be listed may have chunks too.
             if !self.keeper.store().contents(drive).await.is_ok_and(|it| it.cells.is_empty()) {
                 self.progress.has_copies.store(true, Ordering::Relaxed);
                 returns.unswept.insert(drive);
-                has_returns = true;
+                returns.is_unplanned = true;
+                // Dead chunks would count as rebuilt ones, and take their space.
+                if let Err(error) = self.sweep(drive, Strays::Dead).await {
+                    tracing::warn!(%error, "a returned drive keeps the chunks of deleted files for now");
+                }
             }
         }
         returns.unswept.retain(|drive| now.contains(drive));
         returns.known = now;
-        has_returns
+    }
+
+    async fn sweep(&self, drive: DriveId, which: Strays) -> Result<(), Failure> {
+        // A stripe that is not committed yet would be taken for dead.
+        self.files.write_back().stripes_landed().await?;
+        Ok(self.delete_strays_of(drive, which).await?)
     }
 
     /// Frees the space of returned drives, before they take their share of the cells again.
     pub(super) async fn sweep_returns(&self, returns: &mut Returns) -> Result<(), Failure> {
         while let Some(&drive) = returns.unswept.first() {
-            self.files.write_back().stripes_landed().await?;
-            self.delete_strays_of(drive, Strays::Surplus).await?;
+            self.sweep(drive, Strays::Surplus).await?;
             returns.unswept.remove(&drive);
             self.progress.audits_wanted.send_modify(|count| *count += 1);
         }

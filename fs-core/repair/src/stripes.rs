@@ -118,10 +118,15 @@ pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataErro
             none()
         }
         Err(_) if !known => none(),
-        Err(error @ DataError::Lost(_)) => {
-            tracing::error!(stripe = stripe.stripe.0, %error, "stripe cannot be rebuilt");
-            Repaired { is_lost: true, ..all() }
-        }
+        Err(error @ DataError::Lost(_)) => match files.live_stripe(stripe.stripe).await {
+            Ok(Some(now)) if now == stripe => {
+                tracing::error!(stripe = stripe.stripe.0, %error, "stripe cannot be rebuilt");
+                Repaired { is_lost: true, ..all() }
+            }
+            // Garbage keeps its record until all its chunks are freed.
+            Ok(_) => none(),
+            Err(_) => all(),
+        },
         Err(error) => {
             tracing::warn!(stripe = stripe.stripe.0, %error, "stripe not rebuilt yet");
             all()

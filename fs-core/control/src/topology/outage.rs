@@ -108,6 +108,7 @@ impl Erasure {
         self,
         map: &ClusterMap,
         drive: DriveId,
+        has_losses: bool,
         serves: impl Fn(DriveId) -> bool,
     ) -> Option<String> {
         let advice = match self {
@@ -116,6 +117,7 @@ impl Erasure {
             Erasure::Remove if !map.has_cells(drive) && !map.is_complete(&serves) => {
                 "wait until all data are rebuilt"
             }
+            Erasure::Remove if has_losses => "first delete the files that `plexus fsck` lists as lost",
             _ => return None,
         };
         let number = super::drive_number(drive);

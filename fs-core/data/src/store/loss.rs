@@ -6,7 +6,9 @@ use super::{Inner, StripeStore};
 use crate::{DataError, StripePlace};
 use bytes::Bytes;
 use drive::WriteChunk;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use types::StripeId;
 use types::limits::BLOCK_BYTES;
 
 impl Inner {
@@ -19,6 +21,11 @@ impl Inner {
 }
 
 impl StripeStore {
+    /// Names the live stripes whose chunks may be absent from complete cells. A move must not take them for freed.
+    pub fn set_lost(&self, stripes: BTreeSet<StripeId>) {
+        *self.inner.lost.lock() = stripes;
+    }
+
     /// The stripes that a read, repair or move has found unreadable since the last call. They may only have been
     /// freed.
     #[must_use]

@@ -334,12 +334,13 @@ pub(super) async fn copy_chunk(
 }
 
 /// Deletes the copy of a chunk that the old drive no longer has. A chunk with that key may belong to another cell,
-/// which the new drive has until the switch; that one stays.
+/// which the new drive has until the switch; that one stays. So does the chunk of a lost stripe, which may be the last.
 async fn delete_copy(inner: &Inner, step: CellMove, key: ChunkKey) -> Result<(), DataError> {
     let to = inner.drive(step.to)?;
     let found = to.list(key, 1).await?.into_iter().find(|chunk| chunk.key == key);
     let cell = found.and_then(|chunk| place(&chunk)?.positions().nth(usize::from(key.chunk.index)));
-    if cell == Some(step.cell) {
+    let is_lost = inner.lost.lock().contains(&key.chunk.stripe);
+    if cell == Some(step.cell) && !is_lost {
         inner.delete(&to, &[key]).await?;
     }
     Ok(())

@@ -18,6 +18,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Which strays of live stripes are deleted. Their cell's drive must have the same chunk in any case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Strays {
+    /// None: only those of dead stripes go.
+    Dead,
     /// Those whose stripes have all their chunks, intact and in their cells.
     Surplus,
     /// Those of a group whose cells have just been copied.
@@ -154,7 +156,7 @@ impl StripeStore {
         self.await_siblings().await?;
         let groups = match which {
             Strays::Moved(group) => u32::from(group.0)..u32::from(group.0) + 1,
-            Strays::Surplus | Strays::Duplicate => 0..1 << 16,
+            Strays::Dead | Strays::Surplus | Strays::Duplicate => 0..1 << 16,
         };
         let (mut result, epoch) = (Ok(()), self.epoch());
         let mut listing = Listing::new(self.inner.drive(id)?, groups);
@@ -175,7 +177,9 @@ impl StripeStore {
                 }
                 if is_dead(chunk.key).await {
                     strays.push(chunk.key);
-                } else if let Some(cell) = cell.filter(|cell| cell.state == CellState::Serving) {
+                } else if let Some(cell) =
+                    cell.filter(|cell| which != Strays::Dead && cell.state == CellState::Serving)
+                {
                     match self.can_spare(&chunk, &place, cell.drive, which).await {
                         Ok(can_spare) => strays.extend(can_spare.then_some(chunk.key)),
                         Err(error) => result = Err(error),
@@ -201,6 +205,7 @@ impl StripeStore {
             return Ok(false);
         }
         match which {
+            Strays::Dead => Ok(false),
             Strays::Moved(_) => Ok(true),
             Strays::Duplicate => Ok(drive.has_intact(stray).await),
             Strays::Surplus => match self.repair(place).await {

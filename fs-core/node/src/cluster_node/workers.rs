@@ -125,8 +125,9 @@ impl Service {
         let peer = |id| -> Arc<dyn ChunkPeer> {
             Arc::new(WorkerDrive(OwnerDrive::new(self.node.clone(), id, writer)))
         };
-        let drives = map.drives.iter().filter(|drive| drive.state.is_in_service());
-        let peers = drives.map(|drive| (drive.id, peer(drive.id))).collect();
+        let in_service = map.drives.iter().filter(|drive| drive.state.is_in_service()).map(|drive| drive.id);
+        let in_bays = topology.members().flat_map(|node| topology.drives_of(node.id).unwrap_or_default());
+        let peers = in_service.chain(in_bays).map(|id| (id, peer(id))).collect();
         let random = self.node.settings.random.clone();
         let store = StripeStore::open(StripeStoreConfig { map: map.clone(), peers, writer, random }).ok()?;
         *current = Some(Current { writer, store: store.clone() });

@@ -37,7 +37,8 @@ impl DriveManager {
         erasure: Erasure,
     ) -> Result<(), DriveChangeError> {
         let current = self.current();
-        match erasure.objection(&current.layout.map, drive, |other| current.serves(other)) {
+        let has_losses = !self.lost_stripes().is_empty();
+        match erasure.objection(&current.layout.map, drive, has_losses, |other| current.serves(other)) {
             Some(why) if self.store.is_source(drive).await => Err(DriveChangeError::Refused(why)),
             _ => Ok(()),
         }

@@ -51,3 +51,22 @@ async fn damage_beside_a_failed_drive_is_a_loss_and_no_outage() {
     assert!(matches!(bench.stripes.read(&place, 0..place.length).await, Err(DataError::Lost(_))));
     assert_eq!(bench.stripes.take_unreadable(), [place]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_move_back_to_a_returned_drive_keeps_its_chunk_of_a_lost_stripe() {
+    let mut bench = Bench::new(3, 4, "2+1", 8 << 20).await;
+    let place = bench.write(1, 100_000).await;
+    let first = give_up(&mut bench, &place);
+    bench.map.drives[first.id.0 as usize] = first;
+    let row = bench.map.row_index(place.group, place.stripe).unwrap();
+    let cell = bench.map.groups[row].cells[0];
+    assert!(bench.map.filled(row, 0, cell.epoch));
+    connect_all_but(&bench, &[]);
+    let dispatcher = Dispatcher::new(bench.stripes.clone(), None, None);
+    let moves = [cluster::CellMove { row, cell: 0, from: cell.drive, to: first.id }];
+    for is_lost in [true, false] {
+        bench.stripes.set_lost(is_lost.then_some(place.stripe).into_iter().collect());
+        drop(dispatcher.copy_cells(bench.map.epoch, &moves, &|_| ()).await.unwrap());
+        assert_eq!(bench.stores[first.id.0 as usize].locate(place.key(0)).is_some(), is_lost);
+    }
+}

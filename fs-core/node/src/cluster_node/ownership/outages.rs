@@ -4,6 +4,7 @@ use super::{NodeError, Ownership};
 use crate::lost_stripes::{self, LostEdit, LostStripes};
 use control::documents::{DocumentError, Documents};
 use control::snapshot;
+use control::topology::node_of_drive;
 use control::topology::outage::{Erasure, MAINTENANCE_DOCUMENT, Maintenance};
 use env::Clock;
 use types::DriveId;
@@ -51,24 +52,25 @@ impl Ownership {
         self.node.get(lost_stripes::NAME).map(|it| lost_stripes::decode(&it.content)).unwrap_or_default()
     }
 
-    /// Changes that record durably.
+    /// Changes that record durably. It stays empty while a release that ignores it could become the owner.
     pub async fn edit_lost_stripes(&self, edit: &LostEdit<'_>) -> Result<(), DocumentError> {
         let _one = self.changing.lock().await;
         let mut lost = self.lost_stripes();
         edit(&mut lost);
-        if lost == self.lost_stripes() {
+        if lost == self.lost_stripes() || self.node.cluster_version() < namespace::VERSION_6 {
             return Ok(());
         }
         self.write_document(lost_stripes::NAME, snapshot::encode(&lost)).await
     }
 
-    /// Refuses if one of `drives` has failed, but can still be read and may be needed.
+    /// Refuses if one of `drives` has failed, but may still be readable and needed.
     #[env::boxed]
     pub async fn check_erasable(&self, drives: Vec<DriveId>, erasure: Erasure) -> Result<(), NodeError> {
         let (map, serving) = (self.store.map(), self.observe(&self.node.reports()).serving);
+        let has_losses = !self.lost_stripes().is_empty();
         for drive in drives {
-            if let Some(why) = erasure.objection(&map, drive, |other| serving.contains(&other))
-                && self.store.is_source(drive).await
+            if let Some(why) = erasure.objection(&map, drive, has_losses, |other| serving.contains(&other))
+                && (!self.node.is_up(node_of_drive(drive)) || self.store.is_source(drive).await)
             {
                 return Err(NodeError::Refused(why));
             }
