@@ -147,7 +147,9 @@ class LostMajority(RecoveryCase):
         time.sleep(5)
         self.assertGreaterEqual(used(), before)
         self.assertIn("recover --confirm", survivor.plexus("status"))
-        self.assertEqual(json.loads(others[0].plexus("cluster", "recover", "--confirm", "--json"))["damage"], [])
+        report = json.loads(others[0].plexus("cluster", "recover", "--confirm", "--yes", "--json"))
+        # The forgotten file's chunks may be on the nodes that are left.
+        self.assertLessEqual({damage["kind"] for damage in report["damage"]}, {"orphan-chunk"})
         wait_for("the space", lambda: used() < before)
         self.assertFalse(status(survivor)["cluster"]["recovery_unconfirmed"])
 

@@ -22,6 +22,8 @@ use types::{FsError, Slot};
 /// Delay before the first pass, and the interval between passes.
 const FIRST: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(3600);
+/// Interval between checks whether freeing is allowed again.
+const FREEING_POLL: Duration = Duration::from_secs(1);
 /// Interval between attempts to compare the drives while one of them is unavailable.
 const AWAY: Duration = Duration::from_secs(60);
 /// Records, slots or stripes per step, and the pause after each step.
@@ -65,6 +67,11 @@ pub(super) async fn run(weak: Weak<Core>) {
     let mut wait = FIRST;
     loop {
         tokio::time::sleep(wait).await;
+        // The orphans of a recovery are to go as soon as they may.
+        if weak.upgrade().is_some_and(|core| !core.stripes.may_free()) {
+            wait = FREEING_POLL;
+            continue;
+        }
         wait = PERIOD;
         let begun = Instant::now();
         match pass(&weak, PAUSE).await {
