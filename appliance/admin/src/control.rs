@@ -43,6 +43,13 @@ crate::declare::operations! {
             DELETE "/v1/filesystems/{name}", Admin, shared(&["/request/name"], &["/name"]);
         /// Permanently removes a node that is down or drained.
         node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin, CLUSTER;
+        /// Keeps a node from being replaced for a time. It is refused if the node cannot be spared.
+        node_maintenance(path id: u32, body request: BeginMaintenance) -> MaintenanceReport,
+            PUT "/v1/nodes/{id}/maintenance", Admin, CLUSTER;
+        /// Ends a node's maintenance.
+        node_maintenance_end(path id: u32) -> (), DELETE "/v1/nodes/{id}/maintenance", Admin, CLUSTER;
+        /// What would be at risk if a node, given by its id, or a failure domain, given by its label, failed now.
+        explain_failure(query target: String) -> FailureImpact, GET "/v1/failure-impact", ReadOnly, CLUSTER;
         /// The errors and latency of each drive that is open.
         drive_health() -> DrivesHealth, GET "/v1/drive-health", ReadOnly, CLUSTER;
     }
@@ -80,6 +87,16 @@ crate::declare::operations! {
         /// Sets how many nodes own metadata shards. The shards move in the background, and clients pause
         /// briefly.
         cluster_owners_set(body request: SetOwners) -> OwnersReport, PUT "/v1/cluster/owners", Admin, CLUSTER;
+        /// What a recovery on this node would remove and may lose. It is refused while a majority of the voters
+        /// works.
+        cluster_recovery_plan() -> RecoveryPlan, GET "/v1/cluster/recovery", Admin, CLUSTER;
+        /// Goes on with this node's voter after the majority is lost for good. Only through the local socket.
+        cluster_recover(body request: RecoverCluster) -> RecoveryPlan, POST "/v1/cluster/recovery", Admin, CLUSTER;
+        /// Checks a recovered cluster. If it is clean or its damage is accepted, it frees space again.
+        cluster_recovery_confirm(body request: ConfirmRecovery) -> FsckReport,
+            POST "/v1/cluster/recovery/confirm", Admin, CLUSTER;
+        /// Gives the node that is asked the new address of another node, which must answer there.
+        node_locate(path id: u32, body request: LocateNode) -> (), POST "/v1/nodes/{id}/locate", Admin, CLUSTER;
         /// All nodes.
         nodes() -> Nodes, GET "/v1/nodes", ReadOnly, CLUSTER;
     }

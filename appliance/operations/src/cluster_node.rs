@@ -3,6 +3,7 @@
 use super::forward::{OWNER_TIMEOUT, no_owner, to_owner};
 use crate::errors::control_error;
 use crate::mount_tokens::MountTokenStore;
+use crate::recovery;
 use addresses::AddressStore;
 use admin::{
     Answer, Control, ControlCall, ControlError, DeleteFilesystem, EnrolmentHandler, ErrorKind, NodeHandler,
@@ -195,6 +196,22 @@ impl StorageHandler for NodeAdmin {
         self.forward(ControlCall::node_drain { id }).await
     }
 
+    async fn node_maintenance(
+        &self,
+        id: u32,
+        request: admin::BeginMaintenance,
+    ) -> Result<admin::MaintenanceReport, ControlError> {
+        self.forward(ControlCall::node_maintenance { id, request }).await
+    }
+
+    async fn node_maintenance_end(&self, id: u32) -> Result<(), ControlError> {
+        self.forward(ControlCall::node_maintenance_end { id }).await
+    }
+
+    async fn explain_failure(&self, target: String) -> Result<admin::FailureImpact, ControlError> {
+        self.forward(ControlCall::explain_failure { target }).await
+    }
+
     async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
         self.forward(ControlCall::protection_set { request }).await
     }
@@ -249,6 +266,28 @@ impl NodeHandler for NodeAdmin {
     async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {
         let (token, expires) = self.parts.node.issue_join_token().await.map_err(control_error)?;
         Ok(admin::JoinTokenReport { token: token.to_string(), expires })
+    }
+
+    async fn cluster_recovery_plan(&self) -> Result<admin::RecoveryPlan, ControlError> {
+        recovery::plan(&self.parts.node).await
+    }
+
+    async fn cluster_recover(
+        &self,
+        request: admin::RecoverCluster,
+    ) -> Result<admin::RecoveryPlan, ControlError> {
+        recovery::recover(&self.parts.node, request).await
+    }
+
+    async fn cluster_recovery_confirm(
+        &self,
+        request: admin::ConfirmRecovery,
+    ) -> Result<admin::FsckReport, ControlError> {
+        recovery::confirm(&self.parts.node, request).await
+    }
+
+    async fn node_locate(&self, id: u32, request: admin::LocateNode) -> Result<(), ControlError> {
+        recovery::locate(&self.parts.node, id, &request.address).await
     }
 
     async fn cluster_owners(&self) -> Result<admin::OwnersReport, ControlError> {

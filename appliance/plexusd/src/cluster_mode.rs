@@ -10,6 +10,7 @@ use addresses::AddressStore;
 use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
+use control::documents::Documents;
 use env::{Random, SpawnIn, SystemRandom};
 use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::ClusterNode;
@@ -78,9 +79,16 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         fabric::enable_rdma();
     }
     let platform = Arc::new(node::platform::SystemPlatform);
-    let node =
-        ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone(), platform)
-            .await?;
+    let node = ClusterNode::start(
+        &config.data,
+        config.cluster_listen,
+        config.memory_cache.0,
+        drive_bytes,
+        roles,
+        random.clone(),
+        platform,
+    )
+    .await?;
     let scheme = node.topology().scheme.to_string();
     env::spawn(master_keys::follow(node.clone()));
     operations::location::follow(&node);
@@ -225,11 +233,12 @@ fn write_endpoint(config: &Config, node: &ClusterNode) -> std::io::Result<()> {
 }
 
 async fn keep_endpoint(context: Arc<Context>) {
-    let mut topology = context.node.watch_topology();
+    // A new key of this node changes a document too.
+    let mut documents = context.node.changes();
     loop {
         if let Err(error) = write_endpoint(&context.config, &context.node) {
             tracing::warn!(%error, "mounts on this machine may not learn of new nodes");
         }
-        let _ = timeout(ENDPOINT_REFRESH, topology.changed()).await;
+        let _ = timeout(ENDPOINT_REFRESH, documents.changed()).await;
     }
 }

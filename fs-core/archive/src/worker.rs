@@ -22,6 +22,8 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Coherent>,
     pub(crate) stores: Stores,
     pub(crate) fs: FsId,
+    /// Whether the archive is that of a cluster of which this one is a copy.
+    pub(crate) is_copy: bool,
     pub(crate) progress: Arc<Progress>,
 }
 
@@ -35,6 +37,10 @@ impl Worker {
         let repository =
             &Repository::open_writable(&self.stores, &archive.place)?.for_job(&self.progress, retry_timeout);
         let writer = &Writer { files: &self.files, fs: self.fs, place: &archive.place, repository };
+        if self.is_copy {
+            // Even a claim would shut the original out.
+            return writer.check().await.and(require_original(self.is_copy));
+        }
         match job {
             Job::Upload(..) if self.files.snapshots().waits_for_key(self.fs).await => {
                 Err(FsError::Delay.into())
@@ -51,9 +57,7 @@ impl Worker {
                 self.upload(writer, info, *is_scheduled).await
             }
             Job::Prune(_) => self.prune(writer, archive).await,
-            // A copy that only runs must not shut its original out.
-            _ if self.stores.is_copy() => writer.check().await,
-            _ => writer.claim(|_| {}).await.map(drop),
+            _ => writer.claim(false).await.map(drop),
         }
     }
 
@@ -94,12 +98,11 @@ impl Worker {
     }
 
     async fn prune(&self, writer: &Writer<'_>, archive: &Archive) -> Result<()> {
-        require_original(&self.stores)?;
         // The first check only saves claims while the pruning waits.
         if self.has_dependent_restore(archive).await? {
             return Err(FsError::Delay.into());
         }
-        let (fenced, history) = writer.claim(|_| {}).await?;
+        let (fenced, history) = writer.claim(false).await?;
         if self.has_dependent_restore(&fenced).await? {
             return Err(FsError::Delay.into());
         }
@@ -128,7 +131,7 @@ impl Worker {
     }
 
     async fn upload(&self, writer: &Writer<'_>, info: &SnapshotInfo, is_scheduled: bool) -> Result<()> {
-        let (archive, _) = writer.claim(|now| now.needs_pruning = true).await?;
+        let (archive, _) = writer.claim(true).await?;
         if archive.snapshots.len() >= SNAPSHOTS_MAX {
             return Err(ArchiveError::Conflict("the archive has too many snapshots: delete some".to_owned()));
         }
@@ -145,7 +148,7 @@ impl Worker {
         };
         // A copy that was made meanwhile takes this upload for an abandoned one. Either it has claimed the archive,
         // and may have deleted packs, or this claim shuts it out.
-        writer.claim(|_| {}).await?;
+        writer.claim(false).await?;
         let local: Vec<_> = self.files.snapshots().list(self.fs).snapshots.iter().map(|it| it.id).collect();
         let commit = |now: &mut Archive| {
             now.snapshots.push((summary.clone(), is_scheduled));
@@ -169,7 +172,7 @@ impl Worker {
 async fn keep_claiming(writer: &Writer<'_>) -> ArchiveError {
     loop {
         tokio::time::sleep(RENEWAL_PERIOD).await;
-        if let Err(conflict @ ArchiveError::Conflict(_)) = writer.claim(|_| {}).await {
+        if let Err(conflict @ ArchiveError::Conflict(_)) = writer.claim(false).await {
             return conflict;
         }
     }

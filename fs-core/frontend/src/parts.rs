@@ -312,6 +312,11 @@ pub trait Stripes: Send + Sync + 'static {
     /// [`StripeError::Gone`] when too few chunks are left.
     async fn verify(&self, place: PlacedStripe) -> Result<Verified, StripeError>;
 
+    /// False while the metadata may lack references, so that no stripe or tiered object may be deleted.
+    fn may_free(&self) -> bool {
+        true
+    }
+
     /// Frees stripes; a missing stripe is not an error. Returns one result per stripe, in order.
     async fn free(&self, places: &[PlacedStripe]) -> Vec<Result<(), StripeError>>;
 
@@ -326,6 +331,12 @@ pub trait Stripes: Send + Sync + 'static {
     /// to be committed, and must not be freed as leftovers. Ask after listing them.
     fn is_reencoding(&self, _group: GroupId) -> bool {
         false
+    }
+
+    /// How many stripes this run has written with fewer data chunks because drives were away. `None` while drives
+    /// are away or being rebuilt.
+    fn narrow_stripes(&self) -> Option<u64> {
+        None
     }
 
     /// The data plane, if its drives are those of a cluster, which clients can reach.

@@ -28,6 +28,7 @@ impl Worker {
                 self.progress.moved.fetch_add(bytes, Ordering::Relaxed);
                 self.progress.advance(bytes);
             };
+            store.set_lost(self.keeper.lost_stripes());
             let copies = self.dispatcher.copy_cells(epoch, &moves, &copied).await?;
             {
                 let _paused = self.progress.pause_moves().await;
@@ -35,9 +36,9 @@ impl Worker {
                 copies.switch(self.keeper.edit(&apply)).await??;
             }
             let sources: BTreeSet<_> =
-                moves.iter().map(|step| (step.from, map.group_of_row(step.row))).collect();
+                moves.iter().filter_map(|step| Some((step.from, map.group_of_row(step.row)?))).collect();
             for (drive, group) in sources {
-                self.delete_strays_of(drive, group).await?;
+                self.delete_strays_of(drive, data::Strays::Moved(group)).await?;
             }
             let now = store.map();
             if now.epoch == epoch {

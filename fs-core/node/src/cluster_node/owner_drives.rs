@@ -36,9 +36,9 @@ impl Inner {
         if let Some(remote) = &self.remote {
             return remote.call(request).await;
         }
-        let drive = self.node.local.drive(self.id).ok_or(DriveError::Closed)?;
+        let peer = self.node.local.peer(self.id).ok_or(DriveError::Closed)?;
         // The chunk store outlives the tenure, whose runtime may end in the middle of a request.
-        let call = self.node.runtime.spawn_boxed(async move { drive.peer.call(request).await });
+        let call = self.node.runtime.spawn_boxed(async move { peer.call(request).await });
         call.await.unwrap_or(Err(DriveError::Closed))
     }
 }
@@ -53,6 +53,11 @@ impl ChunkPeer for OwnerDrive {
             // The fence is a write, for which a hung drive must not hold up the others' statistics.
             if !matches!(request, DriveRequest::Write(_) | DriveRequest::Free { .. }) {
                 return inner.send(request).await;
+            }
+            if matches!(request, DriveRequest::Free { .. }) && inner.node.has_unconfirmed_recovery() {
+                return Err(DriveError::Invalid(
+                    "nothing is freed until `plexus cluster recover --confirm`".into(),
+                ));
             }
             let fence = || async { inner.send(DriveRequest::Fence { writer: inner.writer }).await.map(drop) };
             inner.fenced.get_or_try_init(fence).await?;

@@ -84,8 +84,15 @@ impl Daemon {
 
 async fn run_node(shared: Arc<Shared>, started: mpsc::UnboundedSender<TenureStart>) {
     let (machine, roles) = (&shared.machine, StorageRoles { compute: true, drive: true });
-    let node =
-        ClusterNode::start(&machine.path, 1 << 20, None, roles, machine.random.clone(), machine.clone());
+    let node = ClusterNode::start(
+        &machine.path,
+        None,
+        1 << 20,
+        None,
+        roles,
+        machine.random.clone(),
+        machine.clone(),
+    );
     let node = node.await.unwrap();
     shared.node.get_or_init(|| node.clone());
     loop {
