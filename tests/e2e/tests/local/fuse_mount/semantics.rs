@@ -102,7 +102,9 @@ fn changes_behind_the_kernel_are_seen_at_once() {
     let mounted = Mounted::new();
     let path = mounted.path("f");
     fs::write(&path, vec![b'1'; 10_000]).unwrap();
-    let open = OpenOptions::new().read(true).append(true).open(&path).unwrap();
+    let open = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+    // With this flag at the open, reads would bypass the page cache.
+    rustix::fs::fcntl_setfl(&open, rustix::fs::OFlags::APPEND).unwrap();
     let mut buffer = [0; 4];
     open.read_exact_at(&mut buffer, 0).unwrap();
 
