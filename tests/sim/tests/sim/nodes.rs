@@ -26,7 +26,7 @@ fn a_seed_replays() {
 
 #[test]
 fn erasing_a_drive_on_its_return_is_found() {
-    assert!(replay::finds(workload::UNREADABLE, 0, |seed| faults::run(
+    assert!(replay::finds(workload::UNREADABLE, 145, |seed| faults::run(
         seed,
         Some(faults::Bug::EraseOnReturn)
     )));

@@ -3,7 +3,7 @@
 use super::site::{CLIENT, DRIVE_BYTES, Shape, Site};
 use super::workload::User;
 use crate::replay::note;
-use cluster::Scheme;
+use cluster::{DriveState, Scheme};
 use control::owners::OwnerCount;
 use drive::DriveIdentity;
 use env::{Random, SeededRandom};
@@ -51,7 +51,7 @@ pub(crate) fn run(seed: u64, bug: Option<Bug>) {
     let bytes =
         u64::from(nodes) * DRIVE_BYTES * u64::from(data) / u64::from(data + parity) * percent_full / 100;
     // A slow rebuild gives the next fault time to meet it.
-    let rate = NonZeroU64::new(pick(&random, &[0, bytes / 10, bytes / 30]));
+    let rate = NonZeroU64::new(pick(&random, &[0, bytes / 40, bytes / 100]));
     note(format_args!("{shape:?}, {percent_full} % full, rebuilding at {rate:?}"));
     let site = Site::new(shape, repair::Settings { rate, replace_after: REPLACE_AFTER }, &random);
     let mut simulation = Simulation { site, shape, random, bug, destroyed: BTreeSet::new() };
@@ -158,7 +158,7 @@ impl Simulation {
 /// Whether the drive that is in the machine is out of service.
 fn is_given_up(site: &Site, node: u32) -> bool {
     let found = DriveIdentity::read(&site.machines[&node].drive());
-    found.is_ok_and(|found| site.topologies().any(|topology| topology.has_failed(DriveId(found.drive))))
+    found.is_ok_and(|found| site.topologies().any(|it| !it.is(DriveId(found.drive), DriveState::Up)))
 }
 
 /// Whether the owner would report that any P nodes may fail.
