@@ -238,6 +238,31 @@ class LostEntries(RecoveryCase):
         self.assert_nothing_is_lost()
 
 
+@long_run("recovery")
+class DiscardedDrive(RecoveryCase):
+    def test_a_node_that_is_started_from_a_replaced_drive_is_refused(self):
+        first, second, _ = self.cluster()
+        old, current = self.scratch / "old", self.scratch / "current"
+        (old / "drive-0").mkdir(parents=True)
+        shutil.copy(second.data / "drive-0/node", old / "drive-0")
+        first.plexus("drive", "fail", 200)
+        wait_for("the owner", lambda: status(first))
+        first.plexus("drive", "replace", 200)
+        self.wait_until_healthy()
+        self.assertEqual(os.listdir(self.fuse(second)), [])
+        second.kill()
+        wait_for("the owner", lambda: status(first))
+        second.data.rename(current)
+        old.rename(second.data)
+        second.start()
+        wait_for("an answer", lambda: "does not list this key" in log(second) or has_owner(second))
+        self.assertFalse(has_owner(second))
+        second.kill()
+        copy(current, second.data)
+        second.start()
+        self.wait_until_healthy()
+
+
 class NewAddresses(RecoveryCase):
     def move(self, addresses):
         for node in self.nodes:
