@@ -96,6 +96,7 @@ class Provider(TierCase):
             acme.plexus("snapshot", "schedule", "set", name, name, *SCHEDULE, *options)
         daemon.plexus("archive", "set", "acme:archived", "--store", "cold", "--schedule", "archived", "--keep", 9)
         daemon.plexus("tier", "set", "acme:locked", "--store", "cold")
+        acme.plexus("snapshot", "create", "locked", "locked")
         acme.plexus("audit", "set", "locked", "--file", self.scratch / "audit")
         token = acme.plexus("admin", "token", "create", "own", "--role", "admin").strip()
         taken = wait_for("a snapshot", lambda: acme.json("snapshot", "list", "archived")["snapshots"])[0]["name"]
