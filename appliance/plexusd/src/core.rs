@@ -102,6 +102,7 @@ impl Core {
             task.abort();
             let _ = task.await;
         }
+        self.files.maintenance().stop_widening().await;
         let flushed = self.files.write_back().flush_all().await;
         self.drives.shards().finish().await;
         let outcome = last(&self.drives).await;

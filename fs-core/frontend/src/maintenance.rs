@@ -57,6 +57,8 @@ pub struct MaintenanceState {
     /// Set when work did not fit the queue or failed, so a scan must find it again.
     pub(crate) needs_scan: AtomicBool,
     queue: mpsc::Sender<Work>,
+    /// Whether widening has been stopped. It is locked while a stripe is widened.
+    is_widening_stopped: tokio::sync::Mutex<bool>,
     /// Whether stripes not yet committed are freed: a deliberate bug that tests inject.
     frees_early: bool,
 }
@@ -65,8 +67,19 @@ impl MaintenanceState {
     /// Also returns the other end of the work queue, for [`start`].
     pub(crate) fn new(digest_key: [u8; 16], frees_early: bool) -> (MaintenanceState, mpsc::Receiver<Work>) {
         let (queue, receiver) = mpsc::channel(QUEUE);
-        let (activity, progress, needs_scan) = Default::default();
-        (MaintenanceState { activity, progress, digest_key, needs_scan, queue, frees_early }, receiver)
+        let (activity, progress, needs_scan, is_widening_stopped) = Default::default();
+        (
+            MaintenanceState {
+                activity,
+                progress,
+                digest_key,
+                needs_scan,
+                queue,
+                is_widening_stopped,
+                frees_early,
+            },
+            receiver,
+        )
     }
 }
 

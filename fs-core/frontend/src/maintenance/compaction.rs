@@ -282,9 +282,7 @@ impl<'a> Maintenance<'a> {
                     continue;
                 }
                 if bytes + length > most {
-                    if selection == Selection::Narrow && self.core.stripes.narrow_stripes().is_none() {
-                        return Err(FsError::Delay);
-                    }
+                    let _widening = self.begin_stripe(selection).await?;
                     self.compact_parts(fs, &mut leaving, std::mem::take(&mut taken), pace).await?;
                     bytes = 0;
                 }
@@ -293,6 +291,7 @@ impl<'a> Maintenance<'a> {
             }
             from = next;
             if from.is_none() {
+                let _widening = self.begin_stripe(selection).await?;
                 self.compact_parts(fs, &mut leaving, taken, pace).await?;
                 return Ok(leaving.values().map(|it| u64::from(it.record.length) - it.needed).sum());
             }

@@ -9,12 +9,15 @@ use namespace::queries::accounts;
 use namespace::records::Stripe;
 use std::sync::Weak;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep, timeout};
 use types::limits::BLOCK_BYTES;
 use types::{FsError, Slot};
 
 /// The first and the longest pause before narrow stripes that may have stayed are tried again.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(6 * 3600));
+/// How long a shutdown waits for the stripe that is being widened.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(weak: Weak<Core>, period: Duration) {
     let (mut scanned, mut retry, mut pause) = (None, None, RETRY_PAUSE.0);
@@ -39,7 +42,29 @@ pub(super) async fn run(weak: Weak<Core>, period: Duration) {
     }
 }
 
-impl Maintenance<'_> {
+impl<'a> Maintenance<'a> {
+    /// Ends widening after its current stripe, so that a shutdown leaves no orphan chunks.
+    pub async fn stop_widening(self) {
+        if let Ok(mut is_stopped) = timeout(STOP_TIMEOUT, self.state.is_widening_stopped.lock()).await {
+            *is_stopped = true;
+        }
+    }
+
+    /// A guard to hold while a stripe is widened. Fails if widening has stopped, or if drives are away again.
+    pub(super) async fn begin_stripe(
+        self,
+        selection: Selection,
+    ) -> Result<Option<MutexGuard<'a, bool>>, FsError> {
+        if selection == Selection::Sparse {
+            return Ok(None);
+        }
+        let is_stopped = self.state.is_widening_stopped.lock().await;
+        if *is_stopped || self.core.stripes.narrow_stripes().is_none() {
+            return Err(FsError::Delay);
+        }
+        Ok(Some(is_stopped))
+    }
+
     /// Returns whether narrow stripes may be left. A failure in one slot does not block the others.
     async fn widen(self) -> Result<bool, FsError> {
         let slots = self.core.with_ledger(|sums| {
