@@ -78,6 +78,10 @@ def isolate_network():
     os.environ["PATH"] += ":/usr/sbin:/sbin"
     for command in ["mount --make-rprivate /", "mount -t tmpfs tmpfs /run", "ip link set lo up"]:
         subprocess.run(command.split(), check=True)
+    # Copies of other tests' mounts would keep their loop devices attached.
+    for source, target, *_ in map(str.split, Path("/proc/self/mounts").read_text().splitlines()):
+        if source.startswith("/dev/loop") and target.startswith(f"{tempfile.gettempdir()}/"):
+            subprocess.run(["umount", "-l", target], capture_output=True, check=False)
 
 
 def wait_for(what, found):
