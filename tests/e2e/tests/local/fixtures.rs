@@ -109,6 +109,11 @@ fn format_6_buffered_killed() {
 }
 
 #[test]
+fn format_7_recovered_killed() {
+    check("format-7/recovered-killed");
+}
+
+#[test]
 #[ignore = "run by the long run growth"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
