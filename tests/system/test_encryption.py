@@ -281,7 +281,6 @@ class Single(EncryptionCase):
         daemon.plexus("fsck")
 
 
-@long_run("encryption")
 class KeyServers(EncryptionCase):
     def outage_and_rotation(self, server):
         self.addCleanup(server.stop)
@@ -310,6 +309,7 @@ class KeyServers(EncryptionCase):
         self.assertEqual(files_with(daemon, MARK) + files_with(daemon, server.token or "PRIVATE KEY"), [])
         return daemon
 
+    @long_run("encryption")
     def test_vault(self):
         vault = Vault(self.scratch / "vault")
         daemon = self.outage_and_rotation(vault)
@@ -338,6 +338,7 @@ class KeyServers(EncryptionCase):
         daemon.plexus("encryption", "set-server", "keys", *vault.options(), stdin=vault.token)
         return vault, daemon
 
+    @long_run("encryption")
     def test_a_key_moves_for_all_filesystems_that_have_it(self):
         vault, daemon = self.with_vault()
         self.create(daemon, "origin", "--encrypted")
@@ -359,6 +360,7 @@ class KeyServers(EncryptionCase):
         self.restart(daemon)
         self.verify(daemon, "one")
 
+    @long_run("encryption")
     def test_a_token_is_renewed_in_time_or_raises_an_alert(self):
         vault, daemon = self.with_vault()
         add = ["encryption", "set-server", "keys", *vault.options()]
@@ -375,6 +377,7 @@ class KeyServers(EncryptionCase):
         time.sleep(20)
         self.create(daemon, "safe", "--key-server", "keys")
 
+    @long_run("encryption")
     def test_a_retired_version_under_any_filesystem_raises_an_alert(self):
         vault, daemon = self.with_vault()
         first = min((self.create(daemon, name, "--key-server", "keys") for name in "ab"), key=lambda it: it["id"])

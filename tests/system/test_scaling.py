@@ -164,7 +164,6 @@ class Healing(Nodes):
         self.verify(nodes[1], files, size)
 
 
-@long_run("scaling")
 class HungDrive(Nodes):
     """Needs root, for a loop device."""
 
@@ -193,7 +192,6 @@ class HungDrive(Nodes):
             subprocess.run(["fsfreeze", "--unfreeze", disk], check=True)
 
 
-@long_run("scaling")
 class Roles(Nodes):
     def test_each_role_is_obeyed(self):
         nodes = self.form(3, "")
