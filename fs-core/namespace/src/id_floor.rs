@@ -1,7 +1,10 @@
 //! Skips all ids forward after a cluster was recovered from a voter that may have been behind.
 //!
 //! Clients hold file handles, and drives hold chunks, whose ids the lost log entries gave out. Those may be in
-//! slots that have no counters here, so each shard gets a floor, above which all its counters continue.
+//! slots that have no counters here, so all counters continue above a floor.
+//!
+//! Every shard has the same floor, and a command reads only that of its home slot. A logged transaction carries
+//! what it read in other shards, so those of older releases could not be replayed with a further read there.
 
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
@@ -9,7 +12,7 @@ use crate::queries::Answer;
 use crate::queries::accounts::{filesystems_in, used_slot};
 use crate::records::{Counters, Record};
 use crate::snapshots::records::Numbers;
-use crate::{Action, keys, snapshots};
+use crate::{keys, snapshots};
 use map::{MapError, OrderedMap};
 use serde::{Deserialize, Serialize};
 use types::{FsId, Slot};
@@ -32,16 +35,21 @@ fn key(slot: Slot) -> Vec<u8> {
     snapshots::keys::whole(FsId(0), Slot(slot.0 - slot.0 % SLOTS_PER_FLOOR), KIND, &[])
 }
 
+/// Whether `key` is that of a floor. Reading it must not bring an older command over the limit of keys.
+pub(crate) fn is_key(key: &[u8]) -> bool {
+    snapshots::keys::kind_of(key) == KIND
+}
+
 /// The floor of `slot`; 0 unless the cluster has been recovered.
 pub(crate) fn of(map: &dyn OrderedMap, slot: Slot) -> Result<u64, MapError> {
     map.get(&key(slot))?.map_or(Ok(0), |value| IdFloor::decode(&value).map(|floor| floor.0))
 }
 
-/// The action that skips the ids of the shard whose store is `map` and whose first slot is `first`.
+/// The least floor for the shard whose store is `map` and whose first slot is `first`.
 ///
 /// # Errors
 /// Those of the map.
-pub fn plan(map: &dyn OrderedMap, first: Slot) -> Answer<Action> {
+pub fn plan(map: &dyn OrderedMap, first: Slot) -> Answer<u64> {
     let (mut highest, mut next) = (of(map, first)?, Some(first));
     while let Some(slot) = next.map_or(Ok(None), |next| used_slot(map, next))? {
         for fs in filesystems_in(map, slot)?.into_iter().chain([FsId(0)]) {
@@ -52,10 +60,10 @@ pub fn plan(map: &dyn OrderedMap, first: Slot) -> Answer<Action> {
         }
         next = slot.0.checked_add(1).map(Slot);
     }
-    Ok(Action::SkipIds { slot: first, floor: highest.saturating_add(SEQUENCE_GAP) })
+    Ok(highest.saturating_add(SEQUENCE_GAP))
 }
 
-/// See [`Action::SkipIds`].
+/// See [`crate::Action::SkipIds`].
 pub(crate) fn skip(work: &mut Work<'_>, slot: Slot, floor: u64) -> Step<Reply> {
     let floor = floor.max(of(work.map, slot)?);
     work.put(&key(slot), &IdFloor(floor));
@@ -73,7 +81,7 @@ pub(crate) fn skip(work: &mut Work<'_>, slot: Slot, floor: u64) -> Step<Reply> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, Namespace, reply_of};
+    use crate::{Action, Command, Namespace, reply_of};
     use map::{Machine, MemoryMap};
     use types::{Cred, InodeId, StripeId, Time};
 
@@ -99,8 +107,8 @@ mod tests {
         let grant = |slot| Action::GrantStripes { near: InodeId::new(Slot(slot), 1), count: 9 };
         run(map, grant(5));
         for _ in 0..2 {
-            let action = plan(map, Slot(0)).unwrap();
-            run(map, action);
+            let floor = plan(map, Slot(0)).unwrap();
+            run(map, Action::SkipIds { slot: Slot(0), floor });
         }
         for slot in [5, 6] {
             let first = stripe(slot, 2 * SEQUENCE_GAP + 10);

@@ -174,6 +174,7 @@ impl Machine for Namespace {
         !snapshots::keys::is_of_copy(key)
             && !clones::keys::is_whiteout(key)
             && !quotas::keys::is_of_quotas(key)
+            && !crate::id_floor::is_key(key)
     }
 
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {

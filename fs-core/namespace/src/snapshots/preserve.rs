@@ -19,7 +19,7 @@ use types::{FsError, FsId, InodeId, Slot};
 /// Preserves for snapshots the old values of the keys that one command writes.
 pub(crate) struct Preserver {
     fs: FsId,
-    home: Slot,
+    pub(crate) home: Slot,
     /// Read at the first write of a preserved key.
     state: Cell<Option<State>>,
     mode: Cell<Mode>,

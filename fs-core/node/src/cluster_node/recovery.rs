@@ -234,13 +234,19 @@ pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTabl
     if node.recovery.get().is_none() {
         return Ok(());
     }
-    for (first, _, id) in slots.runs().collect::<Vec<_>>() {
-        let failed = |why: &dyn std::fmt::Debug| {
-            NodeError::Failed(format!("cannot skip the ids of shard {}: {why:?}", id.0))
-        };
+    fn failed(why: &dyn std::fmt::Debug) -> NodeError {
+        NodeError::Failed(format!("cannot skip the ids of a shard: {why:?}"))
+    }
+    let (mut shards, mut floor) = (Vec::new(), 0_u64);
+    for (first, _, id) in slots.runs() {
         let shard = tenure.member(id).ok_or_else(|| failed(&"this node does not lead it"))?;
-        let action =
+        let least =
             namespace::id_floor::plan(&shard.view(Locking::Nobody)?, first).map_err(|why| failed(&why))?;
+        floor = floor.max(least);
+        shards.push((first, shard));
+    }
+    for (slot, shard) in shards {
+        let action = namespace::Action::SkipIds { slot, floor };
         let command = Command::new(node.clock().now(), Cred::root(), FsId(0), action);
         let reply = shard.submit(command.encode().map_err(|why| failed(&why))?, false).await?;
         namespace::reply_of(&reply).map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
