@@ -50,7 +50,7 @@ async function add(values: Values) {
     address: values.text("address"),
     key_name: values.optional("key_name"),
     ca_certificate: await pem("ca_certificate"),
-    default_for: values.optional("default_for"),
+    default_for: values.optional("default_for") ?? "",
     mount: values.optional("mount"),
     token: values.optional("token"),
     client_certificate: await pem("client_certificate"),
