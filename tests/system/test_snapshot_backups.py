@@ -31,6 +31,16 @@ class Backups(Case):
         for source in ["default@two", "default@", "none@one"]:
             self.assertIn(source, self.node.plexus("mount", source, self.scratch / "empty", status=1))
 
+    def test_the_export_of_a_deleted_snapshot_does_not_hide_the_others(self):
+        def exports():
+            url = f"nfs://127.0.0.1/?version=4&nfsport={self.node.ports['nfs.']}"
+            return {line.split()[-1] for line in subprocess.check_output(["nfs-ls", url], text=True).splitlines()}
+
+        self.node.plexus("export", "set", "/backup", "--filesystem", "default@one")
+        self.assertEqual(exports(), {"backup", "default"})
+        self.node.plexus("snapshot", "delete", "default", "one")
+        self.assertEqual(exports(), {"default"})
+
     def test_a_walk_is_not_moved_by_another_path(self):
         walked = self.top / ".snapshots/one/a/b"
         inside = os.open(walked / "c", os.O_RDONLY)

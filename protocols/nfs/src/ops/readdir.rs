@@ -128,6 +128,11 @@ async fn list_pseudo(
     let entries = exports.entries(id, c.caller.peer.address.ip());
     for (place, (name, entry)) in (Cookie::FIRST.0..).zip(entries).skip(seen as usize) {
         let attributes = pseudo_entry(c, &name, entry).await;
+        // A client that has not asked for errors cannot read the entry of an export whose root is gone.
+        let is_gone = matches!(attributes.rdattr_error, Some(Status::NoEnt | Status::Stale));
+        if is_gone && !wanted.contains(attr::RDATTR_ERROR) {
+            continue;
+        }
         if !page.push(DirEntry {
             cookie: place,
             name: Opaque(name.into()),
