@@ -45,7 +45,7 @@ struct Shared {
 pub(crate) struct Daemon {
     tenure: Option<(Tenure, Runtime)>,
     runtime: Runtime,
-    tenures: mpsc::UnboundedReceiver<TenureStart>,
+    tenures: mpsc::Receiver<TenureStart>,
     shared: Arc<Shared>,
 }
 
@@ -53,7 +53,7 @@ impl Daemon {
     pub(crate) fn start(machine: Arc<Machine>, settings: repair::Settings) -> Daemon {
         let shared =
             Arc::new(Shared { machine, settings, node: OnceLock::new(), ownership: Mutex::default() });
-        let (runtime, (started, tenures)) = (runtime(), mpsc::unbounded_channel());
+        let (runtime, (started, tenures)) = (runtime(), mpsc::channel(1));
         runtime.spawn(run_node(shared.clone(), started));
         Daemon { tenure: None, runtime, tenures, shared }
     }
@@ -82,7 +82,7 @@ impl Daemon {
     }
 }
 
-async fn run_node(shared: Arc<Shared>, started: mpsc::UnboundedSender<TenureStart>) {
+async fn run_node(shared: Arc<Shared>, started: mpsc::Sender<TenureStart>) {
     let (machine, roles) = (&shared.machine, StorageRoles { compute: true, drive: true });
     let node = ClusterNode::start(
         &machine.path,
@@ -97,7 +97,7 @@ async fn run_node(shared: Arc<Shared>, started: mpsc::UnboundedSender<TenureStar
     shared.node.get_or_init(|| node.clone());
     loop {
         let (tenure, (result, served)) = (node.tenure().await, oneshot::channel());
-        assert!(started.send((tenure.clone(), result)).is_ok());
+        assert!(started.send((tenure.clone(), result)).await.is_ok());
         let failure = served.await.ok().and_then(Result::err);
         match failure {
             None => tenure.end(),
