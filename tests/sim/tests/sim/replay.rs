@@ -84,6 +84,8 @@ pub(crate) struct Outcome {
 /// function. Any panic fails the seed, also that of a task.
 pub(crate) fn run(seed: u64, simulate: fn(u64)) -> Outcome {
     if let Some(seed) = number(CHILD_SEED) {
+        // The cryptographic library seeds itself once, from the jitter of a real clock.
+        control::authority::Authority::create(&[0; 16], START_SECONDS).unwrap();
         // A new thread has not drawn the keys of its hash tables yet.
         std::thread::Builder::new()
             .stack_size(64 << 20)
@@ -104,8 +106,6 @@ pub(crate) fn run(seed: u64, simulate: fn(u64)) -> Outcome {
 }
 
 fn child(seed: u64, simulate: fn(u64)) {
-    // The cryptographic library seeds itself once, from the jitter of a real clock.
-    control::authority::Authority::create(&[0; 16], START_SECONDS).unwrap();
     ENTROPY.set(Some(seed));
     std::panic::set_hook(Box::new(|panic| {
         note(panic.payload_as_str().unwrap_or("a panic"));

@@ -111,6 +111,13 @@ impl Site {
     }
 }
 
+/// Signatures are not seeded, and differ in length. The longest of many has the same length in every run, and so have the
+/// messages that carry it.
+fn authority(cluster: [u8; 16]) -> Authority {
+    let candidates = (0..100).map(|_| Authority::create(&cluster, START_SECONDS).unwrap());
+    candidates.max_by_key(|authority| snapshot::encode(authority).len()).unwrap()
+}
+
 fn first_states(shape: Shape) -> Vec<NodeState> {
     let cluster = [1; 16];
     let mut topology = Topology::new(cluster, shape.nodes as u16, Some(shape.scheme)).unwrap();
@@ -119,8 +126,7 @@ fn first_states(shape: Shape) -> Vec<NodeState> {
         topology.admit(&Applicant { address, label: None, bays: 1, drive_bytes: DRIVE_BYTES }).unwrap();
     }
     topology.layout.as_mut().unwrap().slots = SlotTable::even(SHARDS).unwrap();
-    let (authority, mut snapshot) =
-        (Authority::create(&cluster, START_SECONDS).unwrap(), Snapshot::default());
+    let (authority, mut snapshot) = (authority(cluster), Snapshot::default());
     for (name, content) in [
         (topology::DOCUMENT, topology.encode()),
         (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
