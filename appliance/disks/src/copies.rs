@@ -30,6 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Restored last, because its presence makes the directory count as configured.
 const IDENTITY_FILE: &str = "cluster";
 const MAP_FILE: &str = "cluster-map";
+/// Where the node runs. An empty file says that it may be a copy of another. Format: docs/formats/tier.md.
+pub const LOCATION_FILE: &str = "location";
 /// What a single node keeps outside its drives, beside the settings of the protocol servers.
 const FILES: [&str; 3] = [IDENTITY_FILE, MAP_FILE, cluster_key::ENVELOPE_FILE];
 
@@ -94,6 +96,10 @@ impl State {
             }
             for (id, _) in files.keys().filter_map(|name| storage::parse(name)) {
                 storage::create_directory(data, id)?;
+            }
+            // The drives may be copies, whose original still needs its objects.
+            if files.contains_key(settings::object_stores::TABLE) && !data.join(LOCATION_FILE).exists() {
+                durable::replace_secret(&data.join(LOCATION_FILE), &[])?;
             }
             let (identity, others): (Vec<_>, Vec<_>) =
                 files.iter().partition(|(name, _)| *name == IDENTITY_FILE);

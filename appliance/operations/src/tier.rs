@@ -1,6 +1,7 @@
 //! The administration of object stores and the object tier, on a single node or on a cluster's owner.
 
 pub mod location;
+mod marks;
 
 use admin::errors::{conflict, failed};
 use admin::{
@@ -66,6 +67,14 @@ fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
     }
 }
 
+/// Makes this server the only one that needs its objects.
+async fn adopt(files: &Frontend, table: &ObjectStoreTable) -> Result<(), ControlError> {
+    marks::adopt(files.tier().object_stores(), table).await?;
+    location::adopt().await?;
+    files.tier().reclaim_soon();
+    Ok(())
+}
+
 /// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
 async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
     let mut raised = Raised::default();
@@ -77,13 +86,17 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
             && files.tier().has_objects().await == Ok(false)
             && archive::has_archives(&files).await == Ok(false)
         {
-            drop(location::adopt().await);
+            drop(adopt(&files, &table).await);
         }
         apply(&files, &table, &mut opened.lock());
         let (report, mut now) = (files.tier().tier_report(), Raised::default());
         if location::is_copy() {
             let message = "this server has been copied or moved, so it deletes no tiered or archived objects: if the original is \
                            gone for good, run `plexus tier adopt`";
+            now.raise("tier_copy", "object tier".to_owned(), Severity::Warning, message.to_owned());
+        } else if table.has_rival() {
+            let message = "another copy of this server has used its object store, so it deletes no tiered objects: if the \
+                           other is gone for good, run `plexus tier adopt`";
             now.raise("tier_copy", "object tier".to_owned(), Severity::Warning, message.to_owned());
         }
         for ObjectStoreReport { name, problem, .. } in table.list(files.tier().object_stores()) {
@@ -124,6 +137,7 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
 /// Keeps the object stores of an owner other than the first equal to `table`, until the frontend is dropped.
 pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
+    marks::start(files, table.marks().clone());
     apply(files, &table, &mut opened);
     env::spawn(async move {
         loop {
@@ -174,6 +188,7 @@ impl TierAdmin {
             using: Default::default(),
             random,
         };
+        marks::start(files, this.table.marks().clone());
         this.apply();
         env::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
         this
@@ -285,7 +300,7 @@ impl TierHandler for TierAdmin {
         Ok(TierStatus {
             damaged_files,
             searching,
-            is_copy: location::is_copy(),
+            is_copy: location::is_copy() || self.table.has_rival(),
             filesystems,
             stores: self.stores(&report),
             damaged: report.damaged.into_iter().map(|(store, key)| DamagedObject { store, key }).collect(),
@@ -326,7 +341,7 @@ impl TierHandler for TierAdmin {
     }
 
     async fn tier_adopt(&self) -> Result<(), ControlError> {
-        location::adopt().await.map(|()| self.apply())
+        adopt(&self.files, &self.table).await.map(|()| self.apply())
     }
 
     async fn tier_jobs(&self) -> Result<TierJobs, ControlError> {

@@ -110,7 +110,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         addresses,
         config,
         mount_tokens,
-        object_stores: settings::object_stores::ObjectStoreTable::replicated(node.clone())?,
+        object_stores: settings::object_stores::ObjectStoreTable::replicated(node.clone(), node.cluster())?,
         node: node.clone(),
         random,
         heads: watch::Sender::new(None),

@@ -46,7 +46,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let listeners = Listeners::bind(&config).await?;
     let cluster = data_dir.cluster();
     let settings = Settings::read(&config, cluster, random.clone())?;
-    let object_stores = settings::object_stores::ObjectStoreTable::open(&config.data)?;
+    let object_stores = settings::object_stores::ObjectStoreTable::open(&config.data, cluster)?;
     if config.upgrade_automatic {
         data_dir.mark_upgraded()?;
     }

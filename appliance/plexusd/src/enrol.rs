@@ -251,7 +251,9 @@ impl Enroller {
         let tables = settings::HEAD_TABLES.into_iter().chain(settings::MANAGEMENT_TABLES);
         // Leaked, since the daemon is about to restart.
         let of_tenants = storage::tables_in(&self.config.data).into_iter().map(|name| &*name.leak());
-        let names = tables.chain([crypto::cluster_key::ENVELOPE_FILE]).chain(of_tenants);
+        let names = tables
+            .chain([crypto::cluster_key::ENVELOPE_FILE, settings::store_marks::TABLE])
+            .chain(of_tenants);
         let all: Vec<(&'static str, Bytes)> = names.filter_map(read).collect::<Result<_, _>>()?;
         storage::check_sizes(all.iter().map(|(name, content)| (*name, content.len())))?;
         Ok(all)

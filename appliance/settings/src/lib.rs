@@ -15,6 +15,7 @@ pub mod s3_keys;
 mod share_options;
 pub mod shares;
 pub mod snapshots;
+pub mod store_marks;
 pub mod table;
 pub mod table_file;
 pub mod tenants;

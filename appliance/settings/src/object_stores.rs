@@ -1,5 +1,6 @@
 //! The table of named object stores, which the whole cluster shares. Format: docs/formats/tier.md.
 
+use crate::store_marks::MarkTable;
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::errors::conflict;
@@ -103,17 +104,31 @@ pub fn merged(present: &str, backup: &str) -> Result<String, &'static str> {
 
 /// The stored table.
 #[derive(Clone)]
-pub struct ObjectStoreTable(Arc<Table<Row>>);
+pub struct ObjectStoreTable(Arc<Table<Row>>, MarkTable);
 
 impl ObjectStoreTable {
     /// The table of a single node.
-    pub fn open(data: &Path) -> Result<ObjectStoreTable, TableError> {
-        table_file::open(data, TABLE, Vec::new()).map(ObjectStoreTable)
+    pub fn open(data: &Path, cluster: [u8; 16]) -> Result<ObjectStoreTable, TableError> {
+        Ok(ObjectStoreTable(table_file::open(data, TABLE, Vec::new())?, MarkTable::open(data, cluster)))
     }
 
     /// The table of a cluster.
-    pub fn replicated(documents: Arc<dyn Documents>) -> Result<ObjectStoreTable, TableError> {
-        Table::replicated(documents, table_file::format(TABLE), Vec::new()).map(ObjectStoreTable)
+    pub fn replicated(
+        documents: Arc<dyn Documents>,
+        cluster: [u8; 16],
+    ) -> Result<ObjectStoreTable, TableError> {
+        let stores = Table::replicated(documents.clone(), table_file::format(TABLE), Vec::new())?;
+        Ok(ObjectStoreTable(stores, MarkTable::replicated(documents, cluster)?))
+    }
+
+    /// The marks in the stores.
+    pub fn marks(&self) -> &MarkTable {
+        &self.1
+    }
+
+    /// Whether a copy of this server has left marks in any of the stores since the last adoption.
+    pub fn has_rival(&self) -> bool {
+        self.0.rows().iter().any(|row| self.1.get(&row.name).has_rival)
     }
 
     /// Makes `stores` equal to the table, unless that still has the rows `opened`.

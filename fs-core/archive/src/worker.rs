@@ -37,9 +37,18 @@ impl Worker {
         let repository =
             &Repository::open_writable(&self.stores, &archive.place)?.for_job(&self.progress, retry_timeout);
         let writer = &Writer { files: &self.files, fs: self.fs, place: &archive.place, repository };
+        let clearance = self.stores.clearance(&archive.place.store);
         if self.is_copy {
             // Even a claim would shut the original out.
             return writer.check().await.and(require_original(self.is_copy));
+        }
+        if let Some(clearance) = clearance.filter(|it| !it.has_been_alone() && !self.stores.is_copy()) {
+            writer.check().await?;
+            if clearance.finds_running_copy().await {
+                let why = "another copy of this cluster is running, so this one leaves the archive as it is: stop one \
+                           of them";
+                return Err(ArchiveError::Conflict(why.to_owned()));
+            }
         }
         match job {
             Job::Upload(..) if self.files.snapshots().waits_for_key(self.fs).await => {
@@ -50,6 +59,7 @@ impl Worker {
                 // Uploads that follow each other without a pause must not fill the store. An error here comes
                 // back, with its alert, when there is nothing to upload.
                 if archive.needs_pruning
+                    && self.may_delete(archive)
                     && let Err(error) = self.prune(writer, archive).await
                 {
                     tracing::warn!(fs = self.fs.0, %error, "cannot delete unneeded objects of an archive");
@@ -97,9 +107,15 @@ impl Worker {
         Ok(false)
     }
 
+    fn may_delete(&self, archive: &Archive) -> bool {
+        // A known copy exchanges no marks, and gets here only with an archive that it has begun itself.
+        let clearance = self.stores.clearance(&archive.place.store).filter(|_| !self.stores.is_copy());
+        self.files.tier().may_free() && clearance.is_none_or(|it| it.request())
+    }
+
     async fn prune(&self, writer: &Writer<'_>, archive: &Archive) -> Result<()> {
         // The first check only saves claims while the pruning waits.
-        if self.has_dependent_restore(archive).await? {
+        if !self.may_delete(archive) || self.has_dependent_restore(archive).await? {
             return Err(FsError::Delay.into());
         }
         let (fenced, history) = writer.claim(false).await?;

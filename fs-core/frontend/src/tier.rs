@@ -253,8 +253,19 @@ impl<'a> Tier<'a> {
     pub fn keep_objects(self, keeps: bool) {
         if self.state.stores.is_copy() != keeps {
             self.state.stores.set_copy(keeps);
-            self.state.needs_reclaim.store(true, Ordering::Relaxed);
+            self.reclaim_soon();
         }
+    }
+
+    /// Has the objects looked through for those that can be deleted.
+    pub fn reclaim_soon(self) {
+        self.state.needs_reclaim.store(true, Ordering::Relaxed);
+    }
+
+    /// False while a recovery waits for its confirmation, since the metadata may lack references to objects.
+    #[must_use]
+    pub fn may_free(self) -> bool {
+        self.core.stripes.may_free()
     }
 
     pub(crate) async fn load_tier_policies(self) -> Result<(), FsError> {

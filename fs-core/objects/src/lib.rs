@@ -4,11 +4,13 @@
 
 #![forbid(unsafe_code)]
 
+mod clearance;
 mod error;
 mod settings;
 mod store;
 mod trust;
 
+pub use clearance::Clearance;
 pub use error::StoreError;
 pub use settings::{Provider, StoreSettings};
 pub use store::{FailureReport, Faults, Store, Stores};

@@ -1,6 +1,6 @@
 //! The requests that Plexus makes of a store, and the stores by name.
 
-use crate::StoreError;
+use crate::{Clearance, StoreError};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
@@ -286,11 +286,14 @@ impl Store {
     }
 }
 
+type Clearances = BTreeMap<String, Arc<Clearance>>;
+
 /// The configured stores by name. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Stores {
     all: Arc<RwLock<Option<BTreeMap<String, Store>>>>,
     is_copy: Arc<AtomicBool>,
+    clearances: Arc<Mutex<Option<Clearances>>>,
 }
 
 impl Stores {
@@ -319,6 +322,29 @@ impl Stores {
     #[must_use]
     pub fn is_copy(&self) -> bool {
         self.is_copy.load(Ordering::SeqCst)
+    }
+
+    /// Makes deletions depend on clearances. The caller does the checks for all [`Self::clearances`].
+    pub fn require_clearances(&self) {
+        self.clearances.lock().get_or_insert_default();
+    }
+
+    /// The clearance of a store, which counts as used from now on. `None` if none is required.
+    pub fn clearance(&self, name: &str) -> Option<Arc<Clearance>> {
+        Some(self.clearances.lock().as_mut()?.entry(name.to_owned()).or_default().clone())
+    }
+
+    /// Those of all stores that are used.
+    #[must_use]
+    pub fn clearances(&self) -> Clearances {
+        self.clearances.lock().clone().unwrap_or_default()
+    }
+
+    /// Whether another server may need the tiered objects in this store.
+    #[must_use]
+    pub fn is_shared(&self, name: &str) -> bool {
+        self.is_copy()
+            || self.clearances.lock().as_ref().and_then(|all| all.get(name)).is_some_and(|it| it.has_rival())
     }
 
     /// Replaces all stores. Requests in progress finish with the old settings.

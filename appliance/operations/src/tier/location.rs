@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-const FILE: &str = "location";
+const FILE: &str = disks::copies::LOCATION_FILE;
 /// An empty file that is never replaced, so that only a copy of it has another inode.
 const ANCHOR: &str = "location.anchor";
 const DOCUMENT: &str = "tier-copy";

@@ -141,7 +141,7 @@ impl Tier<'_> {
         }
         // Policies first: an object is begun only under one.
         let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
-        let keeps = self.state.stores.is_copy();
+        let keeps = self.state.stores.is_shared(name);
         let needs_store = |it: &Object| {
             it.store == name && it.state != ObjectState::Abandoned && !(keeps && it.state.is_retired())
         };
@@ -227,6 +227,8 @@ impl Tier<'_> {
     async fn reclaim_object(self, id: ObjectId, object: &Object, pass: &mut Pass) -> Result<(), TierError> {
         let tier = self.state;
         let failed = |error| TierError::Store(object.store.clone(), error);
+        // A store with any object is watched for copies of this server.
+        tier.stores.clearance(&object.store);
         if object.state == ObjectState::Uploading && tier.uploading.lock().contains(&id) {
             return Ok(());
         }
@@ -258,7 +260,7 @@ impl Tier<'_> {
             && self.core.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
         // In this order: a copy learns that it is one before it gets its stores.
         let store = tier.stores.get(&object.store);
-        let keeps = tier.stores.is_copy();
+        let keeps = tier.stores.is_shared(&object.store);
         // The store of an abandoned upload may have been removed, and so may that of a copy.
         let is_unreachable = matches!(store, Err(StoreError::Settings(_)))
             && (keeps || object.state == ObjectState::Abandoned);
@@ -271,6 +273,10 @@ impl Tier<'_> {
             return Ok(());
         }
         if !is_unreachable {
+            if tier.stores.clearance(&object.store).is_some_and(|it| !it.request() || it.has_rival()) {
+                tier.needs_reclaim.store(true, Ordering::Relaxed);
+                return Ok(());
+            }
             let key = layout::key(object);
             // A bucket that retains an object has no outage.
             let delete = |_| async move {
