@@ -13,6 +13,7 @@
 mod abandoned;
 mod access_times;
 mod answer;
+mod appends;
 mod caller;
 mod dispatch;
 mod entries;

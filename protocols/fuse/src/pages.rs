@@ -4,6 +4,7 @@
 //! last change is another one. Who writes through another door and sets the time back moves neither: only the change
 //! attribute tells, which the kernel does not know.
 
+use crate::appends::Appends;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -21,6 +22,7 @@ struct Known {
     opens: u64,
     /// Those of them that bypass the page cache.
     uncached: HashSet<OpenId>,
+    appends: Appends,
     /// Nothing before a folder is listed.
     heard: Option<Heard>,
 }
@@ -67,6 +69,7 @@ impl Pages {
         let known = open.entry(attr.file).or_default();
         known.opens += 1;
         known.heard = Some(Heard::of(attr));
+        known.appends.written_end = known.appends.written_end.min(attr.size);
     }
 
     /// Records whether an open bypasses the page cache.
@@ -79,11 +82,24 @@ impl Pages {
         }
     }
 
-    /// Call after a write(2). If it bypassed the page cache, drops the pages that other opens may have mapped.
-    pub(crate) async fn written(&self, file: FileId, open: OpenId) {
-        let is_outdated =
-            |known: &Known| known.uncached.contains(&open) && known.opens > known.uncached.len() as u64;
-        if self.open().get(&file).is_some_and(is_outdated) {
+    /// Calls `visit` with the appends to an open file, and the size that the kernel was given last.
+    pub(crate) fn with_appends<T>(
+        &self,
+        file: FileId,
+        visit: impl FnOnce(&mut Appends, u64) -> T,
+    ) -> Option<T> {
+        let mut open = self.open();
+        let known = open.get_mut(&file)?;
+        Some(visit(&mut known.appends, known.heard.as_ref().map_or(0, |heard| heard.size)))
+    }
+
+    /// Call after a write(2) up to `end`. If it bypassed the page cache, drops the pages that other opens may have mapped.
+    pub(crate) async fn written(&self, file: FileId, open: OpenId, end: u64) {
+        let is_outdated = |known: &mut Known| {
+            known.appends.written_end = known.appends.written_end.max(end);
+            known.uncached.contains(&open) && known.opens > known.uncached.len() as u64
+        };
+        if self.open().get_mut(&file).is_some_and(is_outdated) {
             Box::pin(self.invalidate(file)).await;
         }
     }
@@ -120,6 +136,7 @@ impl Pages {
     /// The kernel has set attributes, and takes these for what has come of it: without letting go of pages, although they may also
     /// tell of what others have changed before.
     pub(crate) fn set(&self, attr: &Attr) {
+        self.with_appends(attr.file, |appends, _| appends.written_end = attr.size);
         let mut open = self.open();
         if let Some(heard) = open.get_mut(&attr.file).and_then(|known| known.heard.as_mut()) {
             *heard = Heard { change: None, ..Heard::of(attr) };

@@ -1,16 +1,19 @@
 //! Requests about data.
 
+use crate::appends::Append;
 use crate::head::{Head, NOBODY};
 use crate::prefetch::{Key, Kind};
 use crate::wire::{NodeId, Reply, Request};
 use bytes::Bytes;
 use rustix::fs::OFlags;
-use types::Cred;
+use types::{Cred, FsError};
 use vfs::{Durability, OpenId, Read, Write, WriteOffset};
 
 // `fuse_write_in.write_flags`: the data are pages of a mapping; the write clears setuid and setgid bits.
 const WRITE_CACHE: u32 = 1 << 0;
 const WRITE_KILL_SUIDGID: u32 = 1 << 2;
+/// `OFlags::DSYNC` has the bits of `O_SYNC`.
+const O_DSYNC: OFlags = OFlags::from_bits_retain(0o10000);
 
 pub(crate) fn read(
     head: &Head,
@@ -71,10 +74,12 @@ pub(crate) fn write(
     let length = data.len() as u32;
     // The kernel's idea of the end may be old. Pages of a mapping have their place already.
     let appends = flags.contains(OFlags::APPEND) && how & WRITE_CACHE == 0;
+    let append = appends.then(|| Append::begin(head.pages.clone(), file, open, offset));
+    let end = offset.saturating_add(length.into());
     let offset = if appends { WriteOffset::End } else { WriteOffset::At(offset) };
     let durability = if flags.contains(OFlags::SYNC) {
         Durability::File
-    } else if flags.contains(OFlags::DSYNC) {
+    } else if flags.contains(O_DSYNC) {
         Durability::Data
     } else {
         Durability::Unstable
@@ -86,10 +91,16 @@ pub(crate) fn write(
         reply,
         |vfs| {
             Ok(async move {
+                if let Some(append) = &append
+                    && !append.turn().await
+                {
+                    return Err(FsError::Io);
+                }
                 vfs.write(&ctx, wanted).await?;
                 if how & WRITE_CACHE == 0 {
-                    pages.written(file, open).await;
+                    pages.written(file, open, end).await;
                 }
+                append.into_iter().for_each(Append::succeed);
                 Ok(())
             })
         },

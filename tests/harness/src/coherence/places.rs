@@ -57,7 +57,8 @@ impl How {
         match self {
             How::Pages | How::Unsynced => OFlags::empty(),
             How::Direct => OFlags::DIRECT,
-            How::Synced => OFlags::DSYNC,
+            // O_DSYNC; `OFlags::DSYNC` has the bits of O_SYNC.
+            How::Synced => OFlags::from_bits_retain(0o10000),
         }
     }
 }

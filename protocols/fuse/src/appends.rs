@@ -1,0 +1,93 @@
+//! Keeps the kernel's handling of asynchronous direct appends from changing data.
+//!
+//! The server puts each append at the file's true end, so the kernel's offset only says how large the kernel believes
+//! the file to be. Two things that the kernel does rely on that offset:
+//!
+//! - It sends all parts of a large write at once, and several threads receive them. Here they take turns by offset.
+//! - After a failure it truncates the file to that offset, which would remove the appends of other mounts.
+
+use crate::pages::Pages;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use types::FileId;
+use vfs::OpenId;
+
+/// How long a part at an unexpected offset waits for an earlier one to be received.
+const GAP_TIMEOUT: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The appends to one open file. All offsets are the kernel's.
+#[derive(Default)]
+pub(crate) struct Appends {
+    pending: Vec<u64>,
+    /// The lowest offset since none was pending.
+    first: u64,
+    /// The end of the last append, or of a later write beyond it.
+    pub(crate) written_end: u64,
+    /// The open of the last append, if that has failed.
+    failed: Option<OpenId>,
+}
+
+impl Appends {
+    /// Whether a truncate is the kernel's attempt to undo a failed append.
+    pub(crate) fn is_rollback(&mut self, open: OpenId, size: u64) -> bool {
+        self.failed.take() == Some(open) && size == self.first
+    }
+}
+
+/// An append in progress. It has failed if it is dropped before [`Self::succeed`].
+pub(crate) struct Append {
+    pages: Arc<Pages>,
+    file: FileId,
+    unfinished: Option<OpenId>,
+    offset: u64,
+}
+
+impl Append {
+    pub(crate) fn begin(pages: Arc<Pages>, file: FileId, open: OpenId, offset: u64) -> Append {
+        pages.with_appends(file, |appends, _| {
+            if appends.pending.is_empty() {
+                (appends.first, appends.failed) = (offset, None);
+            }
+            appends.first = appends.first.min(offset);
+            if offset < appends.written_end {
+                // Another client has truncated the file.
+                appends.written_end = 0;
+            }
+            appends.pending.push(offset);
+        });
+        Append { pages, file, unfinished: Some(open), offset }
+    }
+
+    /// Waits for the earlier parts of the same write. Returns false if one has failed.
+    pub(crate) async fn turn(&self) -> bool {
+        let mut deadline = Instant::now() + GAP_TIMEOUT;
+        loop {
+            let state = self.pages.with_appends(self.file, |appends, size| {
+                let is_next = appends.pending.iter().all(|other| *other >= self.offset);
+                (appends.failed.is_some(), is_next, self.offset <= size || self.offset == appends.written_end)
+            });
+            match state {
+                Some((true, ..)) => return false,
+                Some((_, false, _)) => deadline = Instant::now() + GAP_TIMEOUT,
+                Some((_, _, false)) if Instant::now() < deadline => {}
+                _ => return true,
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(crate) fn succeed(mut self) {
+        self.unfinished.take();
+    }
+}
+
+impl Drop for Append {
+    fn drop(&mut self) {
+        self.pages.with_appends(self.file, |appends, _| {
+            appends.pending.retain(|other| *other != self.offset);
+            appends.failed = appends.failed.or(self.unfinished);
+        });
+    }
+}
