@@ -50,7 +50,7 @@ impl Client<'_> {
                 // Vault warns when the token's maximum lifetime has shortened the lease.
                 let mut warnings =
                     reply["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
-                let obstacle = warnings.find(|warning| warning.contains("capped")).map(quoted);
+                let obstacle = warnings.find(|warning| warning.contains("TTL value is capped")).map(quoted);
                 Ok(TokenLease { left: seconds(&reply["auth"]["lease_duration"]), obstacle })
             }
             Err(why) => {

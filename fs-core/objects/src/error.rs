@@ -7,6 +7,8 @@ use std::time::Duration;
 const MESSAGE_CHARS_MAX: usize = 400;
 /// What `object_store` puts before a reply's status. It does not export the type that has the number.
 const LIBRARY_STATUS: &str = "Server returned non-2xx status code: ";
+/// The same for a deletion in Azure, which continues with `KEY: REASON (code: STATUS)`.
+const LIBRARY_BATCH: &str = "Bulk delete request failed for key ";
 
 const REPLY: &str = "the store answers ";
 const SILENT: &str = "no answer within ";
@@ -66,7 +68,13 @@ impl StoreError {
     /// Whether the store works, but an object lock or a retention policy forbids a deletion.
     #[must_use]
     pub fn is_retained(&self) -> bool {
-        self.mentions(&["object lock", "objectlock", "worm", "retention", "immutab"])
+        // A refusal may quote the names of buckets, keys and roles, which can contain the same words.
+        let reply = self.reply().unwrap_or_default().to_lowercase();
+        let words = reply.split_whitespace().map(|word| word.trim_end_matches([':', '.', ',']));
+        let plain: Vec<&str> =
+            words.filter(|word| word.bytes().all(|byte| byte.is_ascii_alphabetic())).collect();
+        let text = plain.join(" ");
+        ["object lock", "objectlock", "worm", "retention", "immutab"].iter().any(|word| text.contains(word))
     }
 }
 
@@ -84,6 +92,11 @@ fn describe_reply(reply: &str) -> String {
     REPLY.to_owned() + &parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
+fn describe_batch_reply(text: &str) -> Option<String> {
+    let (reason, status) = text.split_once(LIBRARY_BATCH)?.1.split_once(": ")?.1.rsplit_once(" (code: ")?;
+    Some(format!("{REPLY}{}: {reason}", status.trim_end_matches(')')))
+}
+
 impl From<object_store::Error> for StoreError {
     fn from(error: object_store::Error) -> StoreError {
         if matches!(error, object_store::Error::NotFound { .. }) {
@@ -97,12 +110,37 @@ impl From<object_store::Error> for StoreError {
             (_, Some(_)) if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") => {
                 "the store's certificate is not trusted: name it or its issuer with --ca-file".to_owned()
             }
+            (_, Some(_)) if cause.contains("UnsupportedCertVersion") => {
+                "the store's certificate is not of X.509 version 3: issue it again with a subjectAltName"
+                    .to_owned()
+            }
             (_, Some(error)) if error.is_timeout() => "the connection has timed out".to_owned(),
             (_, Some(error)) if error.is_connect() => format!("cannot connect: {cause}"),
             (_, Some(_)) => format!("the connection has failed: {cause}"),
-            _ => whole,
+            _ => describe_batch_reply(&whole).unwrap_or_else(|| whole.clone()),
         };
         let line = text.chars().map(|c| if c.is_control() { ' ' } else { c });
         StoreError::Failed(line.take(MESSAGE_CHARS_MAX).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_is_recognised_by_its_reason_and_not_by_a_name() {
+        let denied =
+            |why: &str| format!("{LIBRARY_STATUS}403 Forbidden: <Code>AccessDenied</Code><Message>{why}<");
+        for (text, is_retained) in [
+            (denied("Access Denied because object protected by object lock."), true),
+            (denied("arn:aws:iam::1:user/worm may not delete arn:aws:s3:::backup-immutable/a"), false),
+            (denied("no access to the bucket 'retention'"), false),
+            (format!("{LIBRARY_BATCH}a/b: The blob is immutable due to a policy. (code: 409)"), true),
+            (format!("{LIBRARY_BATCH}immutable: This request is not authorized. (code: 403)"), false),
+        ] {
+            let error = StoreError::from(object_store::Error::Generic { store: "test", source: text.into() });
+            assert_eq!(error.is_retained(), is_retained, "{error}");
+        }
     }
 }
