@@ -125,6 +125,54 @@ pub struct SetAlertSink {
     pub webhook: Option<WebhookSink>,
 }
 
+/// Changes to an alert sink. What is omitted keeps its value.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeAlertSink {
+    /// Less urgent alerts are not sent.
+    pub min_severity: Option<Severity>,
+    /// Makes it a mail sink.
+    pub mail: Option<ChangeMailSink>,
+    /// Makes it a webhook.
+    pub webhook: Option<ChangeWebhookSink>,
+}
+
+/// Changes to a mail sink. A new one needs `server`, `from` and `to`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeMailSink {
+    /// The SMTP server's name or address. Another server needs the password again.
+    pub server: Option<String>,
+    /// Its port.
+    pub port: Option<u16>,
+    /// How the connection is protected.
+    pub security: Option<MailSecurity>,
+    /// The login.
+    pub user: Option<String>,
+    /// Its password.
+    pub password: Option<Password>,
+    /// Removes the stored login.
+    #[serde(default)]
+    pub no_login: bool,
+    /// The sender's address.
+    pub from: Option<String>,
+    /// The addresses of all recipients.
+    pub to: Option<Vec<String>>,
+}
+
+/// Changes to a webhook. A new one needs `url`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeWebhookSink {
+    /// An `http` or `https` URL. Another server needs the token again.
+    pub url: Option<String>,
+    /// Sent as `Authorization: Bearer`.
+    pub token: Option<Password>,
+    /// Removes the stored token.
+    #[serde(default)]
+    pub no_token: bool,
+}
+
 /// One alert sink, without secrets.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct AlertSink {

@@ -162,7 +162,18 @@ impl ManagementHandler for Front {
     }
 
     async fn alert_sink_set(&self, request: admin::SetAlertSink) -> Result<(), ControlError> {
-        self.state.sinks.set(request).await
+        self.state.sinks.update(request.name.clone(), move |_| Ok(request.clone())).await
+    }
+
+    async fn alert_sink_change(
+        &self,
+        name: String,
+        request: admin::ChangeAlertSink,
+    ) -> Result<(), ControlError> {
+        self.state
+            .sinks
+            .update(name.clone(), move |old| crate::sink_changes::apply(name.clone(), old, request.clone()))
+            .await
     }
 
     async fn alert_sink_remove(&self, name: String) -> Result<(), ControlError> {

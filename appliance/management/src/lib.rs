@@ -23,6 +23,7 @@ mod passwords;
 mod peers;
 mod performance;
 mod quota_gauges;
+mod sink_changes;
 mod sinks;
 mod storage_gauges;
 mod tenant_capacity;

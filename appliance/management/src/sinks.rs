@@ -87,15 +87,21 @@ impl Sinks {
         self.table.rows().into_iter().map(report).collect()
     }
 
-    pub(super) async fn set(&self, sink: SetAlertSink) -> Result<(), ControlError> {
-        check(&sink)?;
-        let name = sink.name.clone();
+    /// Stores what `change` makes of the sink `name`, which need not exist.
+    pub(super) async fn update(
+        &self,
+        name: String,
+        change: impl Fn(Option<SetAlertSink>) -> Result<SetAlertSink, ControlError> + Send + 'static,
+    ) -> Result<(), ControlError> {
+        let wanted = name.clone();
         let store = move |rows: &mut Vec<SetAlertSink>| {
+            let sink = change(rows.iter().find(|row| row.name == wanted).cloned())?;
+            check(&sink)?;
             rows.retain(|row| row.name != sink.name);
             if rows.len() >= SINKS_MAX {
                 return Err(conflict(format!("the limit of {SINKS_MAX} alert sinks is reached")));
             }
-            rows.push(sink.clone());
+            rows.push(sink);
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(())
         };

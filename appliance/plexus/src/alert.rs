@@ -8,7 +8,8 @@ use crate::printable::printable;
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{
-    Alert, AlertSink, Client, MailSecurity, MailSink, Password, SetAlertSink, Severity, WebhookSink,
+    Alert, AlertSink, ChangeAlertSink, ChangeMailSink, ChangeWebhookSink, Client, MailSecurity, Password,
+    Severity,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use std::io;
@@ -26,24 +27,24 @@ pub(crate) enum AlertCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SinkCommand {
-    /// Send alerts by mail; replaces the sink of this name
+    /// Send alerts by mail; omitted options of an existing sink keep their values
     Mail {
         #[command(flatten)]
         sink: Sink,
         /// The SMTP server
         #[arg(long, value_name = "HOST")]
-        smtp: String,
+        smtp: Option<String>,
         /// Its port [default: 587, with tls 465, with none 25]
         #[arg(long, value_name = "N")]
         port: Option<u16>,
-        /// How the connection is protected
-        #[arg(long, default_value = "starttls")]
-        security: Security,
+        /// How the connection is protected [default: starttls]
+        #[arg(long)]
+        security: Option<Security>,
         /// The sender
         #[arg(long, value_name = "ADDRESS")]
-        from: String,
+        from: Option<String>,
         /// A recipient; may be repeated
-        #[arg(long, value_name = "ADDRESS", required = true)]
+        #[arg(long, value_name = "ADDRESS")]
         to: Vec<String>,
         /// The login at the SMTP server
         #[arg(long, value_name = "NAME", requires = "password_stdin")]
@@ -51,17 +52,23 @@ pub(crate) enum SinkCommand {
         /// Read its password from the first line of standard input
         #[arg(long, requires = "user")]
         password_stdin: bool,
+        /// Remove the login
+        #[arg(long, conflicts_with = "user")]
+        no_login: bool,
     },
-    /// Post alerts as JSON to a URL; replaces the sink of this name
+    /// Post alerts as JSON to a URL; omitted options of an existing sink keep their values
     Webhook {
         #[command(flatten)]
         sink: Sink,
         /// An http or https URL
         #[arg(long)]
-        url: String,
+        url: Option<String>,
         /// A file with a bearer token for it
         #[arg(long, value_name = "FILE")]
         bearer_file: Option<PathBuf>,
+        /// Remove the token
+        #[arg(long, conflicts_with = "bearer_file")]
+        no_bearer: bool,
     },
     /// List the sinks
     List,
@@ -84,6 +91,9 @@ pub(crate) struct Sink {
     /// Send only critical alerts
     #[arg(long)]
     critical_only: bool,
+    /// Send warnings too, as a new sink does
+    #[arg(long, conflicts_with = "critical_only")]
+    all_alerts: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
@@ -94,9 +104,10 @@ pub(crate) enum Security {
 }
 
 pub(crate) async fn run(command: AlertCommand, client: &Client, out: &Output) -> Result<ExitCode, Failure> {
-    let set = async |Sink { name, critical_only }, mail, webhook| {
-        let min_severity = if critical_only { Severity::Critical } else { Severity::Warning };
-        client.alert_sink_set(&SetAlertSink { name: name.clone(), min_severity, mail, webhook }).await?;
+    let set = async |Sink { name, critical_only, all_alerts }, mail, webhook| {
+        let min_severity =
+            if critical_only { Some(Severity::Critical) } else { all_alerts.then_some(Severity::Warning) };
+        client.alert_sink_change(&name, &ChangeAlertSink { min_severity, mail, webhook }).await?;
         Ok::<(), Failure>(
             out.done(&format!("set alert sink {name}; try it with `plexus alert sink test {name}`"))?,
         )
@@ -120,20 +131,26 @@ pub(crate) async fn run(command: AlertCommand, client: &Client, out: &Output) ->
             to,
             user,
             password_stdin,
+            no_login,
         }) => {
-            let security = match security {
+            let security = security.map(|security| match security {
                 Security::Starttls => MailSecurity::Starttls,
                 Security::Tls => MailSecurity::Tls,
                 Security::None => MailSecurity::None,
-            };
+            });
+            let to = (!to.is_empty()).then_some(to);
             let password = password_stdin.then(|| read_password(io::stdin().lock())).transpose()?;
-            set(sink, Some(MailSink { server: smtp, port, security, user, password, from, to }), None)
-                .await?;
+            set(
+                sink,
+                Some(ChangeMailSink { server: smtp, port, security, user, password, no_login, from, to }),
+                None,
+            )
+            .await?;
         }
-        AlertCommand::Sink(SinkCommand::Webhook { sink, url, bearer_file }) => {
+        AlertCommand::Sink(SinkCommand::Webhook { sink, url, bearer_file, no_bearer }) => {
             let token = bearer_file.map(|path| read_token(&path)).transpose()?;
-            set(sink, None, Some(WebhookSink { url, token: token.map(|it| Password(it.trim().to_owned())) }))
-                .await?;
+            let token = token.map(|it| Password(it.trim().to_owned()));
+            set(sink, None, Some(ChangeWebhookSink { url, token, no_token: no_bearer })).await?;
         }
         AlertCommand::Sink(SinkCommand::List) => out.report(&client.alert_sinks().await?, |all| {
             let row = |it: &AlertSink| {
