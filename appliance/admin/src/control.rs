@@ -439,6 +439,9 @@ crate::declare::operations! {
         alert_sinks() -> AlertSinks, GET "/v1/alert-sinks", Admin, CLUSTER;
         /// Adds an alert sink, or replaces the one of the same name.
         alert_sink_set(body request: SetAlertSink) -> (), PUT "/v1/alert-sinks", Admin, CLUSTER;
+        /// Changes the named settings of an alert sink, or adds it.
+        alert_sink_change(path name: String, body request: ChangeAlertSink) -> (),
+            PATCH "/v1/alert-sinks/{name}", Admin, CLUSTER;
         /// Removes an alert sink.
         alert_sink_remove(path name: String) -> (), DELETE "/v1/alert-sinks/{name}", Admin, CLUSTER;
         /// Sends a test message to an alert sink and returns the server's reply.
