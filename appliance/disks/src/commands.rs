@@ -8,16 +8,26 @@ use admin::{
 use async_trait::async_trait;
 use config::Size;
 use control::topology::BAYS_MAX;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
+
+/// The refusals of `drive add` and `drive replace`, which must come before a disk is erased.
+#[async_trait]
+pub trait DriveChecks: NodeHandler {
+    /// Fails if this node cannot take another drive.
+    async fn check_add(&self) -> Result<(), ControlError>;
+
+    /// Fails if the failed drive `id`, whose directory is `path`, must be kept.
+    async fn check_replace(&self, id: u32, path: &Path) -> Result<(), ControlError>;
+}
 
 /// Handles the disk operations of a node that has its drives.
 pub struct DiskAdmin(Arc<Node>);
 
 struct Node {
     storage: Arc<dyn StorageHandler>,
-    node: Arc<dyn NodeHandler>,
+    node: Arc<dyn DriveChecks>,
     data: PathBuf,
     /// The id of the drive in `drive-0`.
     first_drive: u32,
@@ -29,7 +39,7 @@ impl DiskAdmin {
     /// `storage` and `node` handle the drives that the disks become. `first_drive` is the id of the drive in `drive-0`.
     pub fn new(
         storage: Arc<dyn StorageHandler>,
-        node: Arc<dyn NodeHandler>,
+        node: Arc<dyn DriveChecks>,
         data: PathBuf,
         first_drive: u32,
     ) -> DiskAdmin {
@@ -42,6 +52,7 @@ impl Node {
         let _formatting = self.formatting.lock().await;
         // A node that cannot take a drive now must not erase a disk first.
         self.storage.drives().await?;
+        self.node.check_add().await?;
         let inventory = Inventory::take(Some(&self.data), false).await?;
         let chosen = inventory.choose(&[disk], erase.as_slice(), None)?;
         for Formatted { directory, drive_bytes, .. } in inventory.format(&chosen).await? {
@@ -75,7 +86,8 @@ impl Node {
             return Err(refusal(format!("{} is too small for a drive of {}", small.path, Size(size))));
         }
         let path = self.data.join(format!("drive-{number}"));
-        if path.exists() && !path.is_symlink() && std::fs::remove_dir(&path).is_err() {
+        let is_directory = path.exists() && !path.is_symlink();
+        if is_directory && !path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
             return Err(refusal(format!(
                 "{} is a directory with contents; unmount or remove it",
                 path.display()
@@ -85,6 +97,10 @@ impl Node {
         match self.storage.drive_fail(id).await {
             Err(error) if !error.message.contains("out of service already") => return Err(error),
             _ => {}
+        }
+        self.node.check_replace(id, &path).await?;
+        if is_directory {
+            std::fs::remove_dir(&path).map_err(|error| refusal(format!("{}: {error}", path.display())))?;
         }
         for disk in inventory.format(&chosen).await? {
             link(&self.data, number, &disk.uuid)

@@ -10,13 +10,15 @@ use admin::{
     NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
 };
 use async_trait::async_trait;
-use control::topology::{BAYS_MAX, NodeRecord, Topology};
-use disks::commands::DiskAdmin;
+use control::documents::Documents;
+use control::topology::outage::{Erasure, MAINTENANCE_DOCUMENT, Maintenance};
+use control::topology::{BAYS_MAX, NodeRecord, Topology, drive_number};
+use disks::commands::{DiskAdmin, DriveChecks};
 use env::Random;
 use heads::Heads;
 use node::cluster_node::ClusterNode;
 use serde::de::DeserializeOwned;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
@@ -81,6 +83,28 @@ impl Control for ClusterMember {
 struct NodeAdmin {
     parts: NodeParts,
     started: Instant,
+}
+
+#[async_trait]
+impl DriveChecks for NodeAdmin {
+    async fn check_add(&self) -> Result<(), ControlError> {
+        crate::layout::require_upgrade(self.parts.node.cluster_version())?;
+        self.parts.node.check_add_drive().map_err(control_error)?;
+        self.heads().await.map(drop)
+    }
+
+    async fn check_replace(&self, id: u32, path: &Path) -> Result<(), ControlError> {
+        let mut serving = self.drives().await?.drives;
+        serving.retain(|it| !matches!(it.state, admin::DriveState::Failed | admin::DriveState::Missing));
+        let topology = self.parts.node.topology();
+        let (Some(layout), Ok(old)) = (&topology.layout, topology.drive_numbered(id)) else { return Ok(()) };
+        let serves =
+            |other| !topology.has_failed(other) && serving.iter().any(|it| it.id == drive_number(other));
+        match Erasure::Replace.objection(&layout.map, old, false, serves) {
+            Some(why) if drive::directory::DriveIdentity::read(path).is_ok() => Err(disks::refusal(why)),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl NodeAdmin {
@@ -231,7 +255,7 @@ impl NodeHandler for NodeAdmin {
         let mut topology = self.parts.node.watch_topology();
         let is_in_map = |now: &Arc<Topology>| now.is(drive, cluster::DriveState::Up);
         drop(tokio::time::timeout(OWNER_TIMEOUT, topology.wait_for(is_in_map)).await);
-        let id = control::topology::drive_number(drive);
+        let id = drive_number(drive);
         let listed = self.drives().await?.drives.into_iter().find(|drive| drive.id == id);
         listed.ok_or_else(|| {
             ControlError::new(ErrorKind::Failed, format!("drive {id} was added, but is not listed"))

@@ -11,14 +11,14 @@ use admin::{
 };
 use async_trait::async_trait;
 use control::topology::drive_number;
-use disks::commands::DiskAdmin;
+use disks::commands::{DiskAdmin, DriveChecks};
 use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
 use heads::Heads;
 use node::bays::Bay;
 use node::drives::{DriveChangeError, DriveFault, DriveManager};
 use node::headrooms::Headrooms;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use types::ChunkId;
 use types::limits::BLOCK_BYTES;
@@ -114,6 +114,18 @@ async fn detached<T: Send + 'static>(
 
 fn not_a_cluster() -> ControlError {
     ControlError::new(ErrorKind::Conflict, "this is a single node; `plexus cluster create` starts a cluster")
+}
+
+#[async_trait]
+impl DriveChecks for Daemon {
+    async fn check_add(&self) -> Result<(), ControlError> {
+        require_upgrade(self.core.files.cluster_version())?;
+        self.drives.check_add().map_err(drive_error)
+    }
+
+    async fn check_replace(&self, id: u32, _: &Path) -> Result<(), ControlError> {
+        self.drives.check_replace(id).await.map_err(drive_error)
+    }
 }
 
 #[async_trait]

@@ -33,6 +33,23 @@ impl DriveManager {
         Ok(())
     }
 
+    /// Fails if there is no bay for another drive.
+    pub fn check_add(&self) -> Result<(), DriveChangeError> {
+        if self.current().layout.bays() >= BAYS_MAX {
+            return Err(DriveChangeError::Refused(format!(
+                "this node has had {BAYS_MAX} drives, which is the limit"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails if a failed drive may have the last copy of some chunks.
+    #[env::boxed]
+    pub async fn check_replace(&self, number: u32) -> Result<(), DriveChangeError> {
+        let drive = find(&self.current(), number)?.drive;
+        self.check_erasable(drive, Erasure::Replace).await
+    }
+
     /// Creates a drive in the directory `path`, and returns its number. If the drive there is draining, it stays.
     #[env::boxed]
     pub async fn add(&self, path: &Path, size: Option<u64>) -> Result<u32, DriveChangeError> {
@@ -48,11 +65,7 @@ impl DriveManager {
             self.install(next).await?;
             return Ok(bay.into());
         }
-        if number >= BAYS_MAX {
-            return Err(DriveChangeError::Refused(format!(
-                "this node has had {BAYS_MAX} drives, which is the limit"
-            )));
-        }
+        self.check_add()?;
         let id = DriveId(number.into());
         let bay = self.settings.add(number, id, path, size).await?;
         if let Ok(open) = &bay.open {
