@@ -168,7 +168,10 @@ class Outages(Repair):
         wait_for("space", lambda: "possible on the other" in first.plexus("explain", "failure", 4))
         time.sleep(3)
         self.assertRegex(conditions(status(first), 4), r"is in maintenance.* does not answer node \d$")
-        first.plexus("node", "maintenance", 4, "--end")
+        self.assertRegex(first.plexus("node", "list"), r"\n4 .* down,maintenance ")
+        self.assertIn("is not in maintenance", first.plexus("node", "maintenance", 3, "--end"))
+        self.assertIn("is no longer in maintenance", first.plexus("node", "maintenance", 4, "--end"))
+        self.assertNotIn("maintenance", first.plexus("node", "list"))
         settled(first, lambda now: "taken its place" in conditions(now, 4))
 
         nodes[3].start()

@@ -150,6 +150,9 @@ pub struct NodeReport {
     pub shards: u32,
     /// Whether it holds a replica of the metadata and votes in elections.
     pub voter: bool,
+    /// When its maintenance ends, in seconds since 1970; absent if it is not in maintenance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance_until: Option<i64>,
 }
 
 /// `plexus node list`.

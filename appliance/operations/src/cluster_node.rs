@@ -14,7 +14,7 @@ use control::documents::Documents;
 use control::topology::outage::{Erasure, MAINTENANCE_DOCUMENT, Maintenance};
 use control::topology::{BAYS_MAX, NodeRecord, Topology, drive_number};
 use disks::commands::{DiskAdmin, DriveChecks};
-use env::Random;
+use env::{Clock, Random};
 use heads::Heads;
 use node::cluster_node::ClusterNode;
 use serde::de::DeserializeOwned;
@@ -332,6 +332,9 @@ impl NodeHandler for NodeAdmin {
     async fn nodes(&self) -> Result<admin::Nodes, ControlError> {
         let node = &self.parts.node;
         let (topology, owner, shards) = (node.topology(), node.owner(), node.shards_by_node());
+        let maintenance =
+            node.get(MAINTENANCE_DOCUMENT).and_then(|it| control::snapshot::decode(&it.content).ok());
+        let (Maintenance(ends), now) = (maintenance.unwrap_or_default(), node.clock().now().seconds);
         let report = |member: &NodeRecord| NodeReport {
             id: member.id,
             address: member.address.ip().to_string(),
@@ -341,6 +344,7 @@ impl NodeHandler for NodeAdmin {
             owner: owner == Some(member.id),
             shards: shards.get(&member.id).copied().unwrap_or(0),
             voter: topology.voter_of(member.id).is_some(),
+            maintenance_until: ends.get(&member.id).copied().filter(|until| *until > now),
         };
         Ok(admin::Nodes { nodes: topology.members().map(report).collect() })
     }

@@ -330,6 +330,7 @@ impl NodeHandler for Daemon {
             owner: true,
             shards: control::cluster_map::SHARDS.into(),
             voter: true,
+            maintenance_until: None,
         };
         Ok(admin::Nodes { nodes: vec![only] })
     }

@@ -228,7 +228,8 @@ fn list(nodes: &Nodes) -> String {
         ];
         let roles: Vec<_> = roles.into_iter().filter_map(|(has, role)| has.then_some(role)).collect();
         let domain = node.domain.clone().unwrap_or_else(|| "-".to_owned());
-        [node.id.to_string(), endpoint(node), word(&node.state), domain, roles.join(",")]
+        let state = word(&node.state) + node.maintenance_until.map_or("", |_| ",maintenance");
+        [node.id.to_string(), endpoint(node), state, domain, roles.join(",")]
     };
     if has_several_owners {
         let with_shards = |node: &NodeReport| {
@@ -257,6 +258,7 @@ mod tests {
             owner: true,
             shards: 16,
             voter: true,
+            maintenance_until: None,
         };
         let other = NodeReport {
             id: 2,

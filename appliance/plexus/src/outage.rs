@@ -28,8 +28,11 @@ pub(crate) async fn maintenance(
 ) -> Result<(), Failure> {
     let MaintenanceOptions { id, seconds, force, end } = options;
     let Some(seconds) = seconds.filter(|_| !end) else {
+        let nodes = client.nodes().await?.nodes;
+        let has_begun = nodes.iter().any(|node| node.id == id && node.maintenance_until.is_some());
+        let state = if has_begun { "is no longer" } else { "is not" };
         client.node_maintenance_end(id).await?;
-        return Ok(out.done(&format!("node {id} is no longer in maintenance"))?);
+        return Ok(out.done(&format!("node {id} {state} in maintenance"))?);
     };
     let report = client.node_maintenance(id, &BeginMaintenance { seconds, force }).await?;
     Ok(out.report(&report, |report| {

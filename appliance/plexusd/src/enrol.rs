@@ -208,6 +208,7 @@ impl Enroller {
             owner: false,
             shards: 0,
             voter: false,
+            maintenance_until: None,
         }
     }
 

@@ -97,6 +97,7 @@ fn a_cluster_serves_once_its_last_node_has_joined() {
                 owner: id == owner,
                 shards: if id == owner { 16 } else { 0 },
                 voter: true,
+                maintenance_until: None,
             }
         });
         assert_eq!(cluster.node_list(node).unwrap(), expected.collect::<Vec<_>>());
