@@ -56,6 +56,16 @@ fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
+    if config.executors_poll && config.executors == 0 {
+        eprintln!("plexusd: executors.poll needs an executors.count of at least 1");
+        return ExitCode::from(USAGE);
+    }
+    if config.executors > 0
+        && let Err(error) = env::threads::processors_for(config.executors)
+    {
+        eprintln!("plexusd: cannot start {} executors (executors.count): {error}", config.executors);
+        return ExitCode::from(USAGE);
+    }
     if let Some(Command::Config) = arguments.command {
         print!("{}", config::describe(&config));
         return ExitCode::SUCCESS;
@@ -69,10 +79,6 @@ fn main() -> ExitCode {
         eprintln!("plexusd: cannot start threads: {error}");
         return ExitCode::FAILURE;
     }
-    if config.executors_poll && config.executors == 0 {
-        eprintln!("plexusd: executors.poll needs an executors.count of at least 1");
-        return ExitCode::from(USAGE);
-    }
     if config.fabric_transport == config::Transport::Tcp {
         tracing::warn!("fabric.transport has no effect any more; remove it from the configuration");
     }
@@ -81,10 +87,6 @@ fn main() -> ExitCode {
         count => env::threads::pinned_runtime(count, config.executors_poll),
     };
     let runtime = match runtime {
-        Err(error) if config.executors > 0 => {
-            eprintln!("plexusd: cannot start {} executors (executors.count): {error}", config.executors);
-            return ExitCode::from(USAGE);
-        }
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("plexusd: cannot start threads: {error}");

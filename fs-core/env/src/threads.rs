@@ -51,17 +51,26 @@ pub fn runtime(name: &str, workers_max: usize) -> io::Result<Runtime> {
     builder.thread_name(name).on_thread_start(unpin).enable_all().build()
 }
 
+/// The processors that this process may use, the last first.
+///
+/// # Errors
+/// If they are fewer than `count`.
+pub fn processors_for(count: usize) -> io::Result<Vec<usize>> {
+    let allowed = sched_getaffinity(None)?;
+    let processors: Vec<usize> = (0..CpuSet::MAX_CPU).rev().filter(|at| allowed.is_set(*at)).collect();
+    if count > processors.len() {
+        return Err(io::Error::other(format!("this process may use only {} processors", processors.len())));
+    }
+    Ok(processors)
+}
+
 /// Starts a runtime with `count` workers, each pinned to one of the last processors that the process may use.
 /// With `polls` they never sleep. Threads for blocking work are not pinned.
 ///
 /// # Errors
 /// There are fewer processors, or the system cannot start a thread.
 pub fn pinned_runtime(count: usize, polls: bool) -> io::Result<Runtime> {
-    let allowed = sched_getaffinity(None)?;
-    let processors: Vec<usize> = (0..CpuSet::MAX_CPU).rev().filter(|at| allowed.is_set(*at)).collect();
-    if count > processors.len() {
-        return Err(io::Error::other(format!("this process may use only {} processors", processors.len())));
-    }
+    let (allowed, processors) = (sched_getaffinity(None)?, processors_for(count)?);
     // Both must be read while the calling thread is not pinned.
     let _ = (ALLOWED.set(allowed), parallelism());
     let started = AtomicUsize::new(0);
