@@ -79,7 +79,7 @@ pub(crate) use remove::{remove_if, rmdir, unlink};
 pub(crate) use rename::rename;
 pub(crate) use retain::{retain, set_guard};
 pub(crate) use seek::seek;
-pub(crate) use setattr::setattr;
+pub(crate) use setattr::{apply_doubts_to_dirty_data, setattr};
 pub(crate) use stage::{stage, tmpfile};
 pub(crate) use statfs::{Counted, statfs};
 pub use statfs::{FilesystemUsage, Space};

@@ -2,12 +2,13 @@
 
 use super::may_use::may_use;
 use crate::Frontend;
-use crate::inode::active::Held;
+use crate::inode::active::{ActiveInode, Held};
 use crate::inode::overlay::lay_over;
 use crate::maintenance::Work;
 use crate::propose::unexpected;
+use map::OrderedMap;
 use namespace::queries::inode::changes_nothing;
-use namespace::{Action, Reply};
+use namespace::{Action, Command, Reply};
 use types::{Attr, Cred, FileId, Flags, FsError, RequestId, SetAttr, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
 
@@ -55,6 +56,33 @@ pub(super) async fn settle_doubts(fe: &Frontend, active: &Held) -> Result<(), Fs
         match Box::pin(first_answer(fe, &ctx, active.file, set.clone())).await {
             Ok(_) => drop(Box::pin(change(fe, &ctx, active, set, true, None)).await?),
             Err(FsError::NotDone) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Applies such truncations to the dirty data. A write-back would undo them for good if the daemon died before
+/// their retry. The caller holds `flushing`.
+pub(crate) async fn apply_doubts_to_dirty_data(fe: &Frontend, active: &ActiveInode) -> Result<(), FsError> {
+    let doubted = active.state.lock().doubted.clone();
+    for (request, set) in doubted {
+        let size = set.size;
+        let action = Action::SetAttr { ino: active.file.ino, set, may_write: true, if_ctime: None };
+        let command = Command {
+            request: Some(request),
+            ..Command::new(fe.clock.now(), Cred::root(), active.file.fs, action)
+        };
+        let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, &command)?);
+        match fe.unlocked(|| fe.query(first)).await {
+            Ok(Some(Ok(_))) => {
+                let mut state = active.state.lock();
+                if let Some(size) = size {
+                    fe.write_back().resize_dirty(&mut state, size);
+                }
+                state.dirty.written = None;
+            }
+            Ok(_) | Err(FsError::Stale) => {}
             Err(error) => return Err(error),
         }
     }

@@ -151,6 +151,10 @@ impl WriteBack<'_> {
 
     async fn flush_taken(self, active: &ActiveInode, inline_max: usize) -> Result<(), FsError> {
         let _notify = NotifyOnDrop(&self.state.ended);
+        if !active.state.lock().doubted.is_empty() {
+            let applied = Box::pin(crate::ops::apply_doubts_to_dirty_data(self.core, active)).await;
+            applied.inspect_err(|_| active.state.lock().queued = false)?;
+        }
         let Some(taken) = self.take_dirty(active) else { return Ok(()) };
         let result = self.write_dirty(active.file, &taken, inline_max).await;
         self.written_back(active, result)

@@ -108,6 +108,10 @@ impl WriteBack<'_> {
                 busy.push(active);
                 continue;
             };
+            if !active.state.lock().doubted.is_empty() {
+                busy.push(active);
+                continue;
+            }
             let Some(taken) = self.take_dirty(&active) else { continue };
             let is_cut = taken.dirty.bytes() == 0;
             let file = File { active, _alone: alone, taken };

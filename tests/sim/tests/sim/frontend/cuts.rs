@@ -116,3 +116,17 @@ async fn the_retry_of_a_truncate_with_an_unknown_outcome_keeps_later_writes() {
     cut.run(&real, &numbered()).await.unwrap();
     assert_eq!(read(&real, f, 0, 99).await, "new");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_back_does_not_undo_a_truncate_with_an_unknown_outcome() {
+    let weather = Weather::default();
+    let mut rig = Rig::in_weather(4096, &weather);
+    let (real, top) = rig.start().await;
+    let f = file(&real, top, "f").await;
+    write(&real, f, 0, b"old data").await.unwrap();
+    weather.set(Mishap::Reply, 100);
+    assert_eq!(cuts(top, f)[0].clone().run(&real, &numbered()).await.err(), Some(FsError::Uncertain));
+    weather.set(Mishap::Reply, 0);
+    commit(&real, f).await.unwrap();
+    assert_eq!(read(&real, f, 0, 99).await, "");
+}
