@@ -177,6 +177,7 @@ class LostMajority(RecoveryCase):
         for number in [4, 5]:
             self.daemon("", f"node-{number}", "64M").plexus("cluster", "join", survivor.plexus("cluster", "token").strip())
         wait_for("three voters", lambda: status(survivor).get("failures_left", {}).get("metadata") == 1)
+        self.assertEqual([it["id"] for it in members(survivor)], [3, 24, 25])
         store(self.fuse(survivor) / "new")
 
 

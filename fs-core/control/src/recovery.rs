@@ -2,7 +2,7 @@
 //!
 //! Format: docs/formats/cluster.md.
 
-use crate::topology::{Topology, TopologyError, Voter};
+use crate::topology::{NODES_MAX, NodeRecord, Topology, TopologyError, Voter};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -12,6 +12,8 @@ pub const DOCUMENT: &str = "recovery";
 pub const EPOCH_GAP: u32 = 1 << 20;
 /// Likewise for the revision of the documents.
 pub const REVISION_GAP: u64 = 1 << 40;
+/// Likewise for the nodes that have joined. A cluster has few ids for them.
+const NODE_GAP: u32 = 20;
 
 /// The last recovery of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,7 +36,7 @@ impl Recovery {
         voter == self.voter.id || voter >> 32 > u64::from(self.replacements)
     }
 
-    /// Removes the lost nodes with their drives, and all other voters.
+    /// Removes the lost nodes with their drives, and all other voters. Skips the ids of nodes that only they knew.
     pub fn apply(&self, topology: &mut Topology) -> Result<(), TopologyError> {
         let forming = || TopologyError::Conflict("the cluster is still forming".to_owned());
         let layout = topology.layout.as_mut().ok_or_else(forming)?;
@@ -49,6 +51,18 @@ impl Recovery {
                 }
             }
         }
+        // Ids are positions in this list. Some stay free for the nodes that replace the lost ones.
+        let known = topology.nodes.len() as u32;
+        topology.nodes.extend((known + 1..=(known + NODE_GAP).min(NODES_MAX - NODE_GAP)).map(|id| {
+            NodeRecord {
+                id,
+                address: (std::net::Ipv4Addr::UNSPECIFIED, 0).into(),
+                label: None,
+                removed: true,
+                drive_bytes: 0,
+                drives: Vec::new(),
+            }
+        }));
         Ok(layout.map.validate()?)
     }
 }

@@ -101,6 +101,17 @@ mod tests {
     }
 
     #[test]
+    fn projects_are_skipped_by_a_frozen_command_of_version_7() {
+        let (map, action) =
+            (&mut MemoryMap::default(), Action::Quota(crate::quotas::QuotaAction::SkipProjects));
+        assert!(encoded(action.clone()).ends_with(&[120, 7]));
+        assert_eq!(action.required_version(), crate::VERSION_7);
+        run(map, action);
+        let stored = map.get(&hex::decode("0000000000000000000096ffffffff").unwrap()).unwrap().unwrap();
+        assert_eq!(hex::encode(stored), "018080c08004");
+    }
+
+    #[test]
     fn ids_continue_above_the_gap_in_used_and_unused_slots_and_skipped_stripes_can_be_freed() {
         let map = &mut MemoryMap::default();
         let stripe = |slot, sequence| StripeId(InodeId::new(Slot(slot), sequence).0);

@@ -69,6 +69,8 @@ pub enum QuotaAction {
     },
     /// The check of all projects that follows a restore has ended.
     Verified,
+    /// Skips the project numbers that log entries may have given out which a recovery has lost.
+    SkipProjects,
 }
 
 /// A change that a command reports beside its reply, so that the server need not read the records again.
@@ -94,7 +96,7 @@ pub enum Note {
 impl QuotaAction {
     pub(crate) fn home(&self) -> Slot {
         match self {
-            QuotaAction::Enable { .. } | QuotaAction::Verified => Slot(0),
+            QuotaAction::Enable { .. } | QuotaAction::Verified | QuotaAction::SkipProjects => Slot(0),
             QuotaAction::Count { slot } => *slot,
             QuotaAction::Set { target, .. }
             | QuotaAction::Remove { target }
@@ -123,5 +125,6 @@ pub(crate) fn run(work: &mut Work<'_>, action: QuotaAction) -> Step<Reply> {
         QuotaAction::Exceeded { target, bytes, files } => catalog::exceeded(work, target, [bytes, files]),
         QuotaAction::Relabel { dir } => projects::relabel(work, dir),
         QuotaAction::Verified => catalog::verified(work),
+        QuotaAction::SkipProjects => catalog::skip_projects(work),
     }
 }

@@ -31,6 +31,7 @@ impl Action {
             Action::Relocate { moves, .. } if moves.iter().any(|it| it.seen == crate::Seen::Archived) => {
                 VERSION_5
             }
+            Action::Quota(crate::quotas::QuotaAction::SkipProjects) => VERSION_7,
             Action::Quota(_) => VERSION_3,
             Action::SkipIds { .. } => VERSION_6,
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {

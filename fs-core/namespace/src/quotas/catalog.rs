@@ -8,6 +8,8 @@ use types::{FsError, FsId, InodeId};
 
 /// Quotas take the projects above this one. Users may have given files low ones with `chattr -p`.
 const PROJECTS_FROM: u32 = 1 << 30;
+/// More directory quotas than are set while a voter is behind.
+const PROJECT_GAP: u32 = 1 << 20;
 
 pub(super) fn publish(work: &mut Work<'_>, state: State) {
     for key in keys::states(work.fs) {
@@ -69,6 +71,12 @@ pub(super) fn set(work: &mut Work<'_>, target: Target, limits: Limits, name: Str
     }
     keep(work, target, &quota);
     follow_parent(work, dir)
+}
+
+pub(super) fn skip_projects(work: &mut Work<'_>) -> Step<Reply> {
+    let Projects { last } = work.read().record(&keys::projects())?.unwrap_or_default();
+    work.put(&keys::projects(), &Projects { last: last.max(PROJECTS_FROM).saturating_add(PROJECT_GAP) });
+    Ok(Reply::Done)
 }
 
 pub(super) fn remove(work: &mut Work<'_>, target: Target) -> Step<Reply> {

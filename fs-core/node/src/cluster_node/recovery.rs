@@ -15,7 +15,8 @@ use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
 use control::topology::{self, Topology, node_of_drive};
 use env::Clock;
 use metadata::{LeaderShard, Locking, Member, ShardConfig, ShardProgress, Tenure};
-use namespace::{Command, VERSION_6};
+use namespace::quotas::QuotaAction;
+use namespace::{Action, Command, VERSION_6, VERSION_7};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -246,10 +247,15 @@ pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTabl
         shards.push((first, shard));
     }
     for (slot, shard) in shards {
-        let action = namespace::Action::SkipIds { slot, floor };
-        let command = Command::new(node.clock().now(), Cred::root(), FsId(0), action);
-        let reply = shard.submit(command.encode().map_err(|why| failed(&why))?, false).await?;
-        namespace::reply_of(&reply).map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
+        let mut actions = vec![Action::SkipIds { slot, floor }];
+        if slot.0 == 0 && node.cluster_version() >= VERSION_7 {
+            actions.push(Action::Quota(QuotaAction::SkipProjects));
+        }
+        for action in actions {
+            let command = Command::new(node.clock().now(), Cred::root(), FsId(0), action);
+            let reply = shard.submit(command.encode().map_err(|why| failed(&why))?, false).await?;
+            namespace::reply_of(&reply).map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
+        }
     }
     let path = node.directory.path.join(FILE);
     if path.exists() {

@@ -33,6 +33,7 @@ enums! {
         4 => Exceeded { target: Target, bytes: Option<i64>, files: Option<i64> },
         5 => Relabel { dir: InodeId },
         6 => Verified,
+        7 => SkipProjects,
     }
     Note {
         0 => Usage { slot: Slot, owner: Owner, before: Amount, after: Usage },
