@@ -77,12 +77,14 @@ pub fn follow(
     if !files.owners().is_first() {
         shared.answer_recalls();
         crate::tier::follow(files, stores);
+        env::spawn(crate::inconsistencies::watch(Arc::downgrade(files)));
     }
 }
 
 impl CoreAdmin {
     pub(crate) fn new(parts: CoreParts, storage: Arc<dyn Subject>) -> CoreAdmin {
         let CoreParts { files, shared, object_stores, rebuilt, random } = parts;
+        env::spawn(crate::inconsistencies::watch(Arc::downgrade(&files)));
         let snapshots = crate::snapshots::SnapshotAdmin::start(&files, &shared);
         CoreAdmin {
             archives: crate::archives::ArchiveAdmin::start(&files, &shared),

@@ -14,6 +14,7 @@ mod file_store;
 mod filesystems;
 mod forward;
 mod fsck;
+mod inconsistencies;
 mod layout;
 mod mount_tokens;
 mod owner;

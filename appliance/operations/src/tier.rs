@@ -43,7 +43,7 @@ pub(crate) struct TierAdmin {
 
 /// The alerts that this owner has raised, by kind and subject. They end with it.
 #[derive(Default)]
-struct Raised(BTreeSet<(&'static str, String)>);
+pub(crate) struct Raised(BTreeSet<(&'static str, String)>);
 
 impl Drop for Raised {
     fn drop(&mut self) {
@@ -52,7 +52,13 @@ impl Drop for Raised {
 }
 
 impl Raised {
-    fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
+    /// Ends the alerts that `now` lacks.
+    pub(crate) fn replace(&mut self, now: Raised) {
+        self.0.retain(|alert| !now.0.contains(alert));
+        *self = now;
+    }
+
+    pub(crate) fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
         alerts::raise(kind, &subject, severity, message);
         self.0.insert((kind, subject));
     }
@@ -129,8 +135,7 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
                 now.raise("tier_full", format!("filesystem {name}"), Severity::Warning, message);
             }
         }
-        raised.0.retain(|alert| !now.0.contains(alert));
-        raised = now;
+        raised.replace(now);
     }
 }
 

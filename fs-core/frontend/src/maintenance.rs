@@ -7,6 +7,7 @@ mod destage;
 mod encrypt;
 mod filesystem_removal;
 mod garbage;
+mod inconsistencies;
 mod leftovers;
 mod orphans;
 mod pace;
@@ -59,6 +60,7 @@ pub struct MaintenanceState {
     queue: mpsc::Sender<Work>,
     /// Whether widening has been stopped. It is locked while a stripe is widened.
     is_widening_stopped: tokio::sync::Mutex<bool>,
+    inconsistent: inconsistencies::Inconsistent,
     /// Whether stripes not yet committed are freed: a deliberate bug that tests inject.
     frees_early: bool,
 }

@@ -125,7 +125,7 @@ impl Frontend {
             FsError::Io
         })?;
         if matches!(outcome, Err(Failure::Fs(FsError::Io))) {
-            report_inconsistency(command);
+            report_inconsistency(self, command);
         }
         self.peers().note_changed_slots(&accounts);
         if notes.is_empty() || Box::pin(self.quotas().enter_notes(command.fs, &notes)).await.is_ok() {
@@ -230,14 +230,16 @@ impl Frontend {
     }
 }
 
-/// Logs a command that its shard has refused because the records that it read contradict each other.
-fn report_inconsistency(command: &Command) {
+/// Reports a command that its shard has refused because the records that it read contradict each other.
+fn report_inconsistency(frontend: &Frontend, command: &Command) {
     let files = match command.action {
         Action::Remove { seen: ino, .. } | Action::Drain { ino } | Action::DropOrphan { ino } => {
             vec![FileId { fs: command.fs, ino }]
         }
         _ => drained_by(&command.action, command.fs),
     };
+    // The root stands for a command that names no file.
+    frontend.maintenance().note_inconsistent(files.last().copied().unwrap_or(FileId::root(command.fs)));
     let inodes: Vec<u64> = files.iter().map(|file| file.ino.0).collect();
     let (fs, slot) = (command.fs.0, command.home().0);
     tracing::error!(fs, slot, ?inodes, "change refused: the metadata are inconsistent; run `plexus fsck`");

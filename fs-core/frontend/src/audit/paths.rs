@@ -19,7 +19,7 @@ const PATH_BYTES_MAX: usize = 4096;
 
 impl Audit<'_> {
     /// The path from the root. One in the directory of the protocol servers' own files begins with `system:`.
-    pub(super) async fn path_of(self, subject: &Subject) -> Option<Vec<u8>> {
+    pub(crate) async fn path_of(self, subject: &Subject) -> Option<Vec<u8>> {
         let (mut at, mut path) = match subject {
             Subject::File(file) => (*file, Vec::new()),
             Subject::Entry(dir, name) => (*dir, [b"/", name.as_bytes()].concat()),
