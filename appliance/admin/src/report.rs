@@ -496,13 +496,14 @@ impl ExportReport {
     /// Describes an export from the given source.
     #[must_use]
     pub fn new(export: &serve::Export, source: ExportSource) -> ExportReport {
+        let is_snapshot = export.filesystem.split('/').any(|part| part == ".snapshots");
         ExportReport {
             path: export.path.clone(),
             filesystem: export.filesystem.clone(),
             clients: export.clients.iter().map(ToString::to_string).collect(),
             squash: export.squash.to_string(),
             anonymous: export.anonymous.to_string(),
-            access: export.access.to_string(),
+            access: if is_snapshot { "ro".to_owned() } else { export.access.to_string() },
             ports: export.ports.to_string(),
             security: export.security.iter().map(ToString::to_string).collect(),
             source,
