@@ -13,11 +13,12 @@ import { Loaded, Table } from "../ui/table";
 function SinkFields() {
   return (
     <div className="columns">
-      <Input label="Name" name="name" hint="An existing name replaces that recipient." />
+      <Input label="Name" name="name" hint="For an existing name, empty fields keep their values." />
       <Select
         label="Send"
         name="severity"
         options={[
+          ["", "As before, or all alerts"],
           ["warning", "All alerts"],
           ["critical", "Critical alerts only"],
         ]}
@@ -26,16 +27,16 @@ function SinkFields() {
   );
 }
 
+const named = (values: Values) => ({ path: { name: values.text("name") } });
 const common = (values: Values) => ({
-  name: values.text("name"),
-  min_severity: values.text("severity") as "warning" | "critical",
+  min_severity: values.optional("severity") as "warning" | "critical" | undefined,
 });
 
 async function addMail(values: Values) {
   const server = {
     server: values.text("server"),
     port: values.optionalNumber("port"),
-    security: values.text("security") as "starttls" | "tls" | "none",
+    security: values.optional("security") as "starttls" | "tls" | "none" | undefined,
   };
   const mail = {
     ...server,
@@ -44,13 +45,13 @@ async function addMail(values: Values) {
     from: values.text("from"),
     to: values.list("to"),
   };
-  await call(api.PUT("/v1/alert-sinks", { body: { ...common(values), mail } }));
+  await call(api.PATCH("/v1/alert-sinks/{name}", { params: named(values), body: { ...common(values), mail } }));
   return "Saved. Use Test to check it.";
 }
 
 async function addWebhook(values: Values) {
   const webhook = { url: values.text("url"), token: values.optional("token") };
-  await call(api.PUT("/v1/alert-sinks", { body: { ...common(values), webhook } }));
+  await call(api.PATCH("/v1/alert-sinks/{name}", { params: named(values), body: { ...common(values), webhook } }));
   return "Saved. Use Test to check it.";
 }
 
@@ -90,6 +91,7 @@ function Sinks() {
             label="Encryption"
             name="security"
             options={[
+              ["", "As before, or STARTTLS"],
               ["starttls", "STARTTLS"],
               ["tls", "TLS"],
               ["none", "None"],

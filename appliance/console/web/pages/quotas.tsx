@@ -125,9 +125,18 @@ function State({ of }: { of: Quota }) {
   return <Badge tone={TONES[of.state]}>{text}</Badge>;
 }
 
-function add(values: Values) {
+async function add(values: Values) {
   const kind = KINDS.find((it) => it === values.text("kind")) ?? "directory";
-  return save({ kind, name: values.text("name"), filesystem: values.text("filesystem") }, values);
+  const target = { kind, name: values.text("name"), filesystem: values.text("filesystem") };
+  const params = { path: { name: target.filesystem } };
+  const { quotas } =
+    kind === "tenant"
+      ? await call(api.GET("/v1/tenant-quotas"))
+      : await call(api.GET("/v1/filesystems/{name}/quotas", { params }));
+  const name = target.name.split("/").filter(Boolean).join("/");
+  if (quotas.some((it) => it.kind === kind && (kind === "filesystem" || it.name === name)))
+    throw new Error(`There is a quota of ${describe(target)} already. Edit that one.`);
+  return save(target, values);
 }
 
 export function Quotas() {

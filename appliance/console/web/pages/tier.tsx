@@ -6,7 +6,7 @@ import { api, call, useGet, type Reply } from "../api/client";
 import { bytes, count, duration, NONE, sentence } from "../text/format";
 import { Card, Empty, Notice, Page } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
-import { FilesystemSelect, Input, Select, type Values } from "../ui/form";
+import { Check, FilesystemSelect, Input, Select, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
 
 type Status = Reply<"/v1/tier">;
@@ -41,12 +41,19 @@ function StoreFields() {
       </div>
       {provider !== "gcs" && <Input label={provider === "s3" ? "Access key" : "Storage account"} name="access_key" />}
       <Input label={SECRETS[provider]} name="secret" type="password" />
+      {provider === "s3" && (
+        <>
+          <Input label="Session token" name="session_token" type="password" optional hint="Of temporary credentials." />
+          <Check label="Virtual-hosted requests" name="virtual_hosted" />
+        </>
+      )}
+      <Check label="Read-only" name="read_only" hint="For restoring archives." />
     </>
   );
 }
 
 function Stores({ stores }: Status) {
-  async function add({ text, optional }: Values) {
+  async function add({ text, optional, flag }: Values) {
     const body = {
       name: text("name"),
       provider: text("provider") as Provider,
@@ -56,6 +63,9 @@ function Stores({ stores }: Status) {
       prefix: text("prefix"),
       access_key: text("access_key"),
       secret: text("secret"),
+      session_token: optional("session_token"),
+      virtual_hosted: flag("virtual_hosted"),
+      read_only: flag("read_only"),
     };
     await call(api.POST("/v1/object-stores", { body }));
     return `Added object store ${body.name}`;
@@ -80,7 +90,7 @@ function Stores({ stores }: Status) {
           ["Name", (it) => it.name, "name"],
           ["Server", (it) => it.endpoint ?? PROVIDERS.find(([provider]) => provider === it.provider)?.[1]],
           ["Bucket", (it) => (it.prefix ? `${it.bucket}/${it.prefix}` : it.bucket)],
-          ["State", (it) => it.problem ?? "OK", "wide"],
+          ["State", (it) => it.problem ?? (it.read_only ? "OK, read-only" : "OK"), "wide"],
         ]}
         actions={({ name }) => (
           <Remove
@@ -97,13 +107,14 @@ function Stores({ stores }: Status) {
 }
 
 function Policies({ filesystems, stores }: Status) {
-  async function set({ text, number, optionalNumber }: Values) {
+  async function set({ text, optionalNumber }: Values) {
     const [days, tebibytes] = [optionalNumber("days"), optionalNumber("capacity")];
+    const old = filesystems.find((it) => it.filesystem === text("filesystem"))?.policy;
     const body = {
       store: text("store"),
-      age_seconds: days === undefined ? undefined : days * 86400,
-      full_percent: number("full"),
-      capacity: tebibytes === undefined ? undefined : tebibytes * 2 ** 40,
+      age_seconds: days === undefined ? old?.age_seconds : days * 86400,
+      full_percent: optionalNumber("full") ?? old?.full_percent,
+      capacity: tebibytes === undefined ? old?.capacity : tebibytes * 2 ** 40,
     };
     const params = { path: { filesystem: text("filesystem") } };
     await call(api.PUT("/v1/tier/policies/{filesystem}", { params, body }));
@@ -111,6 +122,7 @@ function Policies({ filesystems, stores }: Status) {
   }
   const action = stores.length > 0 && (
     <Action label="Set a policy" icon={Plus} submit="Set" run={set}>
+      <p>If the filesystem has a policy, empty fields keep their values.</p>
       <div className="columns">
         <FilesystemSelect />
         <Select label="Object store" name="store" required options={stores.map(({ name }) => [name, name])} />
@@ -122,7 +134,8 @@ function Policies({ filesystems, stores }: Status) {
         type="number"
         min={10}
         max={99}
-        defaultValue={80}
+        optional
+        placeholder="80"
         hint="While the drives are this full, the coldest data move."
       />
       <Input label="Capacity in TiB" name="capacity" type="number" min={1} optional placeholder="1024" />
