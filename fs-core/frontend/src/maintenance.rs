@@ -78,6 +78,7 @@ impl MaintenanceState {
                 needs_scan,
                 queue,
                 is_widening_stopped,
+                inconsistent: Default::default(),
                 frees_early,
             },
             receiver,
