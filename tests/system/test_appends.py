@@ -1,6 +1,10 @@
 """O_APPEND from several FUSE mounts."""
 
+import ctypes
+import errno
 import os
+import platform
+import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -29,6 +33,18 @@ def append(top, letter):
             os.writev(log.fileno(), [line[:10], line[10:]])
 
 
+def write_asynchronously(descriptor, data):
+    """One request of Linux AIO. Returns the length, or the negative error number."""
+    setup, destroy, submit, events = {"x86_64": (206, 207, 209, 208), "aarch64": (0, 1, 2, 4)}[platform.machine()]
+    call, context, one = ctypes.CDLL(None).syscall, ctypes.c_ulong(), ctypes.c_long(1)
+    buffer, event = ctypes.create_string_buffer(data), ctypes.create_string_buffer(32)
+    request = ctypes.c_char_p(struct.pack("16xHhIQQ24x", 1, 0, descriptor, ctypes.addressof(buffer), len(data)))
+    assert call(setup, one, ctypes.byref(context)) == 0
+    assert call(submit, context, one, ctypes.byref(request)) == call(events, context, one, one, event, None) == 1
+    call(destroy, context)
+    return struct.unpack("16xq8x", event)[0]
+
+
 class Appends(Case):
     def test_the_records_of_several_mounts_stay_whole(self):
         daemon, letters = self.daemon(), [b"a", b"b", b"c"]
@@ -44,3 +60,37 @@ class Appends(Case):
         for flags in [0, os.O_APPEND]:
             path.write_bytes(b"old")
             self.assertEqual(subprocess.check_output([sys.executable, "-c", MAPPED, path, str(flags)]), b"oldnew")
+
+    def open_log(self, top, flags=0):
+        descriptor = os.open(top / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND | flags)
+        self.addCleanup(os.closerange, descriptor, descriptor + 1)
+        return descriptor
+
+    def test_the_parts_of_an_asynchronous_append_stay_in_order(self):
+        top, data = self.fuse(self.daemon()), os.urandom(6 << 20)
+        log = self.open_log(top, os.O_DIRECT)
+        for _ in range(8):
+            self.assertEqual(write_asynchronously(log, data), len(data))
+        self.assertTrue((top / "log").read_bytes() == data * 8)
+
+    def test_a_failed_asynchronous_append_keeps_those_of_other_mounts(self):
+        daemon = self.daemon()
+        daemon.plexus("quota", "set", "default", "--bytes", "256K")
+        tops = [self.fuse(daemon) for _ in range(2)]
+        failing, other = (self.open_log(top, os.O_DIRECT | os.O_SYNC) for top in tops)
+        os.write(other, b"kept")
+        self.assertIn(-write_asynchronously(failing, bytes(900_000)), [errno.EDQUOT, errno.ENOSPC])
+        self.assertEqual((tops[1] / "log").read_bytes(), b"kept")
+        os.ftruncate(failing, 0)
+        self.assertEqual((tops[1] / "log").read_bytes(), b"")
+
+    def test_an_append_with_o_dsync_is_durable(self):
+        daemon = self.daemon()
+        top = self.fuse(daemon)
+        os.write(self.open_log(top, os.O_DSYNC), b"record")
+        daemon.kill()
+        # The mount cannot resend the record to another directory.
+        daemon.data = daemon.data.rename(self.scratch / "moved")
+        subprocess.run(["umount", "-f", "-l", "-c", top], check=True)
+        daemon.start()
+        self.assertEqual(daemon.request("GET", "/v1/files/content?path=default/log").body, b"record")

@@ -85,7 +85,7 @@ class Integrity(ArchiveCase):
             self.upload(node, "default", name)
 
         def assert_shut_out(advice):
-            before = self.store.objects("cold")
+            before = {key: size for key, size in self.store.objects("cold").items() if not key.startswith("marks/")}
             node.plexus("snapshot", "create", "default", "friday")
             self.assertIn(advice, node.plexus("archive", "upload", "default@friday", status=1))
             self.assertIn(advice, node.plexus("archive", "delete", "default@monday", status=1))

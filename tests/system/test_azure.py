@@ -51,7 +51,7 @@ class Azure(TreeCase):
     def blobs(self):
         status, listing = self.container("GET", restype="container", comp="list")
         self.assertEqual(status, 200, listing)
-        return re.findall("<Name>(.*?)</Name>", listing)
+        return re.findall("<Name>(?!marks/)(.*?)</Name>", listing)
 
     def test_the_tier_and_an_archive(self):
         daemon = self.daemon()

@@ -135,6 +135,8 @@ class Executors(TreeCase):
         cases = {"executors.poll = true": "needs an executors.count", "executors.count = 1024": "may use only"}
         for number, (options, message) in enumerate(cases.items()):
             daemon = Daemon(self.scratch / str(number), options, "128M")
+            check = [daemon.programs / "plexusd", "--config", daemon.directory / "plexus.toml", "config"]
+            self.assertIn(message, subprocess.run(check, capture_output=True, text=True, check=False).stderr)
             daemon.spawn()
             self.addCleanup(daemon.kill)
             self.assertEqual(daemon.process.wait(), 2)

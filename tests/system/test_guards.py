@@ -5,7 +5,7 @@ import json
 import re
 import subprocess
 
-from harness import PROGRAMS, TIMEOUT_SECONDS, Case, bearer, free_port, wait_for
+from harness import PROGRAMS, TIMEOUT_SECONDS, Case, bearer, free_port, isolate_network, wait_for
 from test_tenants import Tenant, request_for, routes
 from test_tier import TierCase
 
@@ -13,6 +13,11 @@ from test_tier import TierCase
 SCHEDULE = ["--every", "36500d", "--keep", 3]
 SETTINGS = ["filesystems", "filesystems/home/snapshots", "filesystems/home/quotas", "tenants", "tenant-quotas", "encryption"]
 SETTINGS += ["exports", "shares", "users", "groups", "s3/keys", "administrators", "api-tokens", "kerberos"]
+SETTINGS += ["alert-sinks", "object-stores", "tier", "archives", "audits", "addresses", "nodes", "upgrade", "buckets", "directory"]
+# These act on the machine's own disks and network, so only tests in a virtual machine call them.
+OF_THE_MACHINE = re.compile("/v1/(disks|setup|network)")
+# Their bodies name a host or a path on the server.
+OUTWARD = re.compile("/v1/(alert-sinks|audits|cluster|nodes|drives|addresses|object-stores|key-servers|directory)")
 
 
 def settings(daemon):
@@ -30,18 +35,50 @@ def tenant_requests(document, texts):
                 yield operation["operationId"], verb, *request_for(path, operation, text, document, is_full)
 
 
+def all_requests(document):
+    """Requests for each change. They name only a closed port of the loopback address."""
+    nowhere = f"http://127.0.0.1:{free_port()}"
+    for (verb, path, operation), is_full in itertools.product(routes(document), [False, True]):
+        # Without options, this one would succeed and restart the daemon.
+        if verb != "GET" and not OF_THE_MACHINE.match(path) and (is_full or path != "/v1/cluster"):
+            target, body = request_for(path, operation, "home", document, is_full)
+            if OUTWARD.match(path):
+                body = request_for(path, operation, nowhere, document, is_full)[1]
+                body = body and body | {key: "home" for key in ["name", "filesystem"] if key in body}
+            yield operation["operationId"], verb, target, body
+
+
 class Commands(Case):
+    @classmethod
+    def setUpClass(cls):
+        isolate_network()
+
+    def test_a_sink_keeps_the_settings_that_are_not_named(self):
+        def change(options, status=0):
+            daemon.plexus("alert", "sink", *options.split(), status=status)
+            return json.loads((daemon.data / "alert-sinks").read_text().splitlines()[1])[0]
+
+        daemon, port = self.daemon(name="node-1"), free_port()
+        sink = change(f"mail ops --smtp 127.0.0.1 --port {port} --security tls --from a@x.test --to b@x.test --user u --password-stdin --critical-only")
+        sink["mail"]["to"] = ["c@x.test"]
+        self.assertEqual(change("mail ops --to c@x.test"), sink)
+        for refused in ["mail ops --smtp 127.0.0.2", "mail ops --security none", "webhook ops", "mail new"]:
+            self.assertEqual(change(refused, status=1), sink)
+        sink["mail"] |= {"user": None, "password": None}
+        self.assertEqual(change("mail ops --no-login --all-alerts"), sink | {"min_severity": "warning"})
+
     def test_a_refused_operation_changes_nothing(self):
         daemon = self.daemon()
         Tenant(daemon, "default").fill()
         before, refused = settings(daemon), set()
-        for name, *request in tenant_requests(daemon.get("/v1/openapi.json"), ["home"]):
+        for name, *request in all_requests(daemon.get("/v1/openapi.json")):
             status, after = daemon.request(*request).status, settings(daemon)
             if status != 200:
                 refused.add(name)
                 self.assertEqual(after, before, request)
             before = after
         self.assertLess({"filesystem_create", "filesystem_set_encoding", "export_set", "share_set", "quota_set"}, refused)
+        self.assertLess({"drive_add", "cluster_join", "object_store_add", "tier_policy_set", "alert_sink_set"}, refused)
 
     def test_a_refused_command_of_several_steps_takes_none(self):
         daemon = self.daemon()

@@ -119,7 +119,7 @@ class ObjectStores(OwnersCase):
         site.plexus("tier", "set", "data", "--store", "cold")
         self.assertGreater(self.json("tier", "release", "data")["moved_bytes"], DIRECTORIES * MIB)
         self.assertEqual(self.json("tier", "status", "data")["drive_bytes"], 0)
-        self.assertEqual(site.get("/v1/tier")["filesystems"][0]["objects"], len(store.objects("cold")))
+        self.assertEqual(site.get("/v1/tier")["filesystems"][0]["objects"], sum(it.startswith("tier/") for it in store.objects("cold")))
         for name in store.objects("cold"):
             self.assertNotIn(b"marked-and", store.s3.get_object(Bucket="cold", Key=name)["Body"].read())
         site.kill()

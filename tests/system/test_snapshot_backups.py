@@ -38,6 +38,7 @@ class Backups(Case):
 
         self.node.plexus("export", "set", "/backup", "--filesystem", "default@one")
         self.assertEqual(exports(), {"backup", "default"})
+        self.assertRegex(self.node.plexus("export", "list"), "/backup .* ro ")
         self.node.plexus("snapshot", "delete", "default", "one")
         self.assertEqual(exports(), {"default"})
 

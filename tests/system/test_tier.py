@@ -320,7 +320,8 @@ class Layout(TierCase):
             daemon.plexus(*change)
             if change[1] != "fail":
                 wait_for("the drives", is_settled)
-        wait_for("a scrub", lambda: any(verb == "HEAD" for verb, _, _ in self.store.requests[-3:]))
+        seen = len(self.store.requests)
+        wait_for("a scrub", lambda: any(verb == "HEAD" and "/tier/" in path for verb, path, _ in self.store.requests[seen:]))
         for key in ["cold", "hot"]:
             self.assert_same(s3.get_object(Bucket="archive", Key=key)["Body"].read(), data)
         daemon.plexus("fsck")

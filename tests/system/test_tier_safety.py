@@ -1,10 +1,12 @@
 """The object tier with lost and archived objects, over a slow link, and on a copy of the server."""
 
+import copy
 import re
+import signal
 import subprocess
 import time
 
-from harness import Owners, long_run, wait_for
+from harness import Daemon, Owners, long_run, wait_for
 from seaweed import ACCESS_KEY, SECRET, Proxy
 from test_tier import Site, TierCase, content
 
@@ -106,6 +108,77 @@ class Single(SafetyCase):
         wait_for("the files", lambda: set(re.findall("affected file: (.*)", daemon.plexus("tier", "status"))) == paths)
         archived.clear()
         self.assertEqual(site.job("fetch", "a")["moved_bytes"], len(DATA))
+
+
+class Identical(SafetyCase):
+    """Copies that their location does not give away."""
+
+    def setUp(self):
+        super().setUp()
+        self.original = self.site(name="node-original")
+        self.release(self.original, "file")
+        self.stored = self.objects()
+        wait_for("the first mark", lambda: any(key.endswith("-signal") for key in self.store.objects(self.bucket)))
+
+    def clone(self, pattern="*"):
+        """A site that is not started yet, with these files of the running original."""
+        source, site = self.original.daemon, copy.copy(self.original)
+        site.daemon = Daemon(self.scratch / "copy", "", "128M")
+        site.s3 = site.daemon.s3(site.key)
+        site.daemon.data.mkdir(mode=0o700)
+        source.process.send_signal(signal.SIGSTOP)
+        files = [it for it in source.data.glob(pattern) if it.name != "location" and not it.is_socket()]
+        subprocess.run(["cp", "-a", *files, site.daemon.data], check=True)
+        source.process.send_signal(signal.SIGCONT)
+        return site
+
+    def assert_deletes_nothing(self, site):
+        def counted():
+            return site.daemon.get("/v1/tier")["filesystems"][0]["objects"]
+
+        self.addCleanup(site.daemon.kill)
+        site.daemon.start()
+        wait_for("the object to be counted", counted)
+        site.delete("file")
+        wait_for("the object to be retired", lambda: not counted())
+        self.assertEqual(self.objects(), self.stored)
+        wait_for("the alert", lambda: "tier_copy" in site.daemon.alerts())
+
+    def test_a_clone_beside_its_original_deletes_nothing_and_leaves_the_archive_to_it(self):
+        daemon = self.original.daemon
+        daemon.plexus("archive", "set", "default", "--store", "cold")
+        daemon.plexus("snapshot", "create", "default", "one")
+        daemon.plexus("archive", "upload", "default@one")
+        daemon.plexus("snapshot", "delete", "default", "one")
+        clone = self.clone()
+        self.assert_deletes_nothing(clone)
+        wait_for("the refusal", lambda: "another copy" in (clone.daemon.get("/v1/archives")["archives"][0]["error"] or ""))
+        self.assertEqual(self.objects(), self.stored)
+        daemon.plexus("snapshot", "create", "default", "two")
+        daemon.plexus("archive", "upload", "default@two")
+        self.assert_same(self.original.get("file"), DATA)
+
+    def check_adoption(self, clone):
+        self.original.daemon.kill()
+        self.assert_deletes_nothing(clone)
+        clone.restart()
+        self.assertEqual((clone.daemon.get("/v1/tier")["is_copy"], self.objects()), (True, self.stored))
+        clone.daemon.plexus("tier", "adopt", "--yes")
+        wait_for("the deletion", lambda: not self.objects() and "tier_copy" not in clone.daemon.alerts())
+
+    @long_run("tier")
+    def test_a_rolled_back_server_waits_for_its_adoption(self):
+        clone, before = self.clone(), self.store.objects(self.bucket)
+        self.original.restart()
+        wait_for("a further mark", lambda: self.store.objects(self.bucket) != before)
+        self.check_adoption(clone)
+
+    @long_run("tier")
+    def test_a_recovery_from_drives_waits_for_its_adoption(self):
+        # A clean stop brings the drives' copies of the settings up to date.
+        self.original.daemon.process.terminate()
+        self.original.daemon.process.wait()
+        self.check_adoption(self.clone("drive-*"))
 
 
 @long_run("tier")
