@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -15,6 +15,8 @@ use vfs::OpenId;
 
 /// How long a part at an unexpected offset waits for an earlier one to be received.
 const GAP_TIMEOUT: Duration = Duration::from_millis(100);
+/// The kernel's truncate follows the failure at once. A later one is the program's own.
+const ROLLBACK_WINDOW: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The appends to one open file. All offsets are the kernel's.
@@ -25,14 +27,15 @@ pub(crate) struct Appends {
     first: u64,
     /// The end of the last append, or of a later write beyond it.
     pub(crate) written_end: u64,
-    /// The open of the last append, if that has failed.
-    failed: Option<OpenId>,
+    /// The open of the last append, if that has failed, and when its last part ended.
+    failed: Option<(OpenId, Instant)>,
 }
 
 impl Appends {
     /// Whether a truncate is the kernel's attempt to undo a failed append.
     pub(crate) fn is_rollback(&mut self, open: OpenId, size: u64) -> bool {
-        self.failed.take() == Some(open) && size == self.first
+        self.failed.take().is_some_and(|(failed, at)| failed == open && at.elapsed() < ROLLBACK_WINDOW)
+            && size == self.first
     }
 }
 
@@ -87,7 +90,7 @@ impl Drop for Append {
     fn drop(&mut self) {
         self.pages.with_appends(self.file, |appends, _| {
             appends.pending.retain(|other| *other != self.offset);
-            appends.failed = appends.failed.or(self.unfinished);
+            appends.failed = self.unfinished.map(|open| (open, Instant::now())).or(appends.failed);
         });
     }
 }
