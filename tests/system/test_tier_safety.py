@@ -118,7 +118,6 @@ class Identical(SafetyCase):
         self.original = self.site(name="node-original")
         self.release(self.original, "file")
         self.stored = self.objects()
-        wait_for("the first mark", lambda: any(key.endswith("-signal") for key in self.store.objects(self.bucket)))
 
     def clone(self, pattern="*"):
         """A site that is not started yet, with these files of the running original."""
@@ -168,6 +167,7 @@ class Identical(SafetyCase):
 
     @long_run("tier")
     def test_a_rolled_back_server_waits_for_its_adoption(self):
+        wait_for("the first mark", lambda: any(key.endswith("-signal") for key in self.store.objects(self.bucket)))
         clone, before = self.clone(), self.store.objects(self.bucket)
         self.original.restart()
         wait_for("a further mark", lambda: self.store.objects(self.bucket) != before)
