@@ -5,7 +5,15 @@ import json
 import re
 import subprocess
 
-from harness import PROGRAMS, TIMEOUT_SECONDS, Case, bearer, free_port, isolate_network, wait_for
+from harness import (
+    PROGRAMS,
+    TIMEOUT_SECONDS,
+    Case,
+    bearer,
+    free_port,
+    isolate_network,
+    wait_for,
+)
 from test_tenants import Tenant, request_for, routes
 from test_tier import TierCase
 
