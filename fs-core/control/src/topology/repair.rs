@@ -242,19 +242,32 @@ impl Topology {
         left
     }
 
+    fn can_stay(&self, voter: Voter, observed: &Observed) -> bool {
+        let node = self.members().find(|node| node.id == node_of_voter(voter.id));
+        node.is_some_and(|node| node.drives.contains(&voter.drive) && !observed.overdue.contains(&node.id))
+            && !self.has_failed(voter.drive)
+            && !observed.failed_voters.contains(&voter.id)
+    }
+
     fn move_voters(&mut self, observed: &Observed) {
         let Some(mut layout) = self.layout.clone() else { return };
         for at in 0..layout.voters.len() {
             let voter = layout.voters[at];
-            let node = self.members().find(|node| node.id == node_of_voter(voter.id));
-            let is_placed = node.is_some_and(|node| {
-                node.drives.contains(&voter.drive) && !observed.overdue.contains(&node.id)
-            });
-            if is_placed && !self.has_failed(voter.drive) && !observed.failed_voters.contains(&voter.id) {
+            if self.can_stay(voter, observed) {
                 continue;
             }
             let others = layout.voters.iter().filter(|other| other.id != voter.id);
             let taken: Vec<_> = others.map(|other| self.domain(node_of_voter(other.id))).collect();
+            // A retiring voter that is back takes the place of a successor that failed before it had caught up.
+            let is_back = |old: &&mut Voter| {
+                observed.current_voters.contains(&old.id)
+                    && self.can_stay(**old, observed)
+                    && !taken.contains(&self.domain(node_of_voter(old.id)))
+            };
+            if let Some(old) = layout.retiring.iter_mut().find(is_back) {
+                std::mem::swap(old, &mut layout.voters[at]);
+                continue;
+            }
             // A new voter would end its node's retiring one, which the shards may still need.
             let is_retiring = |node: u32| {
                 let mut retiring = layout.retiring.iter();

@@ -101,6 +101,16 @@ fn an_overdue_node_is_replaced_only_if_another_can_take_over() {
 }
 
 #[test]
+fn a_retiring_voter_stays_if_it_returns_and_its_successor_fails() {
+    let mut topology = formed(3, 1);
+    let founders = layout(&topology).voters.clone();
+    topology.repair(&observe(&topology, &[2]));
+    assert_eq!(voter_nodes(&topology), [1, 4, 3]);
+    topology.repair(&Observed { current_voters: [1, 2, 3].into(), ..observe(&topology, &[4]) });
+    assert_eq!(layout(&topology).voters, founders);
+}
+
+#[test]
 fn an_overdue_node_is_replaced_only_if_its_bytes_fit() {
     for (percent, is_replaced) in [(50, true), (80, false)] {
         let mut topology = formed(4, 0);
