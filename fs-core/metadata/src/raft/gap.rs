@@ -22,6 +22,8 @@ pub(crate) struct Gap {
     pub(super) bound: Option<Bound>,
     /// Since when a majority has answered without a new bound.
     pub(super) waiting_since: Option<Duration>,
+    /// It has given up on the absent voters, and its bound follows those that answer.
+    pub(super) has_settled: bool,
 }
 
 /// The most that the replica can have promised.
@@ -35,6 +37,12 @@ impl Gap {
     /// Whether a log that ends with `last` has all that this replica may have lost.
     pub(super) fn is_covered_by(&self, last: Option<Position>) -> bool {
         self.bound.is_some_and(|bound| last >= bound.last)
+    }
+
+    /// The bound that a survey shows to others. Voters that have settled would otherwise keep each other waiting for
+    /// entries that none of them has.
+    pub(super) fn shown_bound(&self) -> Option<Position> {
+        self.bound.filter(|_| !self.has_settled)?.last
     }
 
     /// Sets the bound, if `peers` include another member of every quorum that `own` was a part of.
@@ -51,9 +59,9 @@ impl Gap {
             // A leader has all committed entries. But a reverted replica would also follow a deposed one.
             || self.is_tail && self.leader.is_some_and(|leader| !is_unheard(leader));
         let has_majority = members.is_quorum(|id| id == own || !is_unheard(id));
-        let is_overdue =
+        self.has_settled |=
             self.is_tail && has_majority && now >= *self.waiting_since.get_or_insert(now) + TAIL_TIMEOUT;
-        if is_overdue || (suffice && self.bound.is_none()) {
+        if (self.has_settled && has_majority) || (suffice && self.bound.is_none()) {
             self.waiting_since = None;
             let last = peers.values().filter_map(|state| state.last).max();
             self.bound =
@@ -85,6 +93,22 @@ mod tests {
         assert!(is_bounded_after(TAIL_TIMEOUT, torn, 3, &[3]));
         assert!(!is_bounded_after(TAIL_TIMEOUT, torn, 3, &[]));
         assert!(!is_bounded_after(TAIL_TIMEOUT, Gap::default(), 3, &[3]));
+    }
+
+    #[test]
+    fn two_dropped_tails_give_up_the_entries_of_a_dead_voter() {
+        let members = Members { configs: vec![(1..=3).collect()], nodes: (1..=3).collect() };
+        let [short, long] = [5, 6].map(|index| Some(Position { term: 1, index }));
+        let state = |last| ShardState { shard: types::ShardId(0), term: 1, last, is_voter: true };
+        let mut gaps =
+            [Gap { is_tail: true, bound: Some(Bound { last: long, term: 1 }), ..Gap::default() }; 2];
+        for now in [Duration::ZERO, TAIL_TIMEOUT, TAIL_TIMEOUT] {
+            for (own, other) in [(0, 1), (1, 0)] {
+                let peers = [(other as u64 + 1, state(short.max(gaps[other].shown_bound())))].into();
+                gaps[own].learn(own as u64 + 1, &members, &peers, now);
+            }
+        }
+        assert!(gaps.iter().all(|gap| gap.is_covered_by(short)));
     }
 
     #[test]

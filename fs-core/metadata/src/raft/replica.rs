@@ -133,8 +133,8 @@ impl Replica {
 
     /// The state that a candidate must match to get this replica's vote.
     pub(crate) fn voting_state(&self) -> ShardState {
-        let (state, bound) = (self.state(), self.gap.lock().and_then(|gap| gap.bound));
-        ShardState { last: state.last.max(bound.and_then(|bound| bound.last)), ..state }
+        let (state, bound) = (self.state(), self.gap.lock().and_then(|gap| gap.shown_bound()));
+        ShardState { last: state.last.max(bound), ..state }
     }
 
     /// Whether the log may lack entries that this replica has acknowledged.
