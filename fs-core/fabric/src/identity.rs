@@ -67,7 +67,9 @@ pub fn key_fingerprint(certificate: &[u8]) -> Option<[u8; 32]> {
 pub(crate) fn node_of(certificate: &[u8]) -> Option<u32> {
     let certificate = CertificateDer::from(certificate);
     let parsed = webpki::EndEntityCert::try_from(&certificate).ok()?;
-    let name = parsed.valid_dns_names().next()?;
+    // TLS accepts any of several names, and the key would then be checked for another node.
+    let mut names = parsed.valid_dns_names();
+    let name = names.next().filter(|_| names.next().is_none())?;
     name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.parse().ok()
 }
 

@@ -47,12 +47,16 @@ pub(crate) async fn connect<Q: Query, A: Message>(
             connector.connect(name.clone(), stream).await
         };
         let stream = timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        if identity.is_some_and(|own| !certificate.is_some_and(|leaf| own.accepts_server(leaf))) {
+        let is_listed = |session: &rustls::ClientConnection| {
+            let certificate = session.peer_certificates().and_then(|chain| chain.first());
+            identity.as_ref().is_none_or(|own| certificate.is_some_and(|leaf| own.accepts_server(leaf)))
+        };
+        if !is_listed(stream.get_ref().1) {
             return Err(FabricError::Certificate(format!("the cluster does not list the key of {address}")));
         }
         let (from, to, pump) = channel();
-        if let Some(rdma) = over_rdma::connect(address, move |rdma| connector.connect(name, rdma)).await {
+        let rdma = over_rdma::connect(address, move |rdma| connector.connect(name, rdma)).await;
+        if let Some(rdma) = rdma.filter(|rdma| is_listed(rdma.get_ref().1)) {
             drop(stream);
             env::spawn(pump.run(rdma, process_epoch(), || true));
         } else {

@@ -30,8 +30,13 @@ impl Authority {
     }
 
     fn issue(&self, node: u32, expiry_year: i32) -> Credentials {
+        self.issue_for(&[node], expiry_year)
+    }
+
+    fn issue_for(&self, nodes: &[u32], expiry_year: i32) -> Credentials {
         let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new([fabric::node_name(node)]).unwrap();
+        let names: Vec<String> = nodes.iter().copied().map(fabric::node_name).collect();
+        let mut params = CertificateParams::new(names).unwrap();
         params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         let certificate = params.signed_by(&key, &*self.0).unwrap().der().to_vec();
         Credentials { authority: self.0.der().to_vec(), certificate, key: key.serialize_der() }
@@ -351,4 +356,9 @@ async fn the_server_rejects_a_client_certificate_of_another_authority() {
     let name = fabric::node_name(1).try_into().unwrap();
     let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap();
     stream.read_u8().await.unwrap_err();
+}
+
+#[test]
+fn a_certificate_for_several_nodes_is_that_of_none() {
+    assert!(Identity::new(&Authority::new().issue_for(&[1, 2], 3000)).is_err());
 }
