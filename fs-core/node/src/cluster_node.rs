@@ -7,6 +7,7 @@
 mod assignment;
 mod direct_io;
 mod documents;
+mod fitness;
 pub mod join;
 mod key_rotation;
 mod local;

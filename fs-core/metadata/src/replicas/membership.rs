@@ -85,8 +85,7 @@ pub(super) async fn set_voters(tenure: &Tenure, voters: &[u64]) -> Result<(), Me
         commit(tenure, anchor.clone(), &with(&[old, &goal])).await?;
     }
     if !goal.contains(&voter.id) {
-        *voter.successors.lock() = Some((tenure.term(0), goal));
-        voter.changed.notify_one();
+        tenure.hand_over(goal);
         tenure.ended().await;
         return Err(tenure_ended());
     }

@@ -233,6 +233,12 @@ impl Tenure {
         self.grant.end("its owner ended it");
     }
 
+    /// On the anchor's leader: ends the tenure soon, and asks another voter to lead, if possible one of `successors`.
+    pub fn hand_over(&self, successors: BTreeSet<u64>) {
+        *self.voter.successors.lock() = Some((self.term(0), successors));
+        self.voter.changed.notify_one();
+    }
+
     /// Waits until the tenure has ended.
     pub async fn ended(&self) {
         self.grant.end.wait().await;

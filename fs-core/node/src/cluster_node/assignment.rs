@@ -106,7 +106,7 @@ fn candidates(node: &ClusterNode, tenure: &Tenure) -> (Vec<u64>, usize) {
 }
 
 fn is_available(node: &ClusterNode, voter: u64) -> bool {
-    node.is_up(node_of_voter(voter)) && !node.exclusions.has(node_of_voter(voter))
+    super::fitness::is_fit(node, voter) && !node.exclusions.has(node_of_voter(voter))
 }
 
 /// The voters that are to be the owners of a tenure that begins, this one first.

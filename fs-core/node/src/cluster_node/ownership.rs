@@ -353,8 +353,9 @@ impl Ownership {
                 }
             }
         };
+        let fitness = super::fitness::watch(&self.node, &self.tenure, &self.terms.assignment);
         tokio::select! {
-            _ = async { tokio::join!(repair, self.follow_voters()) } => {}
+            _ = async { tokio::join!(repair, self.follow_voters(), fitness) } => {}
             why = assignment::until_outdated(&self.node, &self.tenure, &self.terms.assignment) => {
                 tracing::info!(why, "dividing the shards again");
                 prepare.await;

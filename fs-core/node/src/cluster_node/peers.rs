@@ -24,6 +24,8 @@ use types::Time;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A node that has not answered for so long is down.
 const SILENCE: Duration = Duration::from_secs(3);
+/// How often a heartbeat is padded.
+const PADDING_INTERVAL: Duration = Duration::from_secs(2);
 /// A slower reply says too little about the other's clock.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// A clock that is further from the median of all is corrected. A fail-over takes longer than twice this, so
@@ -52,6 +54,8 @@ pub(super) struct Peer {
 struct Seen {
     /// The last reply, or the start of this process, on the clock that stops while the process is paused.
     at: Instant,
+    /// The last reply to a padded heartbeat.
+    padded_at: Option<Instant>,
     /// `None` after a failed call.
     report: Option<Arc<NodeReport>>,
     /// Why the last call failed.
@@ -169,6 +173,14 @@ impl ClusterNode {
         self.headrooms.status().room.min(of_peers)
     }
 
+    /// The changes that the free metadata space of `node` allows; `None` if it is down.
+    pub(super) fn room_of(&self, node: u32) -> Option<Room> {
+        match node == self.id {
+            true => Some(self.headrooms.status().room),
+            false => ROOMS.get(usize::from(self.peer(node)?.report()?.room)).copied(),
+        }
+    }
+
     /// Exchanges documents with all nodes that are up, in both directions.
     #[env::boxed]
     pub async fn exchange_documents(&self) {
@@ -207,6 +219,7 @@ impl ClusterNode {
             control: Link::new(address, wire::CONTROL_SERVICE.to_owned(), wire::limits()),
             seen: Mutex::new(Seen {
                 at: awake::now(),
+                padded_at: None,
                 report: None,
                 error: String::new(),
                 clock_offset_us: None,
@@ -245,10 +258,12 @@ impl ClusterNode {
         let peer = self.peer(id)?;
         let heartbeat = Heartbeat { revision: *self.revision.borrow(), push, detailed };
         let (sent, link) = (Instant::now(), peer.clone());
+        let is_padded = self.cluster_version() >= namespace::VERSION_7
+            && peer.seen.lock().padded_at.is_none_or(|at| at.elapsed() >= PADDING_INTERVAL);
+        let padding = Bytes::from_static(if is_padded { wire::PADDING } else { &[] });
         // A task of its own, so that a slow handshake is not cancelled with the heartbeat.
-        let call = self
-            .runtime
-            .spawn_boxed(async move { link.heartbeats.call(heartbeat, Bytes::new(), None).await });
+        let call =
+            self.runtime.spawn_boxed(async move { link.heartbeats.call(heartbeat, padding, None).await });
         let mut reply = match awake::timeout_at(awake::now() + SILENCE, call).await {
             Ok(reply) => reply.unwrap_or(Err(FabricError::Closed)),
             Err(_) => Err(FabricError::TimedOut),
@@ -265,6 +280,9 @@ impl ClusterNode {
                 if round_trip < ROUND_TRIP_MAX {
                     let own_us = received_us - round_trip.as_micros() as i64 / 2;
                     seen.clock_offset_us = Some(clock_us.saturating_sub(own_us));
+                }
+                if is_padded {
+                    seen.padded_at = Some(Instant::now());
                 }
                 if seen.report.is_none() {
                     tracing::info!(node = id, "node is up");
@@ -346,13 +364,18 @@ pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
 struct Service(Arc<ClusterNode>);
 
 impl Handler<Heartbeat, HeartbeatReply> for Service {
-    async fn handle(&self, _: &fabric::Peer, heartbeat: Heartbeat, _: Bytes) -> (HeartbeatReply, Bytes) {
+    async fn handle(
+        &self,
+        _: &fabric::Peer,
+        heartbeat: Heartbeat,
+        padding: Bytes,
+    ) -> (HeartbeatReply, Bytes) {
         let node = &self.0;
         heartbeat.push.into_iter().for_each(|snapshot| node.install(snapshot));
         let report = if heartbeat.detailed { node.detailed_report().await } else { node.report() };
         let own = node.snapshot.read().clone();
         let newer = (own.revision > heartbeat.revision).then(|| Snapshot::clone(&own));
-        (HeartbeatReply { report, newer, clock_us: micros(SystemClock::new().now()) }, Bytes::new())
+        (HeartbeatReply { report, newer, clock_us: micros(SystemClock::new().now()) }, padding)
     }
 }
 

@@ -13,9 +13,18 @@ pub(super) const NODE_SERVICE: &str = "node/1";
 /// Changes of documents, served by the owner, or by the first node while the cluster is forming.
 pub(super) const CONTROL_SERVICE: &str = "control/1";
 
+/// The payload of some heartbeats and their replies, from cluster version 7. It is longer than a jumbo frame, so a
+/// node that only small packets reach counts as down.
+pub(super) const PADDING: &[u8] = &[0; 9216];
+
 /// A snapshot of all documents is the largest message.
 pub(super) fn limits() -> Limits {
-    Limits { meta_bytes: 8 << 20, payload_bytes: 0, connections: 4096, ..Limits::default() }
+    Limits {
+        meta_bytes: 8 << 20,
+        payload_bytes: PADDING.len() as u32,
+        connections: 4096,
+        ..Limits::default()
+    }
 }
 
 #[derive(Serialize, Deserialize)]
