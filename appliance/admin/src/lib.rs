@@ -37,6 +37,7 @@ mod operation;
 mod outage;
 mod permissions;
 mod quotas;
+mod ready;
 #[cfg(test)]
 mod reference_tests;
 mod report;
@@ -81,6 +82,7 @@ pub use operation::{Download, Operation};
 pub use outage::*;
 pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
 pub use quotas::*;
+pub use ready::ready_route;
 pub use report::*;
 pub use server::{AdminError, AdminListeners};
 pub use shares::*;

@@ -191,7 +191,9 @@ impl AdminListeners {
             (true, true) => routes,
             (api, _) => {
                 routes.layer(axum::middleware::from_fn(move |request: Request, next: Next| async move {
-                    if (request.uri().path() == "/metrics") != api {
+                    if request.uri().path() == crate::ready::PATH
+                        || (request.uri().path() == "/metrics") != api
+                    {
                         return next.run(request).await;
                     }
                     (StatusCode::NOT_FOUND, "this node's cluster.roles do not include that\n").into_response()

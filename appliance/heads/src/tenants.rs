@@ -90,6 +90,13 @@ impl TenantHeads {
         all
     }
 
+    /// Whether this node takes clients, and can serve them now.
+    pub async fn is_ready(&self) -> bool {
+        let heads = &self.default.heads;
+        let connected = vfs::Vfs::connected(&*heads.files);
+        heads.is_frontend && tokio::time::timeout(std::time::Duration::ZERO, connected).await.is_ok()
+    }
+
     /// The files of a tenant, if its servers have started.
     pub fn files_of(&self, tenant: &str) -> Option<Arc<vfs::Confined>> {
         Some(self.started(tenant)?.heads.files.clone())

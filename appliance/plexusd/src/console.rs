@@ -1,4 +1,4 @@
-//! Adds the web console and its file routes to the administration listeners.
+//! Adds the web console, its file routes and `/ready` to the administration listeners.
 
 use addresses::host::reachable;
 use admin::{Access, AdminListeners};
@@ -9,10 +9,18 @@ use std::sync::Arc;
 /// `servers` returns `None` while the daemon serves no files.
 pub(crate) fn add(
     listeners: AdminListeners,
-    servers: impl Fn() -> Option<Arc<TenantHeads>> + Send + Sync + 'static,
+    servers: impl Fn() -> Option<Arc<TenantHeads>> + Clone + Send + Sync + 'static,
 ) -> AdminListeners {
+    let of_probe = servers.clone();
+    let ready = admin::ready_route(move || {
+        let servers = of_probe();
+        async move {
+            let Some(servers) = servers else { return false };
+            servers.is_ready().await
+        }
+    });
     operations::add_file_routes(
-        listeners.with_routes(Access::Public, web_console::routes()),
+        listeners.with_routes(Access::Public, web_console::routes().merge(ready)),
         Box::new(servers),
     )
 }

@@ -46,6 +46,8 @@ macro_rules! implement {
                 tenant::DEFAULT
             }
 
+            async fn connected(&self) {}
+
             // Only the coherence layer grants delegations, and only a mount's client buffers writes.
             fn subscribe(&self, _: Subscription, _: CallbackHandler) {}
 

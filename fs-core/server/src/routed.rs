@@ -67,6 +67,8 @@ macro_rules! implement {
                 tenant::DEFAULT
             }
 
+            async fn connected(&self) {}
+
             fn subscribe(&self, _: Subscription, _: CallbackHandler) {}
 
             async fn delegate(&self, _: &Ctx, _: Delegate) -> Result<DelegationId, NotDelegated> {

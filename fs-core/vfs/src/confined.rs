@@ -170,6 +170,10 @@ macro_rules! implement {
                 self.tenancy.name
             }
 
+            async fn connected(&self) {
+                self.inner.connected().await;
+            }
+
             async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
                 self.inner.settle(file, open).await
             }

@@ -63,6 +63,9 @@ macro_rules! contract {
             /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
             fn tenant(&self) -> &'static str;
 
+            /// Returns when requests would be sent at once, without waiting for a connection to an owner.
+            async fn connected(&self);
+
             /// Calls `handler` with each callback of this subscription from now on, and takes its result as the
             /// head's answer. A file system that grants nothing of that kind sends none.
             fn subscribe(&self, subscription: Subscription, handler: CallbackHandler);

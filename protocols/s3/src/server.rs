@@ -29,6 +29,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use vfs::Vfs;
 
+/// How long a new request waits for a connection to the owner: longer than a fail-over, shorter than clients' timeouts.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Header lines of a request: 2 KiB of user metadata can have hundreds of entries.
 const HEADERS_MAX: usize = 1024;
 /// Bytes of the head of a request.
@@ -244,13 +247,15 @@ impl Server {
 
     async fn answer(self, request: Request<Incoming>, peer: Peer) -> Result<Response<Body>, Infallible> {
         let id = format!("{:016X}", self.head.random());
-        let asks = cors::Asked::of(&request);
+        let is_connected = tokio::time::timeout(OWNER_TIMEOUT, self.head.0.vfs.connected()).await.is_ok();
+        let asks = cors::Asked::of(&request).filter(|_| is_connected);
         let method = request.method().clone();
         let waits = request.headers().contains_key(http::header::EXPECT);
         let is_empty = request.body().is_end_stream();
         let mut response = match &asks {
             Some(asks) if method == Method::OPTIONS => cors::preflight(&self.head, asks, &request).await,
-            _ => self.pipeline.serve(request.map(Body::from), peer, &id).await,
+            _ if is_connected => self.pipeline.serve(request.map(Body::from), peer, &id).await,
+            _ => answers::said(s3s::s3_error!(ServiceUnavailable, "This server cannot reach its cluster.")),
         };
         if let Some(asks) = asks.filter(|_| method != Method::OPTIONS) {
             cors::decorate(&self.head, &asks, &method, &mut response).await;

@@ -238,6 +238,8 @@ impl Vfs for Model {
         tenant::DEFAULT
     }
 
+    async fn connected(&self) {}
+
     fn subscribe(&self, _: Subscription, _: CallbackHandler) {}
 
     async fn delegate(&self, _: &Ctx, _: Delegate) -> Result<DelegationId, NotDelegated> {

@@ -401,6 +401,10 @@ operations! {
         tenant::DEFAULT
     }
 
+    async fn connected(&self) {
+        drop(self.shared.present().await);
+    }
+
     fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
         if subscription == Subscription::CacheLeases {
             self.listen(move |what| handler(HeadCallback::Invalidate(what)).map(drop));

@@ -410,6 +410,8 @@ operations! {
         tenant::DEFAULT
     }
 
+    async fn connected(&self) {}
+
     fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
         // Cache leases go to mounts, whose callbacks travel with their sessions.
         if let Subscription::Delegations { recall_timeout } = subscription {
