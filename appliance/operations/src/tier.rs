@@ -1,6 +1,7 @@
 //! The administration of object stores and the object tier, on a single node or on a cluster's owner.
 
 pub mod location;
+mod marks;
 
 use admin::errors::{conflict, failed};
 use admin::{
@@ -42,7 +43,7 @@ pub(crate) struct TierAdmin {
 
 /// The alerts that this owner has raised, by kind and subject. They end with it.
 #[derive(Default)]
-struct Raised(BTreeSet<(&'static str, String)>);
+pub(crate) struct Raised(BTreeSet<(&'static str, String)>);
 
 impl Drop for Raised {
     fn drop(&mut self) {
@@ -51,7 +52,13 @@ impl Drop for Raised {
 }
 
 impl Raised {
-    fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
+    /// Ends the alerts that `now` lacks.
+    pub(crate) fn replace(&mut self, now: Raised) {
+        self.0.retain(|alert| !now.0.contains(alert));
+        *self = now;
+    }
+
+    pub(crate) fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
         alerts::raise(kind, &subject, severity, message);
         self.0.insert((kind, subject));
     }
@@ -66,6 +73,14 @@ fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
     }
 }
 
+/// Makes this server the only one that needs its objects.
+async fn adopt(files: &Frontend, table: &ObjectStoreTable) -> Result<(), ControlError> {
+    marks::adopt(files.tier().object_stores(), table).await?;
+    location::adopt().await?;
+    files.tier().reclaim_soon();
+    Ok(())
+}
+
 /// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
 async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
     let mut raised = Raised::default();
@@ -77,13 +92,17 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
             && files.tier().has_objects().await == Ok(false)
             && archive::has_archives(&files).await == Ok(false)
         {
-            drop(location::adopt().await);
+            drop(adopt(&files, &table).await);
         }
         apply(&files, &table, &mut opened.lock());
         let (report, mut now) = (files.tier().tier_report(), Raised::default());
         if location::is_copy() {
             let message = "this server has been copied or moved, so it deletes no tiered or archived objects: if the original is \
                            gone for good, run `plexus tier adopt`";
+            now.raise("tier_copy", "object tier".to_owned(), Severity::Warning, message.to_owned());
+        } else if table.has_rival() {
+            let message = "another copy of this server has used its object store, so it deletes no tiered objects: if the \
+                           other is gone for good, run `plexus tier adopt`";
             now.raise("tier_copy", "object tier".to_owned(), Severity::Warning, message.to_owned());
         }
         for ObjectStoreReport { name, problem, .. } in table.list(files.tier().object_stores()) {
@@ -116,14 +135,14 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
                 now.raise("tier_full", format!("filesystem {name}"), Severity::Warning, message);
             }
         }
-        raised.0.retain(|alert| !now.0.contains(alert));
-        raised = now;
+        raised.replace(now);
     }
 }
 
 /// Keeps the object stores of an owner other than the first equal to `table`, until the frontend is dropped.
 pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
+    marks::start(files, table.marks().clone());
     apply(files, &table, &mut opened);
     env::spawn(async move {
         loop {
@@ -174,6 +193,7 @@ impl TierAdmin {
             using: Default::default(),
             random,
         };
+        marks::start(files, this.table.marks().clone());
         this.apply();
         env::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
         this
@@ -285,7 +305,7 @@ impl TierHandler for TierAdmin {
         Ok(TierStatus {
             damaged_files,
             searching,
-            is_copy: location::is_copy(),
+            is_copy: location::is_copy() || self.table.has_rival(),
             filesystems,
             stores: self.stores(&report),
             damaged: report.damaged.into_iter().map(|(store, key)| DamagedObject { store, key }).collect(),
@@ -326,7 +346,7 @@ impl TierHandler for TierAdmin {
     }
 
     async fn tier_adopt(&self) -> Result<(), ControlError> {
-        location::adopt().await.map(|()| self.apply())
+        adopt(&self.files, &self.table).await.map(|()| self.apply())
     }
 
     async fn tier_jobs(&self) -> Result<TierJobs, ControlError> {
