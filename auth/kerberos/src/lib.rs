@@ -9,12 +9,14 @@ mod acceptor;
 mod cipher;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod key;
 mod keytab;
 mod mapping;
 mod messages;
 mod pac;
 
 pub use acceptor::{ACCEPTED, Context, Kerberos, REFUSED, Settings};
+pub use key::Key;
 pub use keytab::{ServiceKey, read_keytab};
 pub use mapping::{Client, Identity, Rule, Unidentified};
 pub use messages::Protection;

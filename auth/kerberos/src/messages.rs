@@ -1,6 +1,7 @@
 //! Signs and encrypts the messages of an established context (RFC 4121 section 4.2).
 //!
-//! The sequence numbers of received tokens are not checked: RPCSEC_GSS has its own, and SPNEGO sends one token.
+//! The sequence numbers of received tokens are not checked: RPCSEC_GSS has its own, SPNEGO sends one token, and
+//! the LDAP client checks them itself.
 
 use crate::cipher::{BLOCK, Cipher, Enctype, Mac};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,9 +19,11 @@ const ACCEPTOR_SIGN: u32 = 23;
 const INITIATOR_SEAL: u32 = 24;
 const INITIATOR_SIGN: u32 = 25;
 
-/// The server's side of a context. Any number of threads can use it at once.
+/// One side of a context. Any number of threads can use it at once.
 pub struct Protection {
     key: Vec<u8>,
+    /// [`SENT_BY_ACCEPTOR`] or 0.
+    side_flag: u8,
     /// [`ACCEPTOR_SUBKEY`] or 0.
     subkey_flag: u8,
     sequence: AtomicU64,
@@ -32,16 +35,30 @@ pub struct Protection {
 
 impl Protection {
     pub(crate) fn new(accepted: &gss::Accepted) -> Option<Protection> {
-        let key = &accepted.key;
-        let enctype = Enctype::of(accepted.enctype).filter(|enctype| enctype.key_bytes == key.len())?;
+        let gss::Accepted { enctype, key, is_acceptor_subkey, send_sequence, .. } = accepted;
+        Protection::of_side(true, *enctype, key, *is_acceptor_subkey, *send_sequence)
+    }
+
+    pub(crate) fn of_side(
+        is_acceptor: bool,
+        enctype: u32,
+        key: &[u8],
+        is_acceptor_subkey: bool,
+        sequence: u64,
+    ) -> Option<Protection> {
+        let enctype = Enctype::of(enctype).filter(|enctype| enctype.key_bytes == key.len())?;
+        let (acceptor, initiator) = ((ACCEPTOR_SIGN, ACCEPTOR_SEAL), (INITIATOR_SIGN, INITIATOR_SEAL));
+        let ((sign, seal), (verify, unseal)) =
+            if is_acceptor { (acceptor, initiator) } else { (initiator, acceptor) };
         Some(Protection {
-            key: key.clone(),
-            subkey_flag: if accepted.is_acceptor_subkey { ACCEPTOR_SUBKEY } else { 0 },
-            sequence: accepted.send_sequence.into(),
-            signing: enctype.checksum(key, ACCEPTOR_SIGN).ok()?,
-            verifying: enctype.checksum(key, INITIATOR_SIGN).ok()?,
-            sealing: enctype.cipher(key, ACCEPTOR_SEAL).ok()?,
-            unsealing: enctype.cipher(key, INITIATOR_SEAL).ok()?,
+            key: key.to_vec(),
+            side_flag: if is_acceptor { SENT_BY_ACCEPTOR } else { 0 },
+            subkey_flag: if is_acceptor_subkey { ACCEPTOR_SUBKEY } else { 0 },
+            sequence: sequence.into(),
+            signing: enctype.checksum(key, sign).ok()?,
+            verifying: enctype.checksum(key, verify).ok()?,
+            sealing: enctype.cipher(key, seal).ok()?,
+            unsealing: enctype.cipher(key, unseal).ok()?,
         })
     }
 
@@ -53,15 +70,16 @@ impl Protection {
 
     fn header(&self, kind: [u8; 2], flags: u8, filler: [u8; 5]) -> Vec<u8> {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-        [&kind[..], &[flags | SENT_BY_ACCEPTOR | self.subkey_flag], &filler, &sequence].concat()
+        [&kind[..], &[flags | self.side_flag | self.subkey_flag], &filler, &sequence].concat()
     }
 
-    /// The header and the rest of a client's token.
+    /// The header and the rest of a peer's token.
     fn split<'a>(&self, token: &'a [u8], kind: [u8; 2], flags: u8) -> Option<(&'a [u8; HEADER], &'a [u8])> {
         let known = SENT_BY_ACCEPTOR | ACCEPTOR_SUBKEY | flags;
-        token.split_first_chunk::<HEADER>().filter(|(header, _)| {
-            header[..2] == kind && header[2] & known == flags | self.subkey_flag && header[3] == 0xff
-        })
+        let expected = flags | self.subkey_flag | (self.side_flag ^ SENT_BY_ACCEPTOR);
+        token
+            .split_first_chunk::<HEADER>()
+            .filter(|(header, _)| header[..2] == kind && header[2] & known == expected && header[3] == 0xff)
     }
 
     /// The MIC token of the concatenation of `parts`.
@@ -72,7 +90,7 @@ impl Protection {
         [header, checksum].concat()
     }
 
-    /// Whether `token` is the client's MIC of `message`.
+    /// Whether `token` is the peer's MIC of `message`.
     #[must_use]
     pub fn verify(&self, message: &[u8], token: &[u8]) -> bool {
         self.split(token, MIC, 0)
@@ -92,7 +110,7 @@ impl Protection {
         self.sealing.encrypt(&mut token, HEADER).ok().map(|()| token)
     }
 
-    /// Decrypts the client's Wrap token. Returns a buffer and the offset at which the message begins in it.
+    /// Decrypts the peer's Wrap token. Returns a buffer and the offset at which the message begins in it.
     #[must_use]
     pub fn unseal(&self, token: &[u8]) -> Option<(Vec<u8>, usize)> {
         let (header, body) = self.split(token, WRAP, SEALED)?;
