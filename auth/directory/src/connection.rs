@@ -1,11 +1,15 @@
-//! One LDAP connection over TLS: binds, paged searches, and their entries.
+//! One LDAP connection: binds, paged searches, and their entries.
 
+use crate::servers::{Peer, Referrals, Server};
+use crate::transport::{self, Stream};
 use crate::{Error, Secret};
 use ldap3::adapters::{Adapter, EntriesOnly, PagedResults};
 use ldap3::asn1::StructureTag;
-use ldap3::{Ldap, LdapError, LdapResult, Scope};
+use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, LdapResult, Scope, StdStream};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::AbortHandle;
 use types::Sid;
 
 /// For one request, with all its pages.
@@ -13,6 +17,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Below the size limits that servers commonly have.
 const PAGE_ENTRIES: i32 = 100;
 const RESULT_BYTES_MAX: usize = 32 << 20;
+/// sizeLimitExceeded and adminLimitExceeded.
+const NEEDS_PAGES: [u32; 2] = [4, 11];
+const REFERRAL: u32 = 10;
 const NO_SUCH_OBJECT: u32 = 32;
 const INVALID_CREDENTIALS: u32 = 49;
 /// busy and unavailable.
@@ -25,6 +32,13 @@ pub(crate) struct Connection {
     pub(crate) url: String,
     pub(crate) host: String,
     pub(crate) address: IpAddr,
+    pub(crate) local_address: IpAddr,
+    pub(crate) server: Server,
+    /// Present if referrals are followed.
+    pub(crate) referrals: Option<Arc<Referrals>>,
+    /// OpenLDAP keeps the state of only one paged search for a connection.
+    paging: Arc<tokio::sync::Mutex<()>>,
+    driver: AbortHandle,
 }
 
 /// A search result. ldap3's own parser panics on a malformed one.
@@ -56,7 +70,7 @@ impl Entry {
         64 + self.dn.len() + attributes.sum::<usize>()
     }
 
-    fn values(&self, name: &str) -> &[Vec<u8>] {
+    pub(crate) fn values(&self, name: &str) -> &[Vec<u8>] {
         let found = self.attributes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
         found.map_or(&[], |(_, values)| values)
     }
@@ -88,7 +102,36 @@ pub(crate) fn equals(attribute: &str, value: &str) -> String {
     format!("({attribute}={})", ldap3::ldap_escape(value))
 }
 
+/// Whether the entry `dn` is `base` or lies below it.
+pub(crate) fn is_below(dn: &str, base: &str) -> bool {
+    let normal = |dn: &str| format!(",{}", dn.to_lowercase().replace(", ", ","));
+    normal(dn).strip_suffix(normal(base).as_str()).is_some_and(|rest| !rest.ends_with('\\'))
+}
+
 impl Connection {
+    /// Speaks LDAP on a stream that TLS or Kerberos protects.
+    pub(crate) async fn new(stream: Stream, peer: Peer) -> Result<Connection, Error> {
+        let Peer { server, address, local_address, .. } = peer;
+        let (url, host) = (server.url(), server.host.clone());
+        let socket =
+            transport::relay(stream).map_err(|error| Error::Unreachable(format!("{url}: {error}")))?;
+        let settings = LdapConnSettings::new().set_std_stream(StdStream::Unix(socket));
+        let opened = LdapConnAsync::with_settings(settings, "ldapi://relay").await;
+        let (driver, ldap) = opened.map_err(|error| Error::Unreachable(format!("{url}: {error}")))?;
+        let driver = env::spawn(driver.drive()).abort_handle();
+        Ok(Connection {
+            ldap,
+            url,
+            host,
+            address,
+            local_address,
+            server,
+            referrals: None,
+            paging: Arc::default(),
+            driver,
+        })
+    }
+
     /// Bounds the time of a request, and classifies its failure.
     pub(crate) async fn request(
         &self,
@@ -98,7 +141,11 @@ impl Connection {
         let failed = |why: &dyn std::fmt::Display| format!("{}: cannot {what}: {why}", self.url);
         let result = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
             Ok(result) => result.map_err(|error| Error::Unreachable(failed(&error)))?,
-            Err(_) => return Err(Error::Unreachable(failed(&"timed out"))),
+            Err(_) => {
+                // The other requests then fail at once, instead of each waiting for a silent server.
+                self.driver.abort();
+                return Err(Error::Unreachable(failed(&"timed out")));
+            }
         };
         let detail = || result.to_string().replace(char::is_control, "");
         match result.rc {
@@ -107,6 +154,7 @@ impl Connection {
                 let why = format!("wrong name or password, or the account is disabled ({})", detail());
                 Err(Error::Credentials(failed(&why)))
             }
+            REFERRAL => Err(Error::Refused(failed(&format!("the server refers to {:?}", result.refs)))),
             code if TRY_ELSEWHERE.contains(&code) => Err(Error::Unreachable(failed(&detail()))),
             _ => Err(Error::Refused(failed(&detail()))),
         }
@@ -120,7 +168,7 @@ impl Connection {
         self.request(&format!("bind as {name}"), self.ldap.clone().simple_bind(name, password)).await
     }
 
-    /// The entries below `base`. Referrals are not followed.
+    /// The entries below `base`.
     pub(crate) async fn search(
         &self,
         base: &str,
@@ -143,32 +191,59 @@ impl Connection {
         attributes: &[&str],
     ) -> Result<Vec<Entry>, Error> {
         let attributes: Vec<String> = attributes.iter().map(|name| (*name).to_owned()).collect();
-        let mut entries = Vec::new();
-        let search = async {
-            let mut adapters: Vec<Box<dyn Adapter<'static, String, Vec<String>>>> =
-                vec![Box::new(EntriesOnly::new())];
-            if scope != Scope::Base {
-                adapters.push(Box::new(PagedResults::new(PAGE_ENTRIES)));
-            }
-            let mut ldap = self.ldap.clone();
-            let mut stream = ldap.streaming_search_with(adapters, base, scope, filter, attributes).await?;
-            let mut bytes = 0;
-            while let Some(entry) = stream.next().await? {
-                let entry =
-                    Entry::parse(entry.0).ok_or_else(|| std::io::Error::other("a malformed entry"))?;
-                bytes += entry.bytes();
-                if bytes > RESULT_BYTES_MAX {
-                    return Err(std::io::Error::other("too many entries").into());
-                }
-                entries.push(entry);
-            }
-            let mut result = stream.finish().await;
-            if result.rc == NO_SUCH_OBJECT && scope == Scope::Base {
-                result.rc = 0;
-            }
-            Ok(result)
-        };
-        self.request(&format!("search {base:?}"), search).await?;
+        let (mut entries, urls) = self.find_here(base, scope, filter, &attributes).await?;
+        if let Some(referrals) = &self.referrals {
+            entries.extend(referrals.search(&urls, base, scope, filter, &attributes).await?);
+        }
         Ok(entries)
+    }
+
+    /// The entries that this server has, and its referrals. Only a search that exceeds the server's limit is paged, so
+    /// that the others run concurrently.
+    pub(crate) async fn find_here(
+        &self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attributes: &[String],
+    ) -> Result<(Vec<Entry>, Vec<String>), Error> {
+        let mut turn = None;
+        loop {
+            let (mut entries, mut urls, mut needs_pages) = (Vec::new(), Vec::new(), false);
+            let is_paged = turn.is_some();
+            let search = async {
+                let mut adapters: Vec<Box<dyn Adapter<'static, String, Vec<String>>>> =
+                    vec![Box::new(EntriesOnly::new())];
+                if is_paged {
+                    adapters.push(Box::new(PagedResults::new(PAGE_ENTRIES)));
+                }
+                let mut ldap = self.ldap.clone();
+                let mut stream =
+                    ldap.streaming_search_with(adapters, base, scope, filter, attributes.to_vec()).await?;
+                let mut bytes = 0;
+                while let Some(entry) = stream.next().await? {
+                    let entry =
+                        Entry::parse(entry.0).ok_or_else(|| std::io::Error::other("a malformed entry"))?;
+                    bytes += entry.bytes();
+                    if bytes > RESULT_BYTES_MAX {
+                        return Err(std::io::Error::other("too many entries").into());
+                    }
+                    entries.push(entry);
+                }
+                let mut result = stream.finish().await;
+                needs_pages = !is_paged && NEEDS_PAGES.contains(&result.rc);
+                let is_absent = result.rc == NO_SUCH_OBJECT && scope == Scope::Base;
+                if needs_pages || is_absent || (result.rc == REFERRAL && self.referrals.is_some()) {
+                    result.rc = 0;
+                }
+                urls.extend_from_slice(&result.refs);
+                Ok(result)
+            };
+            self.request(&format!("search {base:?}"), search).await?;
+            if !needs_pages {
+                return Ok((entries, urls));
+            }
+            turn = Some(self.paging.lock().await);
+        }
     }
 }

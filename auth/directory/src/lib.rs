@@ -1,27 +1,35 @@
 //! A client of LDAP directories and Active Directory domains. The design is in docs/internals/directory.md.
 //!
 //! [`join`] checks an administrator's settings and yields a [`Membership`], which the daemon stores. A [`Service`] puts
-//! it in force: it answers the lookups of [`identity::Directory`] from a cache, over one TLS connection that fails
+//! it in force: it answers the lookups of [`identity::Directory`] from a cache, over one encrypted connection that fails
 //! over between servers, and passes NTLM logons to a domain controller over Netlogon.
 
 #![forbid(unsafe_code)]
 
 mod active_directory;
+mod ber;
 mod cache;
+mod certificates;
 mod connection;
+mod dns_records;
 mod idmap;
+mod kdc;
 mod machine;
 mod membership;
 mod netlogon;
+mod ping;
 mod posix;
+mod sasl;
 mod servers;
 mod service;
 mod transport;
 
-pub use machine::{Credentials, Enrolment, delete_account, join};
+pub use certificates::authorities_in_pem;
+pub use machine::{Credentials, Enrolment, delete_account, join, register};
 pub use membership::{Account, Machine, Mapping, Membership, Secret, Site};
 #[cfg(feature = "fuzz")]
 pub use netlogon::fuzz;
+pub use servers::check_servers;
 pub use service::{Health, ServerCheck, Service, lookups};
 
 /// Why a request to a directory failed. The texts hold no secret.
@@ -39,6 +47,16 @@ pub enum Error {
     /// The server refuses this request.
     #[error("{0}")]
     Refused(String),
+}
+
+impl Error {
+    /// Puts what has failed before the cause.
+    fn within(mut self, context: &str) -> Error {
+        let (Error::Invalid(why) | Error::Unreachable(why) | Error::Credentials(why) | Error::Refused(why)) =
+            &mut self;
+        *why = format!("{context}: {why}");
+        self
+    }
 }
 
 fn unix_now() -> i64 {

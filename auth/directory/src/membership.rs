@@ -60,6 +60,12 @@ pub struct Site {
     pub dns_servers: Vec<IpAddr>,
     /// The certificate authorities to trust, in PEM, instead of the machine's.
     pub authorities: Option<String>,
+    /// Kerberos seals the connections, instead of TLS. From format 8 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sealed: bool,
+    /// Searches follow referrals within the domain. From format 8 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub referrals: bool,
 }
 
 /// What Plexus binds as.
@@ -135,25 +141,28 @@ impl Membership {
     }
 
     pub(crate) fn machine_account(&self) -> Option<MachineAccount> {
-        let (machine, domain) = (self.machine()?, &self.site.domain);
-        let (name, realm) = (machine.name.clone(), domain.to_ascii_uppercase());
-        let principals = [format!("{name}$")].into_iter().chain(machine.service_principals());
-        let password = |(kvno, Secret(password)): &(u32, Secret)| MachinePassword {
-            kvno: *kvno,
-            password: password.clone(),
-        };
-        Some(MachineAccount {
-            principals: principals.map(|principal| format!("{principal}@{realm}")).collect(),
-            // MS-KILE 3.1.1.2.
-            salt: format!("{realm}host{}.{domain}", name.to_ascii_lowercase()),
-            passwords: machine.passwords.iter().map(password).collect(),
-            realm,
-            name,
-        })
+        Some(self.machine()?.account(&self.site.domain))
     }
 }
 
 impl Machine {
+    pub(crate) fn account(&self, domain: &str) -> MachineAccount {
+        let (name, realm) = (self.name.clone(), domain.to_ascii_uppercase());
+        let principals = [format!("{name}$")].into_iter().chain(self.service_principals());
+        let password = |(kvno, Secret(password)): &(u32, Secret)| MachinePassword {
+            kvno: *kvno,
+            password: password.clone(),
+        };
+        MachineAccount {
+            principals: principals.map(|principal| format!("{principal}@{realm}")).collect(),
+            // MS-KILE 3.1.1.2.
+            salt: format!("{realm}host{}.{domain}", name.to_ascii_lowercase()),
+            passwords: self.passwords.iter().map(password).collect(),
+            realm,
+            name,
+        }
+    }
+
     pub(crate) fn service_principals(&self) -> Vec<String> {
         let hosts = || [self.name.to_ascii_lowercase()].into_iter().chain(self.hosts.iter().cloned());
         let of_service = |service| hosts().map(move |host| format!("{service}/{host}"));

@@ -2,7 +2,7 @@
 //! lets groups nest; one search finds both kinds.
 
 use crate::Error;
-use crate::connection::{Connection, Entry, equals};
+use crate::connection::{Connection, Entry, equals, is_below};
 use identity::{DirectoryGroup, DirectoryUser, Key};
 use std::collections::{BTreeSet, HashSet};
 use types::limits::GROUPS_MAX;
@@ -11,6 +11,23 @@ use types::limits::GROUPS_MAX;
 const BATCH: usize = 100;
 const GROUP_CLASSES: &str =
     "(|(objectClass=posixGroup)(objectClass=groupOfNames)(objectClass=groupOfUniqueNames))";
+
+/// Searches, and leaves out what FreeIPA shows besides its accounts: their copies below `cn=compat`, which do not say
+/// that an account is locked, and the staged and deleted ones below `cn=provisioning`.
+async fn originals(
+    connection: &Connection,
+    base: &str,
+    filter: &str,
+    attributes: &[&str],
+) -> Result<Vec<Entry>, Error> {
+    let mut entries = connection.search(base, filter, attributes).await?;
+    let trees = [format!("cn=compat,{base}"), format!("cn=provisioning,{base}")];
+    let is_original = |entry: &Entry| !trees.iter().any(|tree| is_below(&entry.dn, tree));
+    if entries.iter().any(is_original) {
+        entries.retain(is_original);
+    }
+    Ok(entries)
+}
 
 /// The entry of a class with this name or id. A name that two entries have identifies nobody; two entries with one id
 /// are the same to the file system.
@@ -27,16 +44,20 @@ async fn find(
         Key::Sid(_) => return Ok(None),
     };
     let filter = |term: &str| format!("(&(objectClass={class}){term})");
-    let entries = connection.search(base, &filter(&term), attributes).await?;
+    let entries = originals(connection, base, &filter(&term), attributes).await?;
     let mut namesakes = if matches!(key, Key::Name(_)) { entries.len() } else { 0 };
     let Some(entry) = entries.into_iter().min_by(|a, b| a.dn.cmp(&b.dn)) else { return Ok(None) };
     // The answer is also cached under the entry's first name, so that name must identify it too.
     let name = entry.text(attributes[0]).unwrap_or_default();
     if namesakes <= 1 && *key != Key::Name(name.to_lowercase()) {
-        namesakes = connection.search(base, &filter(&equals(attributes[0], name)), attributes).await?.len();
+        namesakes =
+            originals(connection, base, &filter(&equals(attributes[0], name)), attributes).await?.len();
     }
     if namesakes > 1 {
-        tracing::warn!(name, "several {class} entries have this name; none is used");
+        tracing::warn!(
+            name,
+            "several {class} entries have this name; none is used, unless --base leaves only one"
+        );
         return Ok(None);
     }
     Ok(Some(entry))

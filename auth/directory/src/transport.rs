@@ -1,54 +1,25 @@
-//! TLS and StartTLS under ldap3, which gets only messages of bounded size and depth.
+//! The byte stream under ldap3, which gets only messages of bounded size and depth.
 //!
 //! ldap3 buffers a message of any length and parses it by recursion, so a server could otherwise end the process.
 
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use crate::ber::{OCTET_STRING, SEQUENCE, element, elements, integer, length, more_length_bytes};
 use std::io;
-use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::TlsConnector;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
 
 /// Enough for a user's 30,000 `tokenGroups`.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 8;
 const CONSTRUCTED: u8 = 0x20;
-const OCTET_STRING: u8 = 4;
 const EXTENDED_RESPONSE: u8 = 0x78;
 const CONTROLS: u8 = 0xa0;
-/// The request, with message id 1 (RFC 4511, 4.14.1).
-const START_TLS: &[u8] = b"\x30\x1d\x02\x01\x01\x77\x18\x80\x161.3.6.1.4.1.1466.20037";
+/// The request (RFC 4511, 4.14.1).
+const START_TLS: &[u8] = b"\x77\x18\x80\x161.3.6.1.4.1.1466.20037";
 
-/// The number of bytes that follow the first byte of a length.
-fn more_length_bytes(first: u8) -> Option<usize> {
-    match first {
-        0..=0x7f => Some(0),
-        0x81..=0x84 => Some(usize::from(first & 0x7f)),
-        _ => None,
-    }
-}
-
-fn length(first: u8, more: &[u8]) -> usize {
-    if more.is_empty() {
-        first.into()
-    } else {
-        more.iter().fold(0, |all, byte| all << 8 | usize::from(*byte))
-    }
-}
-
-/// The tags and contents of consecutive BER elements.
-fn elements(mut bytes: &[u8]) -> Option<Vec<(u8, &[u8])>> {
-    let mut all = Vec::new();
-    while !bytes.is_empty() {
-        let (&[tag, first], rest) = bytes.split_first_chunk().filter(|([tag, _], _)| tag & 0x1f != 0x1f)?;
-        let (more, rest) = rest.split_at_checked(more_length_bytes(first)?)?;
-        let content;
-        (content, bytes) = rest.split_at_checked(length(first, more))?;
-        all.push((tag, content));
-    }
-    Some(all)
-}
+/// A connection to a server: plain, with TLS, or sealed.
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+pub(crate) type Stream = Box<dyn Duplex>;
 
 fn check_depth(bytes: &[u8], levels: usize) -> Option<()> {
     let mut nested = elements(bytes)?.into_iter().filter(|(tag, _)| tag & CONSTRUCTED != 0);
@@ -82,24 +53,36 @@ async fn read_message(server: &mut (impl AsyncRead + Unpin)) -> io::Result<(Vec<
     Ok((message, start))
 }
 
-pub(crate) async fn start_tls(stream: &mut TcpStream) -> io::Result<()> {
-    stream.write_all(START_TLS).await?;
+/// Sends an operation, before ldap3 has the stream.
+pub(crate) async fn send(stream: &mut Stream, operation: &[u8]) -> io::Result<()> {
+    stream.write_all(&element(SEQUENCE, &[integer(1), operation.to_vec()].concat())).await?;
+    stream.flush().await
+}
+
+/// The tag and the content of the next reply's operation.
+pub(crate) async fn receive(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
     let (message, start) = read_message(stream).await?;
     match elements(&message[start..]).as_deref() {
-        // The result code is the enumerated value 0.
-        Some([_, (EXTENDED_RESPONSE, [0x0a, 1, 0, ..]), ..]) => Ok(()),
-        _ => Err(io::Error::other("the server refuses StartTLS; it may have no certificate")),
+        Some([_, (tag, content), ..]) => Ok((*tag, content.to_vec())),
+        _ => Err(io::Error::other("the server's reply is no LDAP message")),
     }
 }
 
-/// Makes the TLS handshake, and returns the socket for ldap3. A task relays between the two until either closes.
-pub(crate) async fn secure(
-    stream: TcpStream,
-    host: &str,
-    tls: Arc<ClientConfig>,
-) -> io::Result<std::os::unix::net::UnixStream> {
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let (from_server, mut to_server) = tokio::io::split(TlsConnector::from(tls).connect(name, stream).await?);
+/// Whether the result code is the enumerated value 0.
+pub(crate) fn is_success(result: &[u8]) -> bool {
+    result.starts_with(&[0x0a, 1, 0])
+}
+
+/// Whether the server agrees to begin TLS.
+pub(crate) async fn start_tls(stream: &mut Stream) -> io::Result<bool> {
+    send(stream, START_TLS).await?;
+    let (tag, result) = receive(stream).await?;
+    Ok(tag == EXTENDED_RESPONSE && is_success(&result))
+}
+
+/// Returns the socket for ldap3. A task relays between the two until either closes.
+pub(crate) fn relay(stream: Stream) -> io::Result<std::os::unix::net::UnixStream> {
+    let (from_server, mut to_server) = tokio::io::split(stream);
     let (inner, outer) = UnixStream::pair()?;
     let (mut from_client, mut to_client) = inner.into_split();
     env::spawn(async move {
@@ -133,7 +116,7 @@ mod tests {
             let control = wrap(0x30, &[wrap(4, b"1.2.840.113556.1.4.319"), wrap(4, value)].concat());
             wrap(0x30, &wrap(CONTROLS, &control))
         };
-        for good in [START_TLS.to_vec(), with_control(&[0x30, 5, 2, 1, 0, 4, 0])] {
+        for good in [wrap(0x30, START_TLS), with_control(&[0x30, 5, 2, 1, 0, 4, 0])] {
             assert_eq!(read_message(&mut &good[..]).await.unwrap().0, good);
         }
         for bad in [with_control(&deep), deep, vec![0x30, 0x84, 0x7f, 0xff, 0xff, 0xff], vec![0x30, 0x88]] {
