@@ -15,6 +15,17 @@ pub enum DirectoryKind {
     Ldap,
 }
 
+/// What protects the connections to a directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DirectoryTransport {
+    /// TLS, for which the servers need certificates.
+    #[default]
+    Tls,
+    /// Sealing by Kerberos; only with Active Directory.
+    Kerberos,
+}
+
 /// A directory to join. Joining the same domain again replaces the settings, and keeps the roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -29,13 +40,13 @@ pub struct JoinDirectory {
     pub user: Option<String>,
     /// That user's password.
     pub password: Option<Password>,
-    /// `HOST`, `ldap://HOST[:PORT]` (both with StartTLS) or `ldaps://HOST[:PORT]`. By default they are found in DNS.
+    /// `HOST`, `ldap://HOST[:PORT]` or `ldaps://HOST[:PORT]`. By default they are found in DNS.
     #[serde(default)]
     pub servers: Vec<String>,
     /// The IP addresses of DNS servers to use instead of the node's.
     #[serde(default)]
     pub dns_servers: Vec<String>,
-    /// Certificate authorities in PEM to trust instead of the node's.
+    /// Certificates of authorities or of the servers to trust instead of the node's: PEM, or DER or PKCS #7 in Base64.
     pub ca_content: Option<String>,
     /// The entry below which users and groups are searched; by default that of the domain.
     pub base: Option<String>,
@@ -53,6 +64,25 @@ pub struct JoinDirectory {
     /// Take over an existing computer account of this name.
     #[serde(default)]
     pub reuse_account: bool,
+    /// By default TLS for an LDAP directory, with `ca_content` or an `ldaps` server, and if the domain is joined with
+    /// TLS; otherwise Kerberos.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transport: Option<DirectoryTransport>,
+    /// Follow an LDAP directory's referrals to the configured servers and to hosts inside the domain.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow_referrals: bool,
+    /// The IP addresses for the computer's name in DNS, if it has none yet. By default the tenant's or the floating
+    /// addresses, or else the node's. An empty list registers nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<Vec<String>>,
+}
+
+/// The addresses of the computer's name in the domain's DNS.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DnsRegistration {
+    /// IP addresses. By default the tenant's or the floating addresses, or else the node's.
+    pub addresses: Option<Vec<String>>,
 }
 
 /// How to leave a directory.
@@ -70,6 +100,9 @@ pub struct LeaveDirectory {
 pub struct DirectoryStatus {
     /// Absent while no directory is joined.
     pub directory: Option<DirectoryReport>,
+    /// In the reply to a join: what could not be checked or set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A joined directory as the answering node sees it, without secrets.
@@ -83,6 +116,12 @@ pub struct DirectoryReport {
     pub base: String,
     /// The configured servers; none if they are found in DNS.
     pub servers: Vec<String>,
+    /// What protects the connections.
+    #[serde(default)]
+    pub transport: DirectoryTransport,
+    /// Whether searches follow referrals.
+    #[serde(default)]
+    pub follow_referrals: bool,
     /// How ids are found.
     pub id_mapping: String,
     /// How long an answer of the directory is used.

@@ -7,8 +7,8 @@ use crate::printable::printable;
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{
-    Client, DirectoryKind, DirectoryStatus, DirectoryTest, GroupRole, JoinDirectory, LeaveDirectory, Login,
-    UserExplanation,
+    Client, DirectoryKind, DirectoryStatus, DirectoryTest, DirectoryTransport, DnsRegistration, GroupRole,
+    JoinDirectory, LeaveDirectory, Login, UserExplanation,
 };
 use clap::{Args, Subcommand};
 use std::io::{self, Read};
@@ -22,6 +22,12 @@ const CA_BYTES_MAX: u64 = 128 << 10;
 pub(crate) enum DirectoryCommand {
     /// Join an Active Directory domain or an LDAP directory, or replace the settings of the joined one
     Join(Box<Join>),
+    /// Replace the addresses of the computer's name in the domain's DNS
+    Register {
+        /// An address; may be repeated [default: the tenant's or the floating addresses, or else the node's]
+        #[arg(long = "address", value_name = "IP")]
+        addresses: Vec<String>,
+    },
     /// Show the joined directory
     Status,
     /// Connect to each server; exits with 1 if one fails
@@ -64,7 +70,7 @@ pub(crate) struct Join {
     /// The DNS name of the domain
     domain: String,
     /// It is an LDAP directory (RFC 2307 or 2307bis), not Active Directory
-    #[arg(long, conflicts_with_all = ["name", "aliases", "container", "reuse_account"])]
+    #[arg(long, conflicts_with_all = ["name", "aliases", "container", "reuse_account", "addresses", "no_register"])]
     ldap: bool,
     /// A user who may create computers; with --ldap, the distinguished name to read the directory as
     #[arg(long, value_name = "NAME", requires = "password_stdin", required_unless_present = "ldap")]
@@ -72,13 +78,13 @@ pub(crate) struct Join {
     /// Read the password from the first line of standard input
     #[arg(long, requires = "user")]
     password_stdin: bool,
-    /// HOST or ldap://HOST with StartTLS, or ldaps://HOST; may be repeated [default: those in DNS]
+    /// HOST, ldap://HOST or ldaps://HOST; may be repeated [default: those in DNS]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
     /// A DNS server to use instead of the nodes' own; may be repeated
     #[arg(long = "dns-server", value_name = "IP")]
     dns_servers: Vec<String>,
-    /// Trust the certificate authorities in this PEM file instead of the nodes' own
+    /// Use TLS, and trust the certificates in this file (PEM, DER or PKCS #7) instead of the nodes' own
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// Search for users and groups below this entry [default: that of the domain]
@@ -102,13 +108,36 @@ pub(crate) struct Join {
     /// Take over an existing computer account of that name
     #[arg(long)]
     reuse_account: bool,
+    /// What protects LDAP [default: tls with --ldap, --ca-file or ldaps://, or if it is in use; otherwise kerberos]
+    #[arg(long, value_parser = ["kerberos", "tls"])]
+    transport: Option<String>,
+    /// With --ldap, follow referrals to the given servers and to hosts inside the domain
+    #[arg(long, requires = "ldap")]
+    follow_referrals: bool,
+    /// An address for the computer's name in DNS; may be repeated [default: as for `directory register`]
+    #[arg(long = "address", value_name = "IP")]
+    addresses: Vec<String>,
+    /// Do not register the computer's name in DNS
+    #[arg(long, conflicts_with = "addresses")]
+    no_register: bool,
+}
+
+/// A certificate file as text. A binary one is encoded in Base64.
+fn certificate_text(bytes: &[u8]) -> String {
+    match bytes {
+        [0x30, 0x80..=0x84, ..] => base64_simd::STANDARD.encode_to_string(bytes),
+        // PEM is ASCII, so this also reads the UTF-16 that PowerShell writes.
+        _ => bytes.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect(),
+    }
 }
 
 impl Join {
     fn request(self) -> io::Result<JoinDirectory> {
         let read = |path: PathBuf| {
-            let text =
-                std::fs::File::open(&path).and_then(|file| io::read_to_string(file.take(CA_BYTES_MAX)));
+            let mut bytes = Vec::new();
+            let read =
+                std::fs::File::open(&path).and_then(|file| file.take(CA_BYTES_MAX).read_to_end(&mut bytes));
+            let text = read.map(|_| certificate_text(&bytes));
             text.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
         };
         Ok(JoinDirectory {
@@ -126,6 +155,11 @@ impl Join {
             aliases: self.aliases,
             container: self.container,
             reuse_account: self.reuse_account,
+            transport: self.transport.map(|name| {
+                if name == "tls" { DirectoryTransport::Tls } else { DirectoryTransport::Kerberos }
+            }),
+            follow_referrals: self.follow_referrals,
+            addresses: (self.no_register || !self.addresses.is_empty()).then_some(self.addresses),
         })
     }
 }
@@ -143,6 +177,12 @@ pub(crate) async fn run(
         DirectoryCommand::Join(join) => {
             let note = "no share admits its users yet: name them with `plexus share set NAME --groups GROUP@DOMAIN`\n";
             out.report(&client.directory_join(&join.request()?).await?, |joined| status(joined) + note)?;
+        }
+        DirectoryCommand::Register { addresses } => {
+            let request = DnsRegistration { addresses: (!addresses.is_empty()).then_some(addresses) };
+            out.report(&client.directory_register(&request).await?, |done| {
+                format!("registered {} in DNS\n", done.addresses.as_deref().unwrap_or_default().join(", "))
+            })?;
         }
         DirectoryCommand::Status => out.report(&client.directory().await?, status)?,
         DirectoryCommand::Test { user: Some(name), .. } => {
@@ -199,12 +239,15 @@ fn status(status: &DirectoryStatus) -> String {
         ("domain", Some(format!("{} ({kind})", it.domain))),
         ("state", Some(it.outage.as_ref().map_or(online, |why| format!("OFFLINE: {why}")))),
         ("servers", list(&it.servers).or(Some("found in DNS".to_owned()))),
+        ("transport", Some(word(&it.transport))),
+        ("referrals", it.follow_referrals.then(|| "followed".to_owned())),
         ("base", Some(it.base.clone())),
         ("account", it.account.clone()),
         ("hosts", list(&it.hosts)),
         ("id mapping", Some(it.id_mapping.clone())),
         ("cache", Some(format!("{} s", it.cache_seconds))),
         ("roles", list(&roles)),
+        ("WARNING", (!status.warnings.is_empty()).then(|| status.warnings.join("; "))),
     ])
 }
 

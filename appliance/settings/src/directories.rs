@@ -155,6 +155,12 @@ impl DirectoryStore {
                 kind: if machine.is_some() { DirectoryKind::ActiveDirectory } else { DirectoryKind::Ldap },
                 base: site.base.clone(),
                 servers: site.servers.clone(),
+                transport: if site.sealed {
+                    admin::DirectoryTransport::Kerberos
+                } else {
+                    admin::DirectoryTransport::Tls
+                },
+                follow_referrals: site.referrals,
                 id_mapping: join::mapping_text(membership.mapping),
                 cache_seconds: membership.cache_seconds,
                 account: match &membership.account {
@@ -175,7 +181,7 @@ impl DirectoryStore {
                     .collect(),
             }
         };
-        DirectoryStatus { directory: self.row().map(report) }
+        DirectoryStatus { directory: self.row().map(report), warnings: Vec::new() }
     }
 
     /// Connects to each server of the domain.
@@ -199,6 +205,14 @@ impl DirectoryStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_site_of_format_8_is_frozen() {
+        let text = r#"{"domain":"a","base":"dc=a","servers":[],"dns_servers":[],"authorities":null,"sealed":true,"referrals":true}"#;
+        let site: directory::Site = serde_json::from_str(text).unwrap();
+        assert!(site.sealed && site.referrals);
+        assert_eq!(serde_json::to_string(&site).unwrap(), text);
+    }
 
     #[test]
     fn the_rows_of_version_1_are_frozen() {

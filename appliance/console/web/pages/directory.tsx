@@ -31,8 +31,8 @@ function Join({ kind }: { kind: Joined["kind"] }) {
       aliases: values.list("aliases"),
       reuse_account: values.flag("reuse"),
     };
-    await call(api.POST("/v1/directory/join", { body }));
-    return `Joined ${body.domain}`;
+    const { warnings } = await call(api.POST("/v1/directory/join", { body }));
+    return [`Joined ${body.domain}`, ...(warnings ?? [])].join("; ");
   }
   return (
     <Action label={isLdap ? "Join an LDAP directory" : "Join Active Directory"} icon={Plus} submit="Join" run={join}>
@@ -47,7 +47,7 @@ function Join({ kind }: { kind: Joined["kind"] }) {
         <Input label="Password" name="password" type="password" optional={isLdap} />
       </div>
       <Input label="Servers" name="servers" optional placeholder="Those in DNS" />
-      <Input label="Certificate authority" name="ca" type="file" optional hint="A PEM file. TLS is always used." />
+      <Input label="Certificate authority" name="ca" type="file" optional hint="A PEM file, for TLS." />
       <Input label="Search base" name="base" optional placeholder="The whole domain" />
       {!isLdap && (
         <>

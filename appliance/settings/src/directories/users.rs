@@ -15,6 +15,28 @@ impl DirectoryStore {
         Ok(self.directory.domain().ok_or_else(not_joined)?.qualify(name))
     }
 
+    /// Fails if a name that includes the joined domain is none of its users or groups. Other names are not checked.
+    #[env::boxed]
+    pub async fn check_names(&self, users: &[String], groups: &[String]) -> Result<(), ControlError> {
+        self.refresh();
+        let Some(domain) = self.directory.domain() else { return Ok(()) };
+        let is_ours = |name: &str| domain.unqualify(name).is_some_and(|bare| bare != name);
+        let missing = |what: String| {
+            Err(ControlError::new(ErrorKind::NotFound, format!("the directory has no {what}")))
+        };
+        for name in users {
+            if is_ours(name) && self.directory.user(name).await.map_err(unavailable)?.is_none() {
+                return missing(format!("user {name:?} with a uid and gid"));
+            }
+        }
+        for name in groups {
+            if is_ours(name) && self.directory.group(name).await.map_err(unavailable)?.is_none() {
+                return missing(format!("group {name:?} with a gid"));
+            }
+        }
+        Ok(())
+    }
+
     /// Gives the members of a group a role in the console.
     #[env::boxed]
     pub async fn set_role(&self, GroupRole { group, role }: GroupRole) -> Result<(), ControlError> {
