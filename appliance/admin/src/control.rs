@@ -320,6 +320,9 @@ crate::declare::operations! {
         /// Joins a domain, or replaces the settings of the joined one.
         directory_join(body request: JoinDirectory) -> DirectoryStatus,
             POST "/v1/directory/join", Admin, OWN.reserved();
+        /// Replaces the addresses of the computer's name in the domain's DNS.
+        directory_register(body request: DnsRegistration) -> DnsRegistration,
+            POST "/v1/directory/register", Admin, OWN.reserved();
         /// Leaves the domain, and returns its last state.
         directory_leave(body request: LeaveDirectory) -> DirectoryStatus,
             POST "/v1/directory/leave", Admin, OWN.reserved();

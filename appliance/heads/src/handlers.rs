@@ -20,6 +20,12 @@ impl Heads {
         self.buckets.refresh();
     }
 
+    /// The address of the file protocols, if they listen on only one that other machines can reach.
+    fn listening_addresses(&self) -> Option<Vec<String>> {
+        let ip = self.smb.unwrap_or(self.nfs).ip();
+        (!ip.is_unspecified() && !ip.is_loopback()).then(|| vec![ip.to_string()])
+    }
+
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
     pub async fn delete_filesystem(
         &self,
@@ -168,7 +174,15 @@ impl HeadsHandler for Heads {
         &self,
         request: admin::JoinDirectory,
     ) -> Result<admin::DirectoryStatus, ControlError> {
-        self.users.directory.join(request).await
+        let addresses = request.addresses.or_else(|| self.listening_addresses());
+        self.users.directory.join(admin::JoinDirectory { addresses, ..request }).await
+    }
+
+    async fn directory_register(
+        &self,
+        request: admin::DnsRegistration,
+    ) -> Result<admin::DnsRegistration, ControlError> {
+        self.users.directory.register(request.addresses.or_else(|| self.listening_addresses())).await
     }
 
     async fn directory_leave(

@@ -27,6 +27,8 @@ impl Control for Front {
                 ControlCall::addresses {} => json(self.list_addresses().await?),
                 ControlCall::address_add { request } => json(self.add_address(request).await?),
                 ControlCall::address_remove { ip } => json(self.remove_address(ip).await?),
+                ControlCall::directory_join { request } => json(self.join_directory(request).await?),
+                ControlCall::directory_register { request } => json(self.register_in_dns(request).await?),
                 call => match call.route() {
                     Routed::Management(call) => call.run(self).await,
                     other => self.daemon.call(other.into()).await,

@@ -11,6 +11,7 @@ mod backup_schedules;
 mod bundle;
 mod certificate;
 mod conditions;
+mod directory_join;
 mod directory_logins;
 mod event_log;
 mod front;
