@@ -12,6 +12,7 @@ from domain import PASSWORD, run
 from harness import long_run, wait_for
 from test_directory import Case, Domain, explain, gids
 
+ADMINISTRATOR = f"CORP/Administrator%{PASSWORD}"
 RESET_PASSWORD = "00299570-246d-11d0-a768-00aa006e0529"
 COMPUTER_CLASS = "bf967a86-0de6-11d0-a285-00aa003049e2"
 
@@ -105,7 +106,7 @@ class ReadOnlyController(domain.Server):
         self.conf.touch()
         options = [f"interfaces={self.address}/8", "bind interfaces only=yes", "netbios name=RODC"]
         options += ["vfs objects=acl_xattr xattr_tdb", f"pid directory={root}", f"ncalrpc dir={root}/ncalrpc"]
-        common = ["-s", self.conf, "--server=dc.corp.test", "-U", f"Administrator%{PASSWORD}", "--use-kerberos=off"]
+        common = ["-s", self.conf, "--server=dc.corp.test", "-U", ADMINISTRATOR, "--use-kerberos=off"]
         place = [f"--targetdir={root}", "--site=Branch", *(f"--option={it}" for it in options)]
         run("samba-tool", "domain", "join", "corp.test", "RODC", *common, *place)
         self.common = common
@@ -133,7 +134,7 @@ class Branch(Domain):
             ("corp.test", "rodc", "A", branch.address),
             ("_msdcs.corp.test", "_ldap._tcp.Branch._sites.dc", "SRV", "rodc.corp.test 389 0 100"),
         ]:
-            self.dc.tool("dns", "add", self.dc.address, *record, "-U", f"Administrator%{PASSWORD}")
+            self.dc.tool("dns", "add", self.dc.address, *record, "-U", ADMINISTRATOR)
         for account in ["NAS$", "RODC$"]:
             branch.preload(account)
         self.addCleanup(branch.stop)
