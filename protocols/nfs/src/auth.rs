@@ -232,7 +232,8 @@ impl Shared {
         }
         let cred = match &caller.sender {
             Sender::Sys(sys) => {
-                export.cred(Cred { uid: sys.uid, gid: sys.gid, groups: self.groups_of(sys).await })
+                let groups = self.groups_of(sys).await.map_err(|_| Status::Delay)?;
+                export.cred(Cred { uid: sys.uid, gid: sys.gid, groups })
             }
             Sender::Kerberos(Authenticated { user: Ok(Some(user)), .. }) => export.cred(user.cred.clone()),
             Sender::Kerberos(Authenticated { user: Err(_), .. }) => return Err(Status::Delay),

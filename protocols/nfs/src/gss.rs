@@ -112,7 +112,8 @@ impl Contexts {
     async fn accept(&self, token: &[u8]) -> Result<(kerberos::Context, Vec<u8>), String> {
         let (context, token) = self.kerberos.accept(token).await?;
         match self.identify(&context.client).await {
-            Ok(_) => Ok((context, token)),
+            // A client reports a refused context as "permission denied". Its calls are delayed instead.
+            Ok(_) | Err(Unidentified::Unavailable(_)) => Ok((context, token)),
             Err(why) => Err(why.to_string()),
         }
     }

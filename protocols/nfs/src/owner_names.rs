@@ -50,6 +50,11 @@ async fn name_of(kerberos: &Kerberos, id: u32, is_group: bool) -> Option<String>
     (id_of(kerberos, &name, is_group).await == Ok(id)).then_some(name)
 }
 
+fn is_trusted(kerberos: &Kerberos, domain: &str) -> bool {
+    let joined = kerberos.users().directory().domain();
+    joined.is_some_and(|joined| joined.trusted.iter().any(|it| it.name.eq_ignore_ascii_case(domain)))
+}
+
 fn attributes_to_set(args: &mut Args) -> Option<&mut Fattr> {
     match args {
         Args::Setattr(args) => Some(&mut args.attrs),
@@ -75,9 +80,11 @@ impl Compound<'_> {
         };
         for (text, is_group) in fields(&mut attributes, &fattr.mask) {
             if let Some((name, domain)) = str::from_utf8(text).ok().and_then(|text| text.rsplit_once('@'))
-                && domain.eq_ignore_ascii_case(&own)
+                && (domain.eq_ignore_ascii_case(&own) || is_trusted(kerberos, domain))
             {
-                *text = Opaque(Box::pin(id_of(kerberos, name, is_group)).await?.to_string().into());
+                let is_own = domain.eq_ignore_ascii_case(&own);
+                let name = if is_own { name.to_owned() } else { format!("{domain}\\{name}") };
+                *text = Opaque(Box::pin(id_of(kerberos, &name, is_group)).await?.to_string().into());
             }
         }
         *fattr = attributes.to_fattr(&fattr.mask);
@@ -93,6 +100,10 @@ impl Compound<'_> {
             if let Ok(id) = crate::attrs::id(text)
                 && let Some(name) = Box::pin(name_of(kerberos, id, is_group)).await
             {
+                // A trusted domain that is also the NFS domain stays in the name, which otherwise is another user's.
+                let is_other = |it: &str| is_trusted(kerberos, it) && !it.eq_ignore_ascii_case(&domain);
+                let trusted = name.split_once('\\').filter(|(it, _)| is_other(it));
+                let (domain, name) = trusted.unwrap_or((domain.as_str(), name.as_str()));
                 *text = Opaque(format!("{name}@{domain}").into());
             }
         }

@@ -251,24 +251,25 @@ impl Shared {
 
     /// The groups that a caller is in. With `nfs.groups = "server"` they are the directory's or this machine's.
     /// Otherwise they are the caller's; the directory adds to them only if the list is full, and so may be truncated.
-    pub(crate) async fn groups_of(&self, caller: &AuthSys) -> Arc<[u32]> {
+    pub(crate) async fn groups_of(&self, caller: &AuthSys) -> Result<Arc<[u32]>, identity::Unavailable> {
         const SYS_GROUPS_MAX: usize = 16;
         let directory = self.config.kerberos.users().directory();
-        if (self.groups.is_some() || caller.gids.len() == SYS_GROUPS_MAX)
-            && let Ok(Some(user)) = Box::pin(directory.user_by_uid(caller.uid)).await
+        let is_needed = self.groups.is_some() || caller.gids.len() == SYS_GROUPS_MAX;
+        let found = if is_needed { Box::pin(directory.user_by_uid(caller.uid)).await } else { Ok(None) };
+        if let Ok(Some(user)) = &found
             && !user.groups.is_empty()
         {
             if self.groups.is_some() {
-                return user.groups.clone();
+                return Ok(user.groups.clone());
             }
             let others = user.groups.iter().filter(|gid| !caller.gids.contains(gid));
-            return caller.gids.iter().chain(others).copied().take(types::limits::GROUPS_MAX).collect();
+            return Ok(caller.gids.iter().chain(others).copied().take(types::limits::GROUPS_MAX).collect());
         }
         let known = match &self.groups {
             Some(groups) => Box::pin(groups.of(caller.uid, Instant::now())).await,
             None => None,
         };
-        known.unwrap_or_else(|| caller.gids.iter().copied().collect())
+        known.map_or_else(|| found.map(|_| caller.gids.iter().copied().collect()), Ok)
     }
 
     /// The write verifier that clients see. In a cluster it also changes when only this server restarts or moves,
