@@ -5,6 +5,7 @@ mod directory_users;
 use crate::table::{Format, Table, TableError};
 use admin::{ControlError, CreateS3Key, ErrorKind, S3KeyReport};
 use control::documents::Documents;
+use directory_users::Holder;
 use env::{Random, durable};
 use identity::LocalUsers;
 use s3::{AccessKey, Account, Accounts, canonical_id};
@@ -25,6 +26,8 @@ const VERSION: u32 = 1;
 const VERSION_WITH_USERS: u32 = 2;
 /// Adds `directory_user`, likewise.
 const VERSION_WITH_DIRECTORY: u32 = 3;
+/// Adds `directory_entry`, likewise.
+const VERSION_WITH_ENTRIES: u32 = 4;
 const KEYS_MAX: usize = 10_000;
 const NAME_CHARS_MAX: usize = 64;
 /// The default user of an account: nobody and nogroup.
@@ -79,6 +82,9 @@ struct Key {
     /// `user` is the `name@domain` of a directory user instead, who has this SID or uid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     directory_user: Option<String>,
+    /// The unique id of that user's LDAP entry, by which the key follows a rename.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    directory_entry: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     email: Option<String>,
 }
@@ -96,6 +102,7 @@ struct Resolver {
     cluster: [u8; 16],
     directory_users: parking_lot::Mutex<directory_users::Creds>,
     plexus_users: OnceLock<Arc<LocalUsers>>,
+    cluster_version: OnceLock<Arc<dyn Fn() -> u32 + Send + Sync>>,
     /// Whether the users of this machine do not count.
     ignores_host: AtomicBool,
 }
@@ -110,18 +117,20 @@ impl Resolver {
     }
 
     fn account(&self, key: &Key, cred: Option<Cred>) -> Account {
+        let may_exist = |user: Holder| self.directory_users.lock().get(&user) != Some(&None);
         Account {
             name: key.name.clone(),
             canonical_id: canonical_id(&self.cluster, &key.name),
             display_name: key.name.clone(),
             email: key.email.clone(),
+            awaits_directory: cred.is_none() && Holder::of(key).is_some_and(may_exist),
             cred,
         }
     }
 
     fn cred_of(&self, key: &Key) -> Option<Cred> {
-        match &key.directory_user {
-            Some(subject) => self.directory_users.lock().get(&(key.user.clone(), subject.clone())).cloned(),
+        match Holder::of(key) {
+            Some(user) => self.directory_users.lock().get(&user).cloned().flatten(),
             None if key.plexus_user => self.plexus_cred(&key.user),
             None => self.cred(&key.user),
         }
@@ -172,6 +181,7 @@ impl S3Keys {
             cluster,
             directory_users: Default::default(),
             plexus_users: OnceLock::new(),
+            cluster_version: OnceLock::new(),
             ignores_host: AtomicBool::new(false),
         });
         let keys = S3Keys { rows, random, resolver: resolver.clone(), accounts: Accounts::default() };
@@ -180,7 +190,7 @@ impl S3Keys {
             // The name service may be slow, so each user is looked up once.
             let (mut creds, mut resolved) = (std::collections::HashMap::new(), Vec::new());
             for key in keys {
-                let cred = creds.entry((&key.user, key.plexus_user, &key.directory_user));
+                let cred = creds.entry((&key.user, key.plexus_user, Holder::of(key)));
                 resolved
                     .push(resolver.access_key(key, cred.or_insert_with(|| resolver.cred_of(key)).clone()));
             }
@@ -196,7 +206,12 @@ impl S3Keys {
     }
 
     /// Lets keys belong to these users, and follows their changes.
-    pub fn follow(&self, users: &crate::users::UserStore) {
+    pub fn follow(
+        &self,
+        users: &crate::users::UserStore,
+        cluster_version: Arc<dyn Fn() -> u32 + Send + Sync>,
+    ) {
+        self.resolver.cluster_version.get_or_init(|| cluster_version);
         self.resolver.plexus_users.get_or_init(|| users.table.clone());
         let rows = self.rows.clone();
         users.on_change(move || rows.republish());
@@ -232,20 +247,27 @@ impl S3Keys {
         self.rows.update(delete).await
     }
 
-    /// The `name@domain` and the subject of a directory user, if `user` names the domain.
-    async fn directory_user(&self, user: Option<&str>) -> Result<Option<(String, String)>, ControlError> {
+    /// The directory user, if `user` names the domain and is no local user.
+    async fn directory_user(&self, user: Option<&str>) -> Result<Option<Holder>, ControlError> {
         let user = user.filter(|user| user.contains(['@', '\\']));
         let Some((user, users)) = user.zip(self.resolver.plexus_users.get()) else { return Ok(None) };
+        if users.get(user).is_some() {
+            return Ok(None);
+        }
         let found = users.directory().user(user).await.map_err(crate::directories::unavailable)?;
         let Some((found, domain)) = found.zip(users.directory().domain()) else { return Ok(None) };
+        if !found.has_entry() {
+            let why = format!("{user} is of a trusted domain, whose users cannot have S3 keys");
+            return Err(ControlError::new(ErrorKind::Conflict, why));
+        }
         if !found.enabled {
             return Err(ControlError::new(
                 ErrorKind::Conflict,
                 format!("the account {user} is disabled or has expired"),
             ));
         }
-        let named = (domain.qualify(&found.name), directory_users::subject(&found));
-        self.resolver.directory_users.lock().insert(named.clone(), found.cred());
+        let named = Holder::new(domain.qualify(&found.name), &found, &self.resolver);
+        self.resolver.directory_users.lock().insert(named.clone(), Some(found.cred()));
         Ok(Some(named))
     }
 
@@ -296,13 +318,14 @@ impl S3Keys {
         if email.as_ref().is_some_and(|email| email.len() > 254 || !email.contains('@')) {
             return invalid("invalid e-mail address");
         }
-        let (qualified, subject) = self.directory_user(user.as_deref()).await?.unzip();
-        let user = qualified.or(user);
+        let holder = self.directory_user(user.as_deref()).await?;
+        let user = holder.as_ref().map(|it| it.name.clone()).or(user);
         let (access_key, secret_key, resolver) = (self.draw(20), self.draw(40), self.resolver.clone());
         let add = move |keys: &mut Vec<Key>| {
             let known = keys.iter().find(|key| key.name == name);
             if let (Some(known), Some(user)) = (known, &user)
                 && known.user != *user
+                && !Holder::of(known).zip(holder.as_ref()).is_some_and(|(old, new)| old.is_same_entry(new))
             {
                 let why = format!(
                     "the account {name} already has the user {}, which all its keys share",
@@ -311,21 +334,25 @@ impl S3Keys {
                 return Err(ControlError::new(ErrorKind::Conflict, why));
             }
             let is_plexus_user = |user: &String| resolver.plexus_cred(user).is_some();
-            let plexus_user =
-                known.map_or(user.as_ref().is_some_and(is_plexus_user), |known| known.plexus_user);
+            let plexus_user = known
+                .map_or(holder.is_none() && user.as_ref().is_some_and(is_plexus_user), |known| {
+                    known.plexus_user
+                });
             let user =
-                user.clone().or(known.map(|known| known.user.clone())).unwrap_or_else(|| NOBODY.to_string());
+                known.map(|known| known.user.clone()).or(user.clone()).unwrap_or_else(|| NOBODY.to_string());
             if keys.len() >= KEYS_MAX {
                 let why = "the limit of 10,000 keys is reached; delete unused keys";
                 return Err(ControlError::new(ErrorKind::Conflict, why));
             }
+            let holder = known.map_or(holder.clone(), Holder::of);
             let key = Key {
                 access_key: access_key.clone(),
                 secret_key: secret_key.clone(),
                 name: name.clone(),
                 user,
                 plexus_user,
-                directory_user: known.map_or(subject.clone(), |known| known.directory_user.clone()),
+                directory_user: holder.as_ref().map(|it| it.subject.clone()),
+                directory_entry: holder.and_then(|it| it.entry),
                 email: email.clone().or(known.and_then(|known| known.email.clone())),
             };
             if resolver.cred_of(&key).is_none() {
@@ -365,6 +392,7 @@ impl S3Keys {
 
 fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
     let version_of = |key: &Key| match key {
+        Key { directory_entry: Some(_), .. } => VERSION_WITH_ENTRIES,
         Key { directory_user: Some(_), .. } => VERSION_WITH_DIRECTORY,
         Key { plexus_user: true, .. } => VERSION_WITH_USERS,
         _ => VERSION,
@@ -376,7 +404,7 @@ fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
 
 fn decode(_name: &str, text: &str) -> Result<Vec<Key>, String> {
     let file: KeyFile = toml::from_str(text).map_err(|error| error.message().to_owned())?;
-    if !matches!(file.version, VERSION..=VERSION_WITH_DIRECTORY) {
+    if !matches!(file.version, VERSION..=VERSION_WITH_ENTRIES) {
         return Err(format!("version {}", file.version));
     }
     Ok(file.key)
@@ -448,6 +476,12 @@ mod tests {
         assert_eq!(encode(FILE, &decode(FILE, text).unwrap()).unwrap(), text);
     }
 
+    #[test]
+    fn version_4_is_frozen() {
+        let text = "version = 4\n\n[[key]]\naccess_key = \"A\"\nsecret_key = \"S\"\nname = \"n\"\nuser = \"ann@example.test\"\ndirectory_user = \"5001\"\ndirectory_entry = \"7f-3a\"\n";
+        assert_eq!(encode(FILE, &decode(FILE, text).unwrap()).unwrap(), text);
+    }
+
     #[tokio::test]
     async fn invalid_keys_are_refused() {
         let data = tempfile::tempdir().unwrap();
@@ -467,7 +501,7 @@ mod tests {
     fn a_file_of_another_version_is_refused() {
         let data = tempfile::tempdir().unwrap();
         for (text, why) in [
-            ("version = 4\n", "version 4"),
+            ("version = 5\n", "version 5"),
             ("version = 1\nmore = 1\n", "unknown field"),
             ("", "missing field"),
         ] {

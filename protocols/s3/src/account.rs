@@ -3,6 +3,7 @@
 use crate::sums::hex;
 use parking_lot::RwLock;
 use s3s::crypto::{Checksum as _, Sha256};
+use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::Cred;
@@ -30,6 +31,18 @@ pub struct Account {
     pub email: Option<String>,
     /// As whom it uses files; `None` when its user does not exist: then it may nothing.
     pub cred: Option<Cred>,
+    /// `cred` is absent only because the directory has not answered.
+    pub awaits_directory: bool,
+}
+
+impl Account {
+    /// The ids of its user, or the error for a request that needs them.
+    pub(crate) fn user(&self) -> S3Result<&Cred> {
+        self.cred.as_ref().ok_or_else(|| match self.awaits_directory {
+            true => s3_error!(ServiceUnavailable, "The user directory is unavailable. Please try again."),
+            false => s3_error!(AccessDenied, "The user of the account is disabled or unknown."),
+        })
+    }
 }
 
 /// An access key.

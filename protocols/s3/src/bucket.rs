@@ -248,7 +248,7 @@ impl Head {
     /// lets in.
     pub(crate) fn acting(&self, bucket: &Bucket) -> S3Result<Files> {
         let cred = match self.0.accounts.account(&bucket.record.owner) {
-            Some(owner) => owner.cred.clone().ok_or_else(crate::error::access_denied)?,
+            Some(owner) => owner.user()?.clone(),
             // A published directory may belong to any user, even the superuser.
             None if bucket.published_at.is_some() => return Err(crate::error::access_denied()),
             // Its owner has no key any more.

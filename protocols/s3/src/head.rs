@@ -115,9 +115,7 @@ impl Head {
         let Some(credentials) = credentials else { return Ok(None) };
         let key = self.0.accounts.key(&credentials.access_key);
         let key = key.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
-        if key.account.cred.is_none() {
-            return Err(s3_error!(AccessDenied, "The user of this access key is disabled or unknown."));
-        }
+        key.account.user()?;
         Ok(Some(key.account))
     }
 

@@ -59,8 +59,14 @@ fn accounts() -> Accounts {
     let access_key = |name: &str| {
         let S3KeyReport { access_key: id, secret_key, name, canonical_id, display_name, email, .. } =
             key(name);
-        let account =
-            Account { name, canonical_id, display_name, email, cred: Some(Cred::user(65_534, 65_534)) };
+        let account = Account {
+            name,
+            canonical_id,
+            display_name,
+            email,
+            cred: Some(Cred::user(65_534, 65_534)),
+            awaits_directory: false,
+        };
         AccessKey { id, secret: secret_key.unwrap(), account: Arc::new(account) }
     };
     let accounts = Accounts::default();
