@@ -28,7 +28,7 @@ pub(crate) async fn explain(
         let cred = tokio::task::spawn_blocking(move || keys.host_user(&asked)).await.ok().flatten();
         let why = || {
             format!(
-                "there is no user {name:?}; a user of the directory also needs a uid of 1000 or more and a gid"
+                "there is no user {name:?}; a user of the directory also needs a uid of 1000 or more, and a gid that `plexus directory policy` accepts"
             )
         };
         let cred = cred.ok_or_else(|| ControlError::new(ErrorKind::NotFound, why()))?;

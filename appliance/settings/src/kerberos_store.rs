@@ -159,11 +159,13 @@ impl KerberosStore {
             None if name != "*" => return Err(invalid(format!("specify the user that {principal} is"))),
             None => {}
             Some(user) => {
-                let failed =
-                    |error: identity::Unavailable| ControlError::new(ErrorKind::Failed, error.to_string());
-                let exists = match user.contains('@') {
-                    true => users.directory().user(user).await.map_err(failed)?.is_some(),
-                    false => users.get(user).is_some(),
+                let exists = match users.get(user) {
+                    None if user.contains('@') => {
+                        let found =
+                            users.directory().user(user).await.map_err(crate::directories::unavailable)?;
+                        found.is_some_and(|found| found.has_entry())
+                    }
+                    local => local.is_some(),
                 };
                 if !exists {
                     return Err(ControlError::new(ErrorKind::NotFound, format!("there is no user {user:?}")));

@@ -4,7 +4,7 @@ use crate::Mapping;
 use types::Sid;
 
 /// Smaller ids belong to the system's own accounts. A directory that hands them out must not make anybody root.
-const ID_MIN: u32 = 1000;
+pub(crate) const ID_MIN: u32 = 1000;
 /// SSSD's defaults: the first id and the size of a slice, and the number of slices.
 const SLICE_IDS: u32 = 200_000;
 const SLICES: u32 = 10_000;
@@ -25,7 +25,7 @@ struct Range {
 }
 
 /// The computed mapping of one domain.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct IdMap(Vec<Range>);
 
 impl IdMap {
@@ -39,6 +39,17 @@ impl IdMap {
             }
             Mapping::Sssd => Some(IdMap(sssd_slices(domain))),
         }
+    }
+
+    /// Gives up the ranges that share an id with `other`.
+    pub(crate) fn yield_to(&mut self, other: &IdMap) {
+        let starts_in = |a: &Range, b: &Range| b.offset(a.id, b.id).is_some();
+        self.0.retain(|own| !other.0.iter().any(|taken| starts_in(own, taken) || starts_in(taken, own)));
+    }
+
+    /// The first and last id of each range.
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.0.iter().map(|range| (range.id, range.id + range.count.saturating_sub(1)))
     }
 
     pub(crate) fn id(&self, rid: u32) -> Option<u32> {

@@ -13,6 +13,7 @@ mod idmap;
 mod machine;
 mod membership;
 mod netlogon;
+mod policy;
 mod posix;
 mod servers;
 mod service;
@@ -22,7 +23,8 @@ pub use machine::{Credentials, Enrolment, delete_account, join};
 pub use membership::{Account, Machine, Mapping, Membership, Secret, Site};
 #[cfg(feature = "fuzz")]
 pub use netlogon::fuzz;
-pub use service::{Health, ServerCheck, Service, lookups};
+pub use policy::{Policy, Trust};
+pub use service::{Health, SavedCache, ServerCheck, Service, lookups};
 
 /// Why a request to a directory failed. The texts hold no secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

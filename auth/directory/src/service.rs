@@ -2,40 +2,28 @@
 //!
 //! While no server answers, lookups do not wait for the network. Only [`Service::probe`] ends that state.
 
+mod lookup;
+mod saved;
+mod tokens;
+mod trusted;
+
+pub use lookup::lookups;
+pub use saved::SavedCache;
+
 use crate::active_directory::ActiveDirectory;
-use crate::cache::{Cache, Record};
+use crate::cache::Cache;
 use crate::connection::Connection;
-use crate::idmap::{self, IdMap};
 use crate::netlogon::Netlogon;
 use crate::servers::Servers;
-use crate::{Account, Error, Membership, Secret, posix};
+use crate::{Error, Membership, Policy, Secret};
 use identity::{
     Answer, DirectoryGroup, DirectorySource, DirectoryUser, Domain, Key, LogonError, Lookup, MachineAccount,
     NtlmLogon, NtlmResponse, Token, Unavailable,
 };
 use parking_lot::Mutex;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use telemetry::Counter;
+use std::time::Duration;
 use time::macros::format_description;
-
-/// A lookup that has an old answer waits this long for a new one.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lookups in progress at most. Those of one key share a lane, so only the first asks the directory.
-const LANES: usize = 16;
-const NAME_BYTES_MAX: usize = 256;
-
-static HITS: Counter = Counter::new("directory.cached");
-static QUERIES: Counter = Counter::new("directory.queried");
-static STALE: Counter = Counter::new("directory.stale");
-static FAILURES: Counter = Counter::new("directory.failed");
-
-/// The lookups of this process, by result.
-#[must_use]
-pub fn lookups() -> [(&'static str, u64); 4] {
-    [("cached", HITS.get()), ("queried", QUERIES.get()), ("stale", STALE.get()), ("failed", FAILURES.get())]
-}
 
 /// The state of the connection to the directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -75,61 +63,16 @@ struct Shared {
     health: Mutex<Health>,
     users: Cache<DirectoryUser>,
     groups: Cache<DirectoryGroup>,
-    lanes: [Arc<tokio::sync::Mutex<()>>; LANES],
-    hasher: RandomState,
+    tokens: Cache<tokens::TokenGroups>,
+    lanes: lookup::Lanes,
+    policy: Policy,
+    /// One for each of the policy's trusts.
+    trusts: Vec<trusted::TrustState>,
 }
 
 impl std::fmt::Debug for Service {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Service").field(&self.0.domain.name).finish()
-    }
-}
-
-/// How a kind of record is cached and fetched.
-trait Kind: Record + Sized {
-    fn cache(shared: &Shared) -> &Cache<Self>;
-    fn fetch<'a>(
-        shared: &'a Shared,
-        connection: Connection,
-        key: &'a Key,
-    ) -> Answer<'a, Result<Option<Self>, Error>>;
-}
-
-impl Kind for DirectoryUser {
-    fn cache(shared: &Shared) -> &Cache<Self> {
-        &shared.users
-    }
-
-    fn fetch<'a>(
-        shared: &'a Shared,
-        connection: Connection,
-        key: &'a Key,
-    ) -> Answer<'a, Result<Option<Self>, Error>> {
-        Box::pin(async move {
-            match &shared.active_directory {
-                Some(domain) => domain.user(&connection, key).await,
-                None => posix::user(&connection, &shared.base, key).await,
-            }
-        })
-    }
-}
-
-impl Kind for DirectoryGroup {
-    fn cache(shared: &Shared) -> &Cache<Self> {
-        &shared.groups
-    }
-
-    fn fetch<'a>(
-        shared: &'a Shared,
-        connection: Connection,
-        key: &'a Key,
-    ) -> Answer<'a, Result<Option<Self>, Error>> {
-        Box::pin(async move {
-            match &shared.active_directory {
-                Some(domain) => domain.group(&connection, key).await,
-                None => posix::group(&connection, &shared.base, key).await,
-            }
-        })
     }
 }
 
@@ -184,29 +127,6 @@ impl Shared {
         request(self.connection(Some(number), is_probe).await?.0).await
     }
 
-    async fn refresh<T: Kind>(&self, key: Key) -> Lookup<T> {
-        QUERIES.add(1);
-        let asked = Instant::now();
-        let fetched = self.ask(false, |connection| T::fetch(self, connection, &key)).await;
-        let record = fetched.map_err(|error| {
-            FAILURES.add(1);
-            tracing::warn!(?key, "a lookup in {} failed: {error}", self.domain.name);
-            unavailable(error)
-        })?;
-        let record = record.map(Arc::new);
-        T::cache(self).put(key, asked, record.clone());
-        Ok(record)
-    }
-
-    fn may_have(&self, key: &Key) -> bool {
-        let is_valid = match key {
-            Key::Name(name) => (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control),
-            Key::Id(id) => idmap::is_usable(*id),
-            Key::Sid(sid) => self.domain.rid(sid).is_some(),
-        };
-        is_valid && self.active_directory.as_ref().is_none_or(|domain| domain.may_have(key))
-    }
-
     /// Reads the search base, and the server's clock if it tells it.
     async fn check(&self, connection: Connection) -> Result<Option<i64>, Error> {
         if connection.read(&self.base, &["objectClass"]).await?.is_none() {
@@ -229,12 +149,9 @@ impl Service {
     /// Does not connect yet.
     pub fn new(membership: Membership, random: Arc<dyn env::Random>) -> Result<Service, Error> {
         let (domain, base) = (Arc::new(membership.domain()), membership.site.base.clone());
-        let active_directory = domain.sid.clone().map(|sid| ActiveDirectory {
-            domain: domain.clone(),
-            ids: IdMap::new(membership.mapping, &sid),
-            base: base.clone(),
-            sid,
-        });
+        let policy = membership.policy.clone();
+        let active_directory =
+            ActiveDirectory::new(domain.clone(), base.clone(), membership.mapping, policy.clone());
         let account = membership.machine_account().map(Arc::new);
         Ok(Service(Arc::new(Shared {
             servers: Servers::new(&membership.site, active_directory.is_some())?,
@@ -249,7 +166,9 @@ impl Service {
             users: Cache::new(),
             groups: Cache::new(),
             lanes: Default::default(),
-            hasher: RandomState::new(),
+            tokens: Cache::new(),
+            trusts: policy.trusts.iter().map(|_| Default::default()).collect(),
+            policy,
         })))
     }
 
@@ -264,6 +183,7 @@ impl Service {
         }
         if new.machine().is_none()
             || (&old.site, old.mapping, old.cache_seconds) != (&new.site, new.mapping, new.cache_seconds)
+            || old.policy != new.policy
             || (old.domain(), name(old)) != (new.domain(), name(new))
         {
             return false;
@@ -285,6 +205,7 @@ impl Service {
         let mut health = self.0.health.lock();
         health.outage = checked.as_ref().err().map(Error::to_string);
         health.clock_skew_seconds = checked?;
+        self.0.lanes.set_slow(false);
         Ok(())
     }
 
@@ -295,8 +216,7 @@ impl Service {
         for server in self.0.servers.list().await? {
             let (shared, membership, url) = (self.0.clone(), self.0.membership(), server.url());
             let check = async move {
-                let connection = shared.servers.open(&server).await?;
-                shared.servers.bind(&connection, &membership.account).await?;
+                let connection = shared.servers.connect_to(&server, &membership.account).await?;
                 shared.check(connection.clone()).await?;
                 match membership.machine() {
                     Some(machine) => shared.netlogon.test(&connection, machine).await,
@@ -324,57 +244,21 @@ impl Service {
     #[env::boxed]
     pub async fn check_password(&self, user: &DirectoryUser, password: Secret) -> Result<(), LogonError> {
         self.0.refuse_during_outage().map_err(unavailable)?;
-        match self.0.servers.connect(&Account::Reader { dn: user.dn.clone(), password }, None).await {
-            Ok(_) => Ok(()),
+        if !user.has_entry() {
+            return Err(LogonError::Refused(
+                "a user of a trusted domain can only log on to SMB and NFS".to_owned(),
+            ));
+        }
+        match self
+            .0
+            .servers
+            .check_password(&self.0.membership().account, &user.name, &user.dn, password)
+            .await
+        {
+            Ok(()) => Ok(()),
             Err(Error::Credentials(why)) => Err(LogonError::Refused(why)),
             Err(error) => Err(unavailable(error).into()),
         }
-    }
-
-    async fn lookup<T: Kind>(&self, key: Key) -> Lookup<T> {
-        if !self.0.may_have(&key) {
-            return Ok(None);
-        }
-        let cached = T::cache(&self.0).get(&key);
-        if let Some(cached) = cached.as_ref().filter(|cached| cached.age < self.0.fresh_for) {
-            HITS.add(1);
-            return Ok(cached.record.clone());
-        }
-        let refreshed = async {
-            self.0.refuse_during_outage().map_err(unavailable)?;
-            let lane = self.0.lanes[self.0.hasher.hash_one(&key) as usize % LANES].clone().lock_owned().await;
-            if let Some(cached) = T::cache(&self.0).get(&key).filter(|cached| cached.age < self.0.fresh_for) {
-                return Ok(cached.record);
-            }
-            // In a task of its own it finishes when the caller stops waiting, and a panic of ldap3 stays there.
-            let shared = self.0.clone();
-            let refresh = env::spawn(async move {
-                let _lane = lane;
-                shared.refresh::<T>(key).await
-            });
-            refresh.await.map_err(|_| Unavailable("a server's reply is malformed".to_owned()))?
-        };
-        let Some(cached) = cached else { return refreshed.await };
-        match tokio::time::timeout(REFRESH_TIMEOUT, refreshed).await {
-            Ok(Ok(record)) => Ok(record),
-            _ => {
-                STALE.add(1);
-                Ok(cached.record)
-            }
-        }
-    }
-
-    async fn user_of(&self, token: Token<'_>) -> Lookup<DirectoryUser> {
-        let Some(domain) = &self.0.active_directory else { return Ok(None) };
-        let user = match self.lookup::<DirectoryUser>(Key::Sid(token.user.clone())).await {
-            Ok(Some(user)) if user.groups.is_empty() => user,
-            Err(error) => return Ok(Some(Arc::new(domain.computed_user(token).ok_or(error)?))),
-            found => return found,
-        };
-        let gids = |connection| async move { domain.gids(&connection, token.groups).await };
-        let mut groups = self.0.ask(false, gids).await.map_err(unavailable)?;
-        groups.insert(user.gid);
-        Ok(Some(Arc::new(DirectoryUser { groups: groups.into_iter().collect(), ..(*user).clone() })))
     }
 
     async fn pass_through(&self, response: NtlmResponse<'_>) -> Result<NtlmLogon, LogonError> {
@@ -382,15 +266,13 @@ impl Service {
         let machine =
             membership.machine().ok_or_else(|| refused("an LDAP directory cannot check NTLM logons"))?;
         let logon = |connection| async move { self.0.netlogon.logon(&connection, machine, response).await };
-        let validation = match self.0.ask(false, logon).await {
-            Ok(validation) => validation,
-            Err(Error::Credentials(why)) => return Err(LogonError::Refused(why)),
-            Err(error) => return Err(unavailable(error).into()),
-        };
+        let validation = self.0.ask(false, logon).await.map_err(unavailable)??;
         match self.user_of(validation.token()).await? {
             Some(user) if user.enabled => Ok((user, validation.session_key)),
             Some(_) => Err(refused("the account is disabled or has expired")),
-            None => Err(refused("the user has no usable uid and gid, or is of another domain")),
+            None => Err(refused(
+                "the user has no usable uid and gid, or is of a domain that `plexus directory trust` has not added",
+            )),
         }
     }
 }
@@ -405,11 +287,11 @@ impl DirectorySource for Service {
     }
 
     fn user(&self, key: Key) -> Answer<'_, Lookup<DirectoryUser>> {
-        Box::pin(self.lookup(key))
+        Box::pin(self.lookup::<DirectoryUser>(key))
     }
 
     fn group(&self, key: Key) -> Answer<'_, Lookup<DirectoryGroup>> {
-        Box::pin(self.lookup(key))
+        Box::pin(self.lookup::<DirectoryGroup>(key))
     }
 
     fn user_from_token<'a>(&'a self, token: Token<'a>) -> Answer<'a, Lookup<DirectoryUser>> {

@@ -1,5 +1,6 @@
 //! A tenant's LDAP or Active Directory domain, as the protocol servers see it. The `directory` crate implements it.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,6 +23,9 @@ pub enum LogonError {
     /// The cause is for the log, not for the client.
     #[error("{0}")]
     Refused(String),
+    /// The account may not log on now. The client gets the NTSTATUS, and the log the cause.
+    #[error("{1}")]
+    Restricted(u32, String),
     /// Nothing is known about the password.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
@@ -36,13 +40,47 @@ pub struct Domain {
     pub short_name: String,
     /// Only Active Directory has one.
     pub sid: Option<Sid>,
+    /// The trusted domains that are switched on. Their accounts have names of the form `dns.name\name`.
+    pub trusted: Vec<Domain>,
 }
 
 impl Domain {
+    /// This domain or a trusted one, by its DNS or NetBIOS name.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<&Domain> {
+        let mut all = std::iter::once(self).chain(&self.trusted);
+        all.find(|it| name.eq_ignore_ascii_case(&it.name) || name.eq_ignore_ascii_case(&it.short_name))
+    }
+
+    /// This domain or a trusted one, by the SID of one of its accounts.
+    #[must_use]
+    pub fn of_account(&self, sid: &Sid) -> Option<&Domain> {
+        std::iter::once(self).chain(&self.trusted).find(|it| it.rid(sid).is_some())
+    }
+
+    /// The domain of a [`DirectoryUser`] or [`DirectoryGroup`] with this name, and its name there.
+    #[must_use]
+    pub fn split<'a>(&self, name: &'a str) -> (&Domain, &'a str) {
+        let Some((domain, rest)) = name.split_once('\\') else { return (self, name) };
+        let trusted = self.trusted.iter().find(|it| it.name.eq_ignore_ascii_case(domain));
+        trusted.map_or((self, name), |trusted| (trusted, rest))
+    }
+
+    /// One spelling for all the ways to name an account; `None` if its domain is neither this one nor trusted.
+    #[must_use]
+    pub fn key_name(&self, text: &str) -> Option<String> {
+        let of_trusted = |it: &Domain| Some(format!("{}\\{}", it.name, it.unqualify(text)?.to_lowercase()));
+        match self.unqualify(text) {
+            Some(name) => (self.split(name).1 == name).then(|| name.to_lowercase()),
+            None => self.trusted.iter().find_map(of_trusted),
+        }
+    }
+
     /// `name@domain`.
     #[must_use]
     pub fn qualify(&self, name: &str) -> String {
-        format!("{name}@{}", self.name)
+        let (domain, name) = self.split(name);
+        format!("{name}@{}", domain.name)
     }
 
     /// The name in `name`, `DOMAIN\name` or `name@domain`; `None` if the text names another domain.
@@ -63,10 +101,10 @@ impl Domain {
     }
 }
 
-/// A user or machine of the directory.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// A user or machine of the directory. Stored in the cache file: docs/formats/directory-cache.md.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DirectoryUser {
-    /// The logon name as the directory spells it, without the domain.
+    /// The logon name as the directory spells it, without the joined domain. See [`Domain::split`].
     pub name: String,
     /// The user id for file access.
     pub uid: u32,
@@ -78,11 +116,19 @@ pub struct DirectoryUser {
     pub sid: Option<Sid>,
     /// False if the account is disabled or has expired.
     pub enabled: bool,
-    /// The distinguished name; empty if the user is known only from a ticket.
+    /// The distinguished name; empty if the user is known only from a ticket, or is of a trusted domain.
     pub dn: String,
+    /// What identifies an LDAP entry through renames, and is never reused.
+    pub unique_id: Option<String>,
 }
 
 impl DirectoryUser {
+    /// Whether the user's entry was read. Otherwise only a logon shows its groups, and that it is enabled.
+    #[must_use]
+    pub fn has_entry(&self) -> bool {
+        !self.dn.is_empty()
+    }
+
     /// The user's credentials for file access.
     #[must_use]
     pub fn cred(&self) -> Cred {
@@ -91,9 +137,9 @@ impl DirectoryUser {
 }
 
 /// A group of the directory.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DirectoryGroup {
-    /// The name as the directory spells it, without the domain.
+    /// The name as the directory spells it, without the joined domain. See [`Domain::split`].
     pub name: String,
     /// The group id for file access.
     pub gid: u32,
@@ -132,9 +178,9 @@ impl fmt::Debug for MachinePassword {
 }
 
 /// What an entry is looked up by.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Key {
-    /// In lower case, without the domain.
+    /// As [`Domain::key_name`] spells it.
     Name(String),
     /// A uid or gid.
     Id(u32),
@@ -162,6 +208,8 @@ pub struct NtlmResponse<'a> {
     pub user: &'a str,
     /// As the client sent it.
     pub domain: &'a str,
+    /// The client's own name, as it sent it.
+    pub workstation: &'a str,
     /// The server's challenge.
     pub challenge: [u8; 8],
     /// The NT response.
@@ -216,15 +264,17 @@ impl Directory {
     }
 
     fn name_key(&self, text: &str) -> Option<Key> {
-        Some(Key::Name(self.domain()?.unqualify(text)?.to_lowercase()))
+        Some(Key::Name(self.domain()?.key_name(text)?))
     }
 
-    async fn find_user(&self, key: Option<Key>) -> Lookup<DirectoryUser> {
+    /// A SID also finds the user that has it in its SID history, if that is switched on.
+    pub(crate) async fn find_user(&self, key: Option<Key>) -> Lookup<DirectoryUser> {
         let Some((source, key)) = self.source().zip(key) else { return Ok(None) };
         source.user(key).await
     }
 
-    async fn find_group(&self, key: Option<Key>) -> Lookup<DirectoryGroup> {
+    /// As [`Self::find_user`].
+    pub(crate) async fn find_group(&self, key: Option<Key>) -> Lookup<DirectoryGroup> {
         let Some((source, key)) = self.source().zip(key) else { return Ok(None) };
         source.group(key).await
     }
@@ -241,7 +291,7 @@ impl Directory {
 
     /// The user with this SID.
     pub async fn user_by_sid(&self, sid: &Sid) -> Lookup<DirectoryUser> {
-        self.find_user(Some(Key::Sid(sid.clone()))).await
+        Ok(self.find_user(Some(Key::Sid(sid.clone()))).await?.filter(|it| it.sid.as_ref() == Some(sid)))
     }
 
     /// The group `name`, `DOMAIN\name` or `name@domain`, ignoring case.
@@ -256,7 +306,7 @@ impl Directory {
 
     /// The group with this SID.
     pub async fn group_by_sid(&self, sid: &Sid) -> Lookup<DirectoryGroup> {
-        self.find_group(Some(Key::Sid(sid.clone()))).await
+        Ok(self.find_group(Some(Key::Sid(sid.clone()))).await?.filter(|it| it.sid.as_ref() == Some(sid)))
     }
 
     /// `name@domain` of a user id, if it can be found out.
@@ -297,9 +347,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn accounts_of_a_trusted_domain_have_names_of_their_own() {
+        let other =
+            Domain { name: "other.test".into(), short_name: "OTHER".into(), sid: None, trusted: Vec::new() };
+        let corp =
+            Domain { name: "corp.test".into(), short_name: "CORP".into(), sid: None, trusted: vec![other] };
+        for text in ["OTHER\\Tom", "tom@OTHER.test", "other.test\\tom"] {
+            assert_eq!(corp.key_name(text).as_deref(), Some("other.test\\tom"));
+        }
+        assert_eq!(corp.key_name("Tom").as_deref(), Some("tom"));
+        assert_eq!((corp.key_name("CORP\\other.test\\tom"), corp.key_name("tom@third.test")), (None, None));
+        assert_eq!(
+            ["other.test\\Tom", "Tom"].map(|it| corp.qualify(it)),
+            ["Tom@other.test", "Tom@corp.test"]
+        );
+    }
+
+    #[test]
     fn names_and_sids_of_other_domains_are_not_ours() {
         let sid = Sid::parse("S-1-5-21-1-2-3");
-        let domain = Domain { name: "corp.test".into(), short_name: "CORP".into(), sid };
+        let domain = Domain { name: "corp.test".into(), short_name: "CORP".into(), sid, trusted: Vec::new() };
         for text in ["ann", "corp\\ann", "ann@CORP.TEST", "ann@corp"] {
             assert_eq!(domain.unqualify(text), Some("ann"));
         }

@@ -144,6 +144,12 @@ impl Kerberos {
         };
         let user = match (&domain.sid, &client.logon_info, client.plain_name()) {
             (Some(_), Some(info), _) => {
+                // The KDC of a trusted realm wrote this PAC, and not every controller filters it.
+                let realm = client.principal.rsplit_once('@').and_then(|(_, realm)| domain.named(realm));
+                if domain.of_account(&info.user).is_some_and(|own| Some(own) != realm) {
+                    let why = format!("the ticket of {} has a SID of another domain", client.principal);
+                    return Err(Unidentified::Refused(why));
+                }
                 directory.user_from_pac(&info.name, &info.user, &info.primary_group, &info.groups).await?
             }
             (Some(_), None, _) => {
@@ -166,23 +172,30 @@ impl Kerberos {
         let is_own = |domain: &Domain| {
             client.plain_name().is_some_and(|(_, realm)| domain.name.eq_ignore_ascii_case(realm))
         };
-        let identity =
-            match (self.named(name).await?, self.users.directory().domain().filter(|it| !is_own(it))) {
-                (None, Some(domain)) => self.named(&domain.qualify(name)).await?,
-                (local, _) => local,
-            };
+        let identity = match (self.local(name), self.users.directory().domain().filter(|it| !is_own(it))) {
+            (None, Some(domain)) => self.directory_user(&domain.qualify(name)).await?,
+            (local, _) => local,
+        };
         Ok(identity.filter(|it| it.cred.uid != 0 && it.name.split('@').next() == Some(name)))
     }
 
     async fn named(&self, name: &str) -> Result<Option<Identity>, Unidentified> {
-        if !name.contains('@') {
-            return Ok(self.users.get(name).map(|user| Identity {
-                name: user.name.into(),
-                cred: Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() },
-            }));
+        match self.local(name) {
+            None if name.contains('@') => self.directory_user(name).await,
+            local => Ok(local),
         }
+    }
+
+    fn local(&self, name: &str) -> Option<Identity> {
+        self.users.get(name).map(|user| Identity {
+            name: user.name.into(),
+            cred: Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() },
+        })
+    }
+
+    async fn directory_user(&self, name: &str) -> Result<Option<Identity>, Unidentified> {
         let directory = self.users.directory();
-        let found = directory.user(name).await?.zip(directory.domain());
+        let found = directory.user(name).await?.filter(|user| user.has_entry()).zip(directory.domain());
         found.map(|(user, domain)| of_directory(&domain, &user)).transpose()
     }
 }

@@ -41,10 +41,10 @@ impl DirectoryStore {
     pub async fn remove_role(&self, group: String) -> Result<(), ControlError> {
         self.refresh();
         let domain = self.directory.domain().ok_or_else(not_joined)?;
-        let name = domain.unqualify(&group).map(|name| domain.qualify(name).to_lowercase());
+        let name = domain.key_name(&group).map_or_else(|| group.to_lowercase(), |name| domain.qualify(&name));
         let remove = move |rows: &mut Vec<Row>| {
             let roles = roles(rows)?;
-            let at = roles.iter().position(|role| Some(role.group.to_lowercase()) == name);
+            let at = roles.iter().position(|role| role.group.to_lowercase() == name);
             let at = at.ok_or_else(|| {
                 ControlError::new(ErrorKind::NotFound, format!("the group {group:?} has no role"))
             })?;
@@ -64,7 +64,7 @@ impl DirectoryStore {
             gid: user.gid,
             groups: user.groups.iter().map(|gid| UserGroup { gid: *gid, name: None }).collect(),
             sid: user.sid.as_ref().map(ToString::to_string),
-            dn: Some(user.dn.clone()),
+            dn: user.has_entry().then(|| user.dn.clone()),
             enabled: user.enabled,
             role: roles.iter().map(|role| role.role).max_by_key(|role| *role == Role::Admin),
         })
@@ -89,7 +89,7 @@ impl DirectoryStore {
             user.ok_or_else(|| invalid("the directory has no enabled user of this name with a uid and gid"))?;
         match service.check_password(&user, directory::Secret(password.0)).await {
             Ok(()) => self.describe(&user),
-            Err(LogonError::Refused(why)) => Err(invalid(why)),
+            Err(LogonError::Refused(why) | LogonError::Restricted(_, why)) => Err(invalid(why)),
             Err(LogonError::Unavailable(error)) => Err(unavailable(error)),
         }
     }

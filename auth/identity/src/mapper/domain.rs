@@ -1,7 +1,7 @@
 //! The directory's principals in a [`Mapper`]. They are looked up first, so that translating never waits.
 
 use super::{Account, Mapper};
-use crate::{Directory, DirectoryGroup, DirectoryUser, Unavailable};
+use crate::{Directory, DirectoryGroup, DirectoryUser, Key, Unavailable};
 use std::collections::BTreeSet;
 use types::{Sid, Who};
 
@@ -20,8 +20,9 @@ impl Mapper {
 
     fn add(&mut self, who: Who, name: &str, sid: Option<&Sid>) {
         let Some(joined) = self.directory().domain() else { return };
+        let (own, short) = joined.split(name);
         let (domain, name) = match sid {
-            Some(_) => (joined.short_name.clone(), name.to_owned()),
+            Some(_) => (own.short_name.clone(), short.to_owned()),
             None => (self.name.clone(), joined.qualify(name)),
         };
         self.resolved.push(Resolved { account: Account { who, domain, name }, sid: sid.cloned() });
@@ -64,17 +65,28 @@ impl Mapper {
         }
     }
 
-    /// Learns the ids of these SIDs.
+    /// Learns the ids of these SIDs. One from a SID history stands for the account that has it.
     ///
     /// # Errors
-    /// One is of the joined domain and cannot be looked up. Stored as a SID, its entry would never match.
+    /// One may be the directory's and cannot be looked up. Stored as a SID, its entry would never match.
     pub async fn resolve_sids(&mut self, sids: BTreeSet<Sid>) -> Result<(), Unavailable> {
         for sid in sids {
+            // No SID history can claim the server's own SIDs.
+            if !matches!(self.who(&sid), Who::Sid(_)) {
+                continue;
+            }
+            let key = Some(Key::Sid(sid.clone()));
             // During an outage the cache may know it as one kind only.
-            match self.directory().group_by_sid(&sid).await {
-                Ok(Some(group)) => self.add_group(&group),
-                group => match self.directory().user_by_sid(&sid).await? {
-                    Some(user) => self.add_user(&user),
+            match self.directory().find_group(key.clone()).await {
+                Ok(Some(group)) => {
+                    self.add_group(&group);
+                    self.add(Who::Group(group.gid), &group.name, Some(&sid));
+                }
+                group => match self.directory().find_user(key).await? {
+                    Some(user) => {
+                        self.add_user(&user);
+                        self.add(Who::User(user.uid), &user.name, Some(&sid));
+                    }
                     None => drop(group?),
                 },
             }
@@ -83,14 +95,23 @@ impl Mapper {
     }
 
     /// Learns the account that [`Mapper::find`] is about to be asked for.
-    pub async fn resolve_name(&mut self, text: &str) {
+    ///
+    /// # Errors
+    /// Only the directory can know the name, and it cannot be asked.
+    pub async fn resolve_name(&mut self, text: &str) -> Result<(), Unavailable> {
+        if self.find(text).is_some() {
+            return Ok(());
+        }
         let own = text.split_once('\\').filter(|(domain, _)| domain.eq_ignore_ascii_case(&self.name));
         let text = own.map(|(_, name)| name).filter(|name| name.contains('@')).unwrap_or(text);
-        if let Ok(Some(user)) = self.directory().user(text).await {
-            self.add_user(&user);
-        } else if let Ok(Some(group)) = self.directory().group(text).await {
-            self.add_group(&group);
+        match self.directory().user(text).await {
+            Ok(Some(user)) => self.add_user(&user),
+            user => match self.directory().group(text).await? {
+                Some(group) => self.add_group(&group),
+                None => drop(user?),
+            },
         }
+        Ok(())
     }
 
     pub(super) fn resolved(&self, who: &Who) -> Option<&Resolved> {
@@ -99,11 +120,12 @@ impl Mapper {
 
     pub(super) fn resolved_name(&self, text: &str) -> Option<Account> {
         let joined = self.directory().domain()?;
-        let short = |text: &str| joined.unqualify(text).map(str::to_lowercase);
-        let is_named = |account: &&Account| {
-            short(&account.name).is_some_and(|name| Some(name) == short(text))
-                || format!("{}\\{}", account.domain, account.name).eq_ignore_ascii_case(text)
+        let wanted = joined.key_name(text);
+        let is_named = |known: &&Resolved| {
+            let full = format!("{}\\{}", known.account.domain, known.account.name);
+            let own = joined.key_name(if known.sid.is_some() { &full } else { &known.account.name });
+            (wanted.is_some() && own == wanted) || full.eq_ignore_ascii_case(text)
         };
-        self.resolved.iter().map(|known| &known.account).find(is_named).cloned()
+        self.resolved.iter().find(is_named).map(|known| known.account.clone())
     }
 }
