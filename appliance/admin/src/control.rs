@@ -334,6 +334,16 @@ crate::declare::operations! {
         directory_role_set(body request: GroupRole) -> (), PUT "/v1/directory/roles", Admin, OWN;
         /// Takes a directory group's role away.
         directory_role_remove(query group: String) -> (), DELETE "/v1/directory/roles", Admin, OWN;
+        /// The trusted domains, and whether SID history and low group ids are accepted.
+        directory_policy() -> DirectoryPolicy, GET "/v1/directory/policy", ReadOnly, OWN;
+        /// Changes whether SID history and low group ids are accepted.
+        directory_policy_set(body request: SetDirectoryPolicy) -> DirectoryPolicy,
+            PUT "/v1/directory/policy", Admin, OWN;
+        /// Accepts the users and groups of a trusted or child domain.
+        directory_trust_add(body request: AddTrust) -> DirectoryPolicy, PUT "/v1/directory/trusts", Admin, OWN;
+        /// Ends the access of a trusted domain's users.
+        directory_trust_remove(query domain: String) -> DirectoryPolicy,
+            DELETE "/v1/directory/trusts", Admin, OWN;
         /// A user's ids and groups, and where it is defined. `numeric` leaves out the names of the groups.
         explain_user(query name: String, query numeric: bool) -> UserExplanation,
             GET "/v1/identity", ReadOnly, OWN;

@@ -19,6 +19,7 @@ mod cluster;
 mod control;
 mod declare;
 mod directory;
+mod directory_policy;
 mod disks;
 mod encryption;
 mod endpoint;
@@ -63,6 +64,7 @@ pub use cluster::*;
 pub use control::*;
 pub use declare::{Answer, Control, GroupCall, Parameter};
 pub use directory::*;
+pub use directory_policy::*;
 pub use disks::{
     AddDisk, DiskReport, DiskState, Disks, ReplaceDisk, Setup, SetupReport, SetupState, SmartState,
 };

@@ -201,6 +201,28 @@ impl HeadsHandler for Heads {
         self.users.directory.remove_role(group).await
     }
 
+    async fn directory_policy(&self) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.policy()
+    }
+
+    async fn directory_policy_set(
+        &self,
+        request: admin::SetDirectoryPolicy,
+    ) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.set_policy(request).await
+    }
+
+    async fn directory_trust_add(
+        &self,
+        request: admin::AddTrust,
+    ) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.add_trust(request).await
+    }
+
+    async fn directory_trust_remove(&self, domain: String) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.remove_trust(domain).await
+    }
+
     async fn explain_user(
         &self,
         name: String,

@@ -74,6 +74,8 @@ pub struct ServerIdentity {
     pub clock: Arc<dyn Clock>,
     /// See [`NfsConfig::tags_paths`].
     pub tags_nfs_paths: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The current cluster version.
+    pub cluster_version: Arc<dyn Fn() -> u32 + Send + Sync>,
     /// For ids and secrets.
     pub random: Arc<dyn Random>,
 }
@@ -157,7 +159,8 @@ impl Listeners {
         if self.default.is_some() {
             keys.ignore_host_users();
         }
-        keys.follow(&users);
+        users.directory.keep_cache_in(&config.data);
+        keys.follow(&users, identity.cluster_version.clone());
         let files = Arc::new(Confined::new(files, identity.tenancy.clone()));
         if self.default.is_none() {
             audits.start();

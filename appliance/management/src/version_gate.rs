@@ -24,6 +24,12 @@ fn new_feature(call: &ControlCall) -> Option<&'static str> {
 
 /// `daemon` is asked for the cluster's version only if it matters.
 pub(super) async fn check(daemon: &dyn Control, call: &ControlCall) -> Result<(), ControlError> {
+    if matches!(call, ControlCall::directory_policy_set { .. } | ControlCall::directory_trust_add { .. })
+        && daemon.upgrade_status().await?.version < namespace::VERSION_7
+    {
+        let why = "a directory's policy needs cluster version 7: run `plexus upgrade finish` first";
+        return Err(ControlError::new(ErrorKind::Conflict, why));
+    }
     match new_feature(call) {
         Some(feature) if daemon.upgrade_status().await?.version < namespace::VERSION_3 => {
             Err(ControlError::new(

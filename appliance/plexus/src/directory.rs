@@ -48,6 +48,8 @@ pub(crate) enum DirectoryCommand {
         /// The group
         group: String,
     },
+    #[command(flatten)]
+    Policy(crate::directory_policy::PolicyCommand),
     /// Leave the directory; files keep their owners' ids
     Leave {
         /// Also delete the computer account, as this user
@@ -168,6 +170,7 @@ pub(crate) async fn run(
             client.directory_role_remove(&group).await?;
             out.done(&format!("{group} has no role"))?;
         }
+        DirectoryCommand::Policy(command) => crate::directory_policy::run(command, client, out).await?,
         DirectoryCommand::Leave { user, password_stdin } => {
             let left =
                 client.directory_leave(&LeaveDirectory { user, password: password(password_stdin)? }).await?;

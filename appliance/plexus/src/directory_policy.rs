@@ -44,9 +44,8 @@ pub(crate) enum TrustCommand {
 pub(crate) async fn run(command: PolicyCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     let text = if matches!(command, PolicyCommand::Trust(_)) { trusts } else { switches };
     let policy = match command {
-        PolicyCommand::Policy { sid_history: None, lowest_gid: None } | PolicyCommand::Trust(TrustCommand::List) => {
-            client.directory_policy().await?
-        }
+        PolicyCommand::Policy { sid_history: None, lowest_gid: None }
+        | PolicyCommand::Trust(TrustCommand::List) => client.directory_policy().await?,
         PolicyCommand::Policy { sid_history, lowest_gid } => {
             let sid_history = sid_history.map(|state| state == "on");
             client.directory_policy_set(&SetDirectoryPolicy { sid_history, lowest_gid }).await?
@@ -54,7 +53,9 @@ pub(crate) async fn run(command: PolicyCommand, client: &Client, out: &Output) -
         PolicyCommand::Trust(TrustCommand::Add { domain, id_mapping }) => {
             client.directory_trust_add(&AddTrust { domain, id_mapping }).await?
         }
-        PolicyCommand::Trust(TrustCommand::Remove { domain }) => client.directory_trust_remove(&domain).await?,
+        PolicyCommand::Trust(TrustCommand::Remove { domain }) => {
+            client.directory_trust_remove(&domain).await?
+        }
     };
     out.report(&policy, text)?;
     Ok(())

@@ -16,6 +16,7 @@ mod cluster;
 mod delete;
 mod demo;
 mod directory;
+mod directory_policy;
 mod disk;
 mod encryption;
 mod events;

@@ -52,6 +52,10 @@ impl Context {
     fn identity(&self) -> ServerIdentity {
         let node = self.node.clone();
         ServerIdentity {
+            cluster_version: Arc::new({
+                let node = node.clone();
+                move || node.cluster_version()
+            }),
             tags_nfs_paths: Arc::new(move || node.cluster_version() >= namespace::VERSION_6),
             tenancy: self.tenants.default_tenancy(),
             tenants: self.tenants.clone(),

@@ -80,6 +80,10 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
         addresses,
         clock,
         random: random.clone(),
+        cluster_version: Arc::new({
+            let files = core.files.clone();
+            move || files.cluster_version()
+        }),
         tags_nfs_paths: Arc::new(|| true),
     };
     data_dir.mark_complete()?;

@@ -1,7 +1,9 @@
 //! The joined LDAP or Active Directory domain: its stored settings, and the service that puts them in force.
 
+mod cache_file;
 mod join;
 mod keeper;
+mod policy;
 mod users;
 
 use crate::table::{Table, TableError};

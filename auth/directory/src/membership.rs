@@ -44,6 +44,9 @@ pub struct Membership {
     pub mapping: Mapping,
     /// How long an answer is used before the directory is asked again.
     pub cache_seconds: u32,
+    /// Trusts, SID history and low gids. Other than the default, it needs cluster version 7.
+    #[serde(default, skip_serializing_if = "crate::Policy::is_default")]
+    pub policy: crate::Policy,
 }
 
 /// How to reach a directory.
@@ -131,7 +134,7 @@ impl Membership {
         let first_label = || name.split('.').next().unwrap_or_default().to_ascii_uppercase();
         let short_name = self.machine().map_or_else(first_label, |machine| machine.short_domain.clone());
         let sid = self.machine().map(|machine| Sid::new(5, &[&[21], &machine.domain_sid[..]].concat()));
-        Domain { name, short_name, sid }
+        Domain { name, short_name, sid, trusted: self.policy.trusted_domains() }
     }
 
     pub(crate) fn machine_account(&self) -> Option<MachineAccount> {

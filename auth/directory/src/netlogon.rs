@@ -6,6 +6,7 @@
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod logon;
+pub(crate) mod lsa;
 mod rpc;
 mod seal;
 
@@ -18,7 +19,7 @@ use logon::Validation;
 use rpc::Association;
 use seal::Sealer;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ impl Netlogon {
 
     /// Sets up a channel to the domain controller of this LDAP connection.
     pub(crate) async fn test(&self, server: &Connection, machine: &Machine) -> Result<(), Error> {
-        in_time(server, self.open(server, machine)).await.map(drop)
+        in_time(server, self.open(server, machine, rpc::NETLOGON)).await.map(drop)
     }
 
     /// [`Error::Credentials`] if the domain controller refuses the user.
@@ -77,7 +78,7 @@ impl Netlogon {
                 // It is put back only after a whole exchange, so a cancelled call leaves no half-read reply.
                 let mut channel = match kept.take() {
                     Some((address, channel)) if address == server.address => channel,
-                    _ => self.open(server, machine).await?,
+                    _ => self.open(server, machine, rpc::NETLOGON).await?,
                 };
                 match channel.call(SAM_LOGON_EX, &request).await.and_then(|reply| logon::reply(&reply)) {
                     Ok(verdict) => {
@@ -92,13 +93,23 @@ impl Netlogon {
         in_time(server, call).await?.map_err(Error::Credentials)
     }
 
-    async fn open(&self, server: &Connection, machine: &Machine) -> io::Result<Association> {
-        let address = SocketAddr::new(server.address, rpc::netlogon_port(server.address).await?);
-        let mut plain = Association::netlogon(address, None).await?;
+    async fn open(
+        &self,
+        server: &Connection,
+        machine: &Machine,
+        interface: rpc::Syntax,
+    ) -> io::Result<Association> {
+        let address = rpc::endpoint(server.address, rpc::NETLOGON).await?;
+        let target = if interface == rpc::NETLOGON {
+            address
+        } else {
+            rpc::endpoint(server.address, interface).await?
+        };
+        let mut plain = Association::bind(address, rpc::NETLOGON, None).await?;
         for password in machine.likely_passwords() {
             if let Some(key) = self.authenticate(&mut plain, &server.host, &machine.name, password).await? {
                 let sealer = Sealer::new(key, self.random.clone(), &machine.short_domain, &machine.name);
-                return Association::netlogon(address, Some(sealer)).await;
+                return Association::bind(target, interface, Some(sealer)).await;
             }
         }
         Err(io::Error::other("the machine account's password is refused"))

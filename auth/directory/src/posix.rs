@@ -1,14 +1,16 @@
 //! Users and groups of an LDAP directory. RFC 2307 lists members by name and RFC 2307bis by distinguished name, which
 //! lets groups nest; one search finds both kinds.
 
-use crate::Error;
 use crate::connection::{Connection, Entry, equals};
+use crate::{Error, Policy};
 use identity::{DirectoryGroup, DirectoryUser, Key};
 use std::collections::{BTreeSet, HashSet};
 use types::limits::GROUPS_MAX;
 
 /// Members in one filter.
 const BATCH: usize = 100;
+/// That of 389 Directory Server, and that of RFC 4530.
+const UNIQUE_IDS: [&str; 2] = ["nsUniqueId", "entryUUID"];
 const GROUP_CLASSES: &str =
     "(|(objectClass=posixGroup)(objectClass=groupOfNames)(objectClass=groupOfUniqueNames))";
 
@@ -45,9 +47,11 @@ async fn find(
 pub(crate) async fn user(
     connection: &Connection,
     base: &str,
+    policy: &Policy,
     key: &Key,
 ) -> Result<Option<DirectoryUser>, Error> {
     let attributes = ["uid", "uidNumber", "gidNumber", "shadowExpire", "nsAccountLock"];
+    let attributes = [&attributes[..], &UNIQUE_IDS[..]].concat();
     let Some(entry) = find(connection, base, key, "posixAccount", &attributes).await? else {
         return Ok(None);
     };
@@ -56,9 +60,11 @@ pub(crate) async fn user(
     else {
         return Ok(None);
     };
-    // Many sites make `users` (100) the primary group. Other groups of the system become `nogroup`.
-    let gid = if gid == 100 || crate::idmap::is_usable(gid) { gid } else { 65_534 };
+    if !policy.accepts_primary_gid(name, gid) {
+        return Ok(None);
+    }
     let mut groups = groups_of(connection, base, &entry).await?;
+    groups.retain(|gid| policy.accepts_gid(*gid));
     groups.insert(gid);
     let has_expired =
         entry.number("shadowExpire").is_some_and(|day: i64| day > 0 && day <= crate::unix_now() / 86_400);
@@ -70,6 +76,7 @@ pub(crate) async fn user(
         groups: groups.into_iter().collect(),
         sid: None,
         enabled: !has_expired && !is_locked,
+        unique_id: UNIQUE_IDS.into_iter().find_map(|name| entry.text(name)).map(str::to_owned),
         dn: entry.dn,
     }))
 }
@@ -84,7 +91,7 @@ async fn groups_of(connection: &Connection, base: &str, user: &Entry) -> Result<
         let batch = members.split_off(members.len().saturating_sub(BATCH)).concat();
         for group in connection.search(base, &format!("(&{GROUP_CLASSES}(|{batch}))"), &["gidNumber"]).await?
         {
-            gids.extend(group.id("gidNumber"));
+            gids.extend(group.number::<u32>("gidNumber"));
             if seen.insert(group.dn.clone()) {
                 members.push(listing(&group.dn));
             }
@@ -99,11 +106,13 @@ async fn groups_of(connection: &Connection, base: &str, user: &Entry) -> Result<
 pub(crate) async fn group(
     connection: &Connection,
     base: &str,
+    policy: &Policy,
     key: &Key,
 ) -> Result<Option<DirectoryGroup>, Error> {
     let entry = find(connection, base, key, "posixGroup", &["cn", "gidNumber"]).await?;
     let group = |entry: Entry| {
-        Some(DirectoryGroup { name: entry.text("cn")?.to_owned(), gid: entry.id("gidNumber")?, sid: None })
+        let gid = entry.number("gidNumber").filter(|gid| policy.accepts_gid(*gid))?;
+        Some(DirectoryGroup { name: entry.text("cn")?.to_owned(), gid, sid: None })
     };
     Ok(entry.and_then(group))
 }

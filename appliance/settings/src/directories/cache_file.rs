@@ -59,7 +59,8 @@ impl DirectoryStore {
             let (mut written, mut may_exist) = (Instant::now(), true);
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                let current = running.upgrade().map(|it| it.lock().as_ref().map(|keeper| keeper.service.clone()));
+                let current =
+                    running.upgrade().map(|it| it.lock().as_ref().map(|keeper| keeper.service.clone()));
                 let Some(service) = current else { return };
                 let is_old = written.elapsed() >= REWRITE_INTERVAL;
                 if service.as_ref().map_or(may_exist, |service| service.take_cache_changed() || is_old) {

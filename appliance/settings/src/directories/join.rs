@@ -21,7 +21,7 @@ pub(super) fn mapping_text(mapping: Mapping) -> String {
     }
 }
 
-fn parse_mapping(text: &str) -> Result<Mapping, ControlError> {
+pub(super) fn parse_mapping(text: &str) -> Result<Mapping, ControlError> {
     let range = || {
         let (first, last) = text.strip_prefix("rid:")?.split_once('-')?;
         let (first, last) = (first.parse().ok()?, last.parse().ok()?);
@@ -119,7 +119,7 @@ impl DirectoryStore {
         } else {
             Account::Machine(enrol(&site, request, old.as_ref().and_then(Membership::machine)).await?)
         };
-        let membership = Membership { site, account, mapping, cache_seconds };
+        let membership = Membership { site, account, mapping, cache_seconds, policy: Default::default() };
         if is_ldap {
             Service::new(membership.clone(), Arc::new(SystemRandom))
                 .map_err(failure)?
@@ -132,8 +132,9 @@ impl DirectoryStore {
             // A domain that was created again under the old name has other groups.
             let sid = |membership: &Membership| membership.machine().map(|machine| machine.domain_sid);
             let kept = rows.pop().filter(|row| sid(&row.membership) == sid(&membership));
+            let policy = kept.as_ref().map(|row| row.membership.policy.clone()).unwrap_or_default();
             *rows = vec![Row {
-                membership: membership.clone(),
+                membership: Membership { policy, ..membership.clone() },
                 roles: kept.map(|row| row.roles).unwrap_or_default(),
             }];
             Ok(())

@@ -32,7 +32,8 @@ impl DirectoryStore {
         &self,
         change: impl Fn(&mut Membership) -> Result<(), ControlError> + Send + 'static,
     ) -> Result<DirectoryPolicy, ControlError> {
-        let change = move |rows: &mut Vec<Row>| change(&mut rows.first_mut().ok_or_else(not_joined)?.membership);
+        let change =
+            move |rows: &mut Vec<Row>| change(&mut rows.first_mut().ok_or_else(not_joined)?.membership);
         self.rows.update(change).await?;
         self.policy()
     }
@@ -63,16 +64,24 @@ impl DirectoryStore {
         match mapping {
             None | Some(Mapping::Sssd) => {}
             Some(Mapping::Rid { first, last }) if last - first >= RANGE_IDS_MIN - 1 => {}
-            _ => return Err(invalid(format!("the id mapping of a trust is sssd, or rid:FIRST-LAST with at least {RANGE_IDS_MIN} ids"))),
+            _ => {
+                return Err(invalid(format!(
+                    "the id mapping of a trust is sssd, or rid:FIRST-LAST with at least {RANGE_IDS_MIN} ids"
+                )));
+            }
         }
         let checked = self.row().ok_or_else(not_joined)?.membership;
-        let trusts = self.service()?.trusts_with(&dns_name(&request.domain), mapping).await.map_err(failure)?;
+        let trusts =
+            self.service()?.trusts_with(&dns_name(&request.domain), mapping).await.map_err(failure)?;
         if trusts.len() > TRUSTS_MAX {
             return Err(invalid(format!("at most {TRUSTS_MAX} domains can be trusted")));
         }
         let add = move |membership: &mut Membership| {
             if *membership != checked {
-                return Err(ControlError::new(ErrorKind::Conflict, "the directory's settings have just changed; try again"));
+                return Err(ControlError::new(
+                    ErrorKind::Conflict,
+                    "the directory's settings have just changed; try again",
+                ));
             }
             membership.policy.trusts.clone_from(&trusts);
             Ok(())
@@ -84,7 +93,8 @@ impl DirectoryStore {
     #[env::boxed]
     pub async fn remove_trust(&self, domain: String) -> Result<DirectoryPolicy, ControlError> {
         let remove = move |membership: &mut Membership| {
-            let trust = membership.policy.trusts.iter_mut().find(|it| it.enabled && it.name == dns_name(&domain));
+            let trust =
+                membership.policy.trusts.iter_mut().find(|it| it.enabled && it.name == dns_name(&domain));
             let missing = || ControlError::new(ErrorKind::NotFound, format!("{domain:?} is not trusted"));
             trust.ok_or_else(missing)?.enabled = false;
             Ok(())

@@ -1,6 +1,7 @@
 //! The decoders of a domain controller's replies, for a fuzzer.
 
 use super::logon;
+use super::lsa::Question;
 use super::rpc::{self, BIND_ACK, FAULT, Fragment, HEADER_BYTES, RESPONSE};
 use super::seal::{FROM_SERVER, SIGNATURE_BYTES, Sealer};
 use dcerpc::ndr::Writer;
@@ -19,6 +20,7 @@ pub fn decode(bytes: &[u8]) {
     if let Some(fragment) = fragment(bytes) {
         let _ = (fragment.accepts_bind(), fragment.stub(None), fragment.stub(Some(&mut sealer())));
     }
+    let _ = (Question::Name(String::new()).reply(bytes), Question::Sid(Sid::new(5, &[])).reply(bytes));
     rpc::tcp_port(bytes);
     if let Ok(Ok(validation)) = logon::reply(bytes) {
         let token = validation.token();

@@ -78,7 +78,9 @@ impl Question {
         match u32::from_le_bytes(*stub.last_chunk().ok_or_else(malformed)?) {
             0 => self.translation(&mut Reader::new(stub)).map(Some).ok_or_else(malformed),
             status if NOT_MAPPED.contains(&status) => Ok(None),
-            status => Err(io::Error::other(format!("a lookup in a trusted domain has the status {status:#x}"))),
+            status => {
+                Err(io::Error::other(format!("a lookup in a trusted domain has the status {status:#x}")))
+            }
         }
     }
 
@@ -93,7 +95,9 @@ impl Question {
         for (_, has_name, has_sid) in headers {
             domains.push((text(reader, has_name)?, if has_sid { Some(sid(reader)?) } else { None }));
         }
-        let (1, true, 1, kind) = (reader.u32()?, reader.pointer()?, reader.u32()?, reader.u16()?) else { return None };
+        let (1, true, 1, kind) = (reader.u32()?, reader.pointer()?, reader.u32()?, reader.u16()?) else {
+            return None;
+        };
         if matches!(self, Question::Sid(_)) {
             // The lengths of the name.
             reader.u32()?;
@@ -110,7 +114,13 @@ impl Question {
 
 impl Netlogon {
     /// Asks the domain controller of this LDAP connection.
-    pub(crate) async fn translate(&self, channel: &Channel, server: &Connection, machine: &Machine, question: Question) -> Result<Option<Translation>, Error> {
+    pub(crate) async fn translate(
+        &self,
+        channel: &Channel,
+        server: &Connection,
+        machine: &Machine,
+        question: Question,
+    ) -> Result<Option<Translation>, Error> {
         let (operation, request) = question.request();
         let call = async {
             let mut kept = channel.0.lock().await;

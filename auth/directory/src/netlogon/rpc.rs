@@ -9,10 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// An interface: its UUID as on the wire, and its major version.
-type Syntax = (&'static [u8; 16], u16);
+pub(super) type Syntax = (&'static [u8; 16], u16);
 const NDR: Syntax = (b"\x04\x5d\x88\x8a\xeb\x1c\xc9\x11\x9f\xe8\x08\x00\x2b\x10\x48\x60", 2);
 const ENDPOINT_MAPPER: Syntax = (b"\x08\x83\xaf\xe1\x1f\x5d\xc9\x11\x91\xa4\x08\x00\x2b\x14\xa0\xfa", 3);
-const NETLOGON: Syntax = (b"\x78\x56\x34\x12\x34\x12\xcd\xab\xef\x00\x01\x23\x45\x67\xcf\xfb", 1);
+pub(super) const LSA: Syntax = (b"\x78\x57\x34\x12\x34\x12\xcd\xab\xef\x00\x01\x23\x45\x67\x89\xab", 0);
+pub(super) const NETLOGON: Syntax = (b"\x78\x56\x34\x12\x34\x12\xcd\xab\xef\x00\x01\x23\x45\x67\xcf\xfb", 1);
 const ENDPOINT_MAPPER_PORT: u16 = 135;
 const EPT_MAP: u16 = 3;
 const TCP_FLOOR: u8 = 7;
@@ -106,11 +107,11 @@ impl Fragment {
 }
 
 impl Association {
-    pub(super) async fn netlogon(address: SocketAddr, sealer: Option<Sealer>) -> io::Result<Association> {
-        Association::bind(address, NETLOGON, sealer).await
-    }
-
-    async fn bind(address: SocketAddr, interface: Syntax, sealer: Option<Sealer>) -> io::Result<Association> {
+    pub(super) async fn bind(
+        address: SocketAddr,
+        interface: Syntax,
+        sealer: Option<Sealer>,
+    ) -> io::Result<Association> {
         let mut body = Writer::default();
         // A new association group, and one context with one transfer syntax.
         body.u16(FRAGMENT_BYTES).u16(FRAGMENT_BYTES).u32(0).u32(1).u16(0).u16(1);
@@ -170,15 +171,15 @@ impl Association {
     }
 }
 
-/// Asks the endpoint mapper for Netlogon's TCP port.
-pub(super) async fn netlogon_port(address: IpAddr) -> io::Result<u16> {
+/// Asks the endpoint mapper for an interface's TCP port.
+pub(super) async fn endpoint(address: IpAddr, interface: Syntax) -> io::Result<SocketAddr> {
     let floor =
         |left: &[u8], right: &[u8]| [&[left.len() as u8, 0], left, &[right.len() as u8, 0], right].concat();
     let syntax =
         |(uuid, version): Syntax| floor(&[&[0x0d], &uuid[..], &version.to_le_bytes()].concat(), &[0; 2]);
     // Five floors: the interface, NDR, connection-oriented RPC, TCP and IP.
     let protocols = [floor(&[0x0b], &[0; 2]), floor(&[TCP_FLOOR], &[0; 2]), floor(&[9], &[0; 4])].concat();
-    let tower = [vec![5, 0], syntax(NETLOGON), syntax(NDR), protocols].concat();
+    let tower = [vec![5, 0], syntax(interface), syntax(NDR), protocols].concat();
     let mut request = Writer::default();
     request.u32(1).bytes(&[0; 16]).u32(2).u32(tower.len() as u32).u32(tower.len() as u32).bytes(&tower);
     // A null handle, and at most one tower.
@@ -186,7 +187,9 @@ pub(super) async fn netlogon_port(address: IpAddr) -> io::Result<u16> {
     let mut mapper =
         Association::bind(SocketAddr::new(address, ENDPOINT_MAPPER_PORT), ENDPOINT_MAPPER, None).await?;
     let reply = mapper.call(EPT_MAP, &request.finish()).await?;
-    tcp_port(&reply).ok_or_else(|| io::Error::other("the endpoint mapper does not know Netlogon"))
+    let port =
+        tcp_port(&reply).ok_or_else(|| io::Error::other("the endpoint mapper does not know the service"))?;
+    Ok(SocketAddr::new(address, port))
 }
 
 /// The port in a reply of the endpoint mapper.
