@@ -1,6 +1,6 @@
 //! LsarLookupNames4 and LsarLookupSids3 over a secure channel, for one account each (MS-LSAT 3.1.4.5, 3.1.4.9).
 
-use super::rpc::{self, Association};
+use super::rpc::{self, Association, Fault};
 use super::{ATTEMPTS, Netlogon, in_time, malformed};
 use crate::connection::Connection;
 use crate::{Error, Machine};
@@ -17,6 +17,8 @@ const LEVEL: u16 = 2;
 const CLIENT_REVISION: u32 = 2;
 /// SOME_NOT_MAPPED and NONE_MAPPED.
 const NOT_MAPPED: [u32; 2] = [0x107, 0xc000_0073];
+/// What Samba answers if a trusted domain lacks a name, and also if it cannot reach that domain.
+const CANNOT_PERFORM: Fault = Fault(0x6d8);
 
 /// Values of SID_NAME_USE: a user or computer; a group or alias; a domain.
 pub(crate) const USERS: [u16; 2] = [1, 9];
@@ -112,6 +114,10 @@ impl Question {
     }
 }
 
+fn cannot_perform(error: &io::Error) -> bool {
+    error.get_ref().and_then(|cause| cause.downcast_ref::<Fault>()) == Some(&CANNOT_PERFORM)
+}
+
 impl Netlogon {
     /// Asks the domain controller of this LDAP connection.
     pub(crate) async fn translate(
@@ -135,11 +141,45 @@ impl Netlogon {
                         *kept = Some((server.address, association));
                         return question.reply(&reply);
                     }
+                    Err(error) if operation == LOOKUP_NAMES_4 && cannot_perform(&error) => return Ok(None),
                     Err(error) => failure = error,
                 }
             }
             Err(failure)
         };
         in_time(server, call).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replies of Samba 4.17.
+    const TO_NAME: &str = "\
+        04000200010000000800020020000000010000000a000c000c000200100002000600000000000000050000004f0054004800\
+        4500520000000400000001040000000000051500000036c2455fc04efec430aed40301000000140002000100000001000000\
+        1800020000000000000000000500000001050000000000051500000036c2455fc04efec430aed40350040000010000000000\
+        0000";
+    const TO_SID: &str = "\
+        08000200010000000c00020020000000010000000a000c0010000200140002000600000000000000050000004f0054004800\
+        4500520000000400000001040000000000051500000036c2455fc04efec430aed40301000000180002000100000002000000\
+        0a000a001c0002000000000000000000050000000000000005000000730061006c006500730000000100000000000000";
+
+    #[test]
+    fn replies_are_decoded_and_damage_causes_no_panic() {
+        let account = |rid| Sid::new(5, &[21, 1_598_407_222, 3_305_000_640, 64_269_872, rid]);
+        for (question, reply, expected) in [
+            (Question::Name("tom".into()), TO_NAME, (1, "OTHER", "tom", account(1104))),
+            (Question::Sid(account(1106)), TO_SID, (2, "OTHER", "sales", account(1106))),
+        ] {
+            let reply = hex::decode(reply).unwrap();
+            let found = question.reply(&reply).unwrap().unwrap();
+            assert_eq!((found.kind, &*found.domain, &*found.name, found.sid), expected);
+            for at in 0..reply.len() {
+                drop(question.reply(&reply[..at]));
+                drop(question.reply(&[&reply[..at], &[0xff], &reply[at + 1..]].concat()));
+            }
+        }
     }
 }

@@ -34,6 +34,11 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The Netlogon security provider, at the level of packet privacy.
 const SECURE_CHANNEL: [u8; 2] = [0x44, 6];
 
+/// The server has not run a call to its end.
+#[derive(PartialEq, Debug, thiserror::Error)]
+#[error("RPC fault {0:#x}")]
+pub(super) struct Fault(pub(super) u32);
+
 /// A connection that is bound to one interface.
 pub(super) struct Association {
     stream: TcpStream,
@@ -86,9 +91,7 @@ impl Fragment {
     pub(super) fn stub(&self, sealer: Option<&mut Sealer>) -> io::Result<Vec<u8>> {
         let payload = self.body.get(8..).ok_or_else(malformed)?;
         match (self.kind, sealer) {
-            (FAULT, _) => {
-                Err(io::Error::other(format!("RPC fault {:#x}", Reader::new(payload).u32().unwrap_or(0))))
-            }
+            (FAULT, _) => Err(io::Error::other(Fault(Reader::new(payload).u32().unwrap_or(0)))),
             (RESPONSE, None) => Ok(payload.to_vec()),
             (RESPONSE, Some(sealer)) => {
                 let data_bytes = payload.len().checked_sub(TRAILER_BYTES + self.signature_bytes);
