@@ -1,0 +1,96 @@
+"""Directory users through a restart in an outage, a rename, and with low group ids."""
+
+import domain
+import realm
+from botocore.exceptions import ClientError
+from harness import wait_for
+from kerberos_case import Case, failure_of
+from nfs_gss import xdr
+
+DELAY = ("nfs", 10008)
+
+
+def setUpModule():
+    domain.isolate()
+
+
+def status_of(s3):
+    try:
+        return s3.list_buckets()["ResponseMetadata"]["HTTPStatusCode"]
+    except ClientError as error:
+        return error.response["ResponseMetadata"]["HTTPStatusCode"]
+
+
+class Identities(Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.daemon = cls.start_daemon()
+        cls.slapd = cls.start(domain.Slapd(cls.scratch, nested=False))
+        cls.slapd.join(cls.daemon, "--cache-seconds", 1)
+
+    def change(self, user, change):
+        self.slapd.modify(f"dn: uid={user},{self.slapd.base}\nchangetype: {change}\n")
+
+    def add(self, user, uid, gid=6000):
+        classes = "objectClass: account\nobjectClass: posixAccount"
+        self.change(user, f"add\n{classes}\nuid: {user}\ncn: {user}\nuidNumber: {uid}\ngidNumber: {gid}\nhomeDirectory: /")
+
+    def key(self, account, user=None):
+        request = {"name": account, "user": f"{user or account}@example.test"}
+        return self.daemon.s3(self.daemon.request("POST", "/v1/s3/keys", request).json(), attempts=1)
+
+    def identity(self, user):
+        return self.daemon.request("GET", f"/v1/identity?name={user}@example.test")
+
+    def test_a_key_follows_a_rename_but_not_a_reused_uid(self):
+        self.add("carl", 5010)
+        self.add("dora", 5011)
+        renamed, replaced = self.key("carl"), self.key("dora")
+        self.change("carl", "modrdn\nnewrdn: uid=karl\ndeleteoldrdn: 1")
+        wait_for("the rename", lambda: self.identity("carl").status == 404)
+        self.add("erik", 5011)
+        self.change("dora", "delete")
+        wait_for("the key of the deleted user to stop", lambda: status_of(replaced) == 403)
+        self.assertEqual([status_of(renamed), status_of(self.key("carl", "karl"))], [200, 200])
+
+    def test_a_low_primary_group_is_refused_or_kept(self):
+        for user, uid, gid in [("low", 5020, 513), ("zero", 5021, 0), ("plain", 5022, 100)]:
+            self.add(user, uid, gid)
+        self.assertIn("directory policy", self.daemon.plexus("explain", "user", "low@example.test", status=1))
+        self.assertIn("1 to 1000", self.daemon.plexus("directory", "policy", "--lowest-gid", 0, status=1))
+        self.assertIn("no trusted domains", self.daemon.plexus("directory", "trust", "add", "other.test", status=1))
+        self.daemon.plexus("directory", "policy", "--lowest-gid", 500)
+        self.slapd.join(self.daemon, "--cache-seconds", 1)
+        self.assertEqual([self.identity(user).json()["gid"] for user in ["low", "plain"]], [513, 100])
+        self.assertEqual(self.identity("zero").status, 404)
+
+    def test_known_users_survive_a_restart_in_an_outage_and_others_must_wait(self):
+        kdc = self.start(realm.Kdc(self.scratch))
+        self.daemon.plexus("kerberos", "import", kdc.keytab(f"nfs/{self.host}", f"cifs/{self.host}"))
+        self.export("/both", "krb5p,sys")
+        self.daemon.plexus("share", "set", "default", "--groups", "staff@example.test")
+        s3, ann, cache = self.key("ann"), kdc.kinit("ann"), self.daemon.data / "directory-cache"
+        self.assertEqual(self.smbclient(ann, "ls"), "ok")
+        wait_for("the cache file", lambda: cache.exists() and all(it in cache.read_text() for it in ["uid=ann", "staff"]))
+
+        def answers(ticket, uid):
+            truncated = self.nfs()
+            truncated.sys = xdr(0, "test", uid, 6000, 16, *range(7000, 7016))
+            of_nfs = [failure_of(lambda it=it: it.owners("both")) for it in [self.nfs(ticket), truncated]]
+            return [self.smbclient(ticket, "ls").split()[-1], *of_nfs]
+
+        later = ["NT_STATUS_NO_LOGON_SERVERS", DELAY, DELAY]
+        self.slapd.stop()
+        self.daemon.kill()
+        self.daemon.start()
+        wait_for("the key", lambda: status_of(s3) == 200)
+        self.assertEqual(answers(ann, 5001), ["ok", None, None])
+        self.assertEqual(answers(kdc.kinit("bob"), 5002), later)
+
+        self.daemon.kill()
+        cache.write_text(cache.read_text().replace("5001", "5002"))
+        self.daemon.start()
+        self.assertEqual((answers(ann, 5001), status_of(s3)), (later, 503), "a damaged cache is ignored")
+        self.daemon.plexus("directory", "leave")
+        wait_for("the removal of the cache", lambda: not cache.exists())
