@@ -6,9 +6,6 @@ use identity::Domain;
 use serde::{Deserialize, Serialize};
 use types::Sid;
 
-/// `users` and `nogroup`, which are common primary groups and have no privileges.
-const COMMON_PRIMARY_GIDS: [u32; 2] = [100, 65_534];
-
 /// Each field widens access, so each is off by default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -98,7 +95,7 @@ impl Policy {
 
     /// Otherwise the user is refused: with another gid in its place, strangers would share the user's files.
     pub(crate) fn accepts_primary_gid(&self, user: &str, gid: u32) -> bool {
-        let is_accepted = self.accepts_gid(gid) || COMMON_PRIMARY_GIDS.contains(&gid);
+        let is_accepted = self.accepts_gid(gid);
         if !is_accepted {
             tracing::warn!(
                 user,

@@ -60,7 +60,8 @@ pub(crate) async fn user(
     else {
         return Ok(None);
     };
-    if !policy.accepts_primary_gid(name, gid) {
+    // Many sites make `users` or `nogroup` the primary group, and neither has privileges.
+    if !matches!(gid, 100 | 65_534) && !policy.accepts_primary_gid(name, gid) {
         return Ok(None);
     }
     let mut groups = groups_of(connection, base, &entry).await?;

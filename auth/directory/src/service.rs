@@ -267,6 +267,9 @@ impl Service {
             membership.machine().ok_or_else(|| refused("an LDAP directory cannot check NTLM logons"))?;
         let logon = |connection| async move { self.0.netlogon.logon(&connection, machine, response).await };
         let validation = self.0.ask(false, logon).await.map_err(unavailable)??;
+        if self.is_misattributed(response, validation.token().user) {
+            return Err(refused("a trusted domain has answered with a SID of another domain"));
+        }
         match self.user_of(validation.token()).await? {
             Some(user) if user.enabled => Ok((user, validation.session_key)),
             Some(_) => Err(refused("the account is disabled or has expired")),

@@ -145,7 +145,8 @@ impl Kerberos {
         let user = match (&domain.sid, &client.logon_info, client.plain_name()) {
             (Some(_), Some(info), _) => {
                 // The KDC of a trusted realm wrote this PAC, and not every controller filters it.
-                let realm = client.principal.rsplit_once('@').and_then(|(_, realm)| domain.named(realm));
+                let parts = client.principal.rsplit_once('@').filter(|(name, _)| !name.ends_with('\\'));
+                let realm = parts.and_then(|(_, realm)| domain.named(realm));
                 if domain.of_account(&info.user).is_some_and(|own| Some(own) != realm) {
                     let why = format!("the ticket of {} has a SID of another domain", client.principal);
                     return Err(Unidentified::Refused(why));

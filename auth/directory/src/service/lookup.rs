@@ -152,22 +152,30 @@ impl Service {
             return Ok(cached.record.clone());
         }
         let lane = lanes.lanes[lanes.hasher.hash_one(&key) as usize % LANES].clone();
-        let waits = cached.is_none() || !lanes.is_slow.load(Ordering::Relaxed);
+        let is_slow = lanes.is_slow.load(Ordering::Relaxed);
+        let waits = cached.is_none() || !is_slow;
+        let too_slow = || Unavailable("it does not answer in time".to_owned());
         let refreshed = async {
             self.0.refuse_during_outage().map_err(unavailable)?;
             lanes.refuse_during_pause()?;
             let lane = if waits { Some(lane.lock_owned().await) } else { lane.try_lock_owned().ok() };
             let refresh = lane.map(|lane| env::spawn(self.0.clone().refresh::<T>(key, lane)));
-            let refresh = refresh.filter(|_| waits).ok_or_else(|| Unavailable("it is slow".to_owned()))?;
+            let refresh = refresh.filter(|_| waits).ok_or_else(too_slow)?;
             refresh.await.map_err(|_| Unavailable("a server's reply is malformed".to_owned()))?
         };
-        let Some(cached) = cached else { return refreshed.await };
-        match tokio::time::timeout(REFRESH_TIMEOUT, refreshed).await {
-            Ok(Ok(record)) => return Ok(record),
-            Ok(Err(_)) => {}
-            Err(_) => lanes.set_slow(true),
+        if cached.is_none() && !is_slow {
+            return refreshed.await;
         }
-        STALE.add(1);
-        Ok(cached.record)
+        let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, refreshed).await.unwrap_or_else(|_| {
+            lanes.set_slow(true);
+            Err(too_slow())
+        });
+        match (refreshed, cached) {
+            (Err(_), Some(cached)) => {
+                STALE.add(1);
+                Ok(cached.record)
+            }
+            (refreshed, _) => refreshed,
+        }
     }
 }

@@ -5,7 +5,7 @@ use super::{Service, Shared};
 use crate::active_directory::ActiveDirectory;
 use crate::cache::{Cache, Record};
 use crate::connection::Connection;
-use identity::{DirectoryUser, Key, Lookup, Token, Unavailable};
+use identity::{DirectoryUser, Domain, Key, Lookup, NtlmResponse, Token, Unavailable};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,6 +67,22 @@ impl Service {
         Ok(found.map(|found| found.gids.clone()).unwrap_or_default())
     }
 
+    /// Whether another forest has answered an NTLM logon with a user that is not its own. Within a forest, a
+    /// principal name can have another domain's suffix.
+    pub(super) fn is_misattributed(&self, response: NtlmResponse<'_>, user: &Sid) -> bool {
+        let (domain, trusts) = (&self.0.domain, &self.0.policy.trusts);
+        let is_external =
+            |it: &Domain| trusts.iter().any(|trust| trust.name == it.name && !trust.same_forest);
+        let actual = domain.of_account(user);
+        match domain.named(response.domain) {
+            Some(named) => is_external(named) && actual != Some(named),
+            None => {
+                let suffix = response.user.rsplit_once('@').and_then(|(_, suffix)| domain.named(suffix));
+                suffix.is_some_and(is_external) && !actual.is_some_and(is_external)
+            }
+        }
+    }
+
     pub(super) async fn user_of(&self, token: Token<'_>) -> Lookup<DirectoryUser> {
         let Some(domain) = &self.0.active_directory else { return Ok(None) };
         if self.0.domain.rid(token.user).is_none() {
@@ -96,11 +112,14 @@ impl Service {
         let Some((uid, gid)) = domain.trusted_id(token.user).zip(gid) else { return Ok(None) };
         let mut groups: BTreeSet<u32> = stated.iter().filter_map(|sid| domain.trusted_id(sid)).collect();
         groups.extend(self.token_gids(token.user, stated).await?);
+        if groups.len() > GROUPS_MAX {
+            return Ok(None);
+        }
         Ok(Some(Arc::new(DirectoryUser {
             name: domain.trust(index).0.account_name(token.name),
             uid,
             gid,
-            groups: groups.into_iter().take(GROUPS_MAX).collect(),
+            groups: groups.into_iter().collect(),
             sid: Some(token.user.clone()),
             enabled: true,
             dn: String::new(),
