@@ -18,6 +18,7 @@ mod machine;
 mod membership;
 mod netlogon;
 mod ping;
+mod policy;
 mod posix;
 mod sasl;
 mod servers;
@@ -29,8 +30,9 @@ pub use machine::{Credentials, Enrolment, delete_account, join, register};
 pub use membership::{Account, Machine, Mapping, Membership, Secret, Site};
 #[cfg(feature = "fuzz")]
 pub use netlogon::fuzz;
+pub use policy::{Policy, Trust};
 pub use servers::check_servers;
-pub use service::{Health, ServerCheck, Service, lookups};
+pub use service::{Health, SavedCache, ServerCheck, Service, lookups};
 
 /// Why a request to a directory failed. The texts hold no secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
