@@ -1,5 +1,6 @@
 //! Presentation contexts: bind and alter_context (C706 12.6.4, MS-RPCE 3.3.1.5.3).
 
+use crate::interface::{Endpoint, Interface};
 use crate::ndr::{Reader, Writer};
 use crate::pdu::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_MIN};
 
@@ -30,23 +31,25 @@ pub(crate) const NAK_AUTHENTICATION: &[u8] = &[8, 0, 1, 5, 0, 0, 0, 0];
 pub(crate) struct Association {
     /// The largest fragment that the server sends.
     pub(crate) fragment_bytes: u16,
-    /// The accepted context ids; each means `interface` in NDR.
-    pub(crate) contexts: Vec<u16>,
-    interface: &'static [u8; SYNTAX_BYTES],
+    /// The accepted context ids; each means an interface in NDR.
+    contexts: Vec<(u16, Interface)>,
+    offered: &'static [Interface],
 }
 
 impl Association {
     /// Handles the body of a bind; returns the body of the bind_ack.
-    pub(crate) fn bind(
-        body: &[u8],
-        interface: &'static [u8; SYNTAX_BYTES],
-        address: &[u8],
-    ) -> Option<(Association, Vec<u8>)> {
+    pub(crate) fn bind(body: &[u8], endpoint: Endpoint) -> Option<(Association, Vec<u8>)> {
         let client_receives = Reader::new(body.get(2..)?).u16()?;
         let fragment_bytes = client_receives.clamp(FRAGMENT_BYTES_MIN, FRAGMENT_BYTES_MAX);
-        let mut association = Association { fragment_bytes, contexts: Vec::new(), interface };
-        let reply = association.negotiate(body, address)?;
+        let mut association =
+            Association { fragment_bytes, contexts: Vec::new(), offered: endpoint.interfaces };
+        let reply = association.negotiate(body, endpoint.address)?;
         Some((association, reply))
+    }
+
+    /// The interface of an accepted context.
+    pub(crate) fn interface(&self, context: u16) -> Option<Interface> {
+        self.contexts.iter().find(|(id, _)| *id == context).map(|(_, interface)| *interface)
     }
 
     /// Handles the body of an alter_context; returns the body of the response.
@@ -79,18 +82,22 @@ impl Association {
 
     fn offer(&mut self, id: u16, interface: &[u8], syntaxes: &[[u8; SYNTAX_BYTES]]) -> (u16, u16) {
         if syntaxes.iter().any(|syntax| syntax.starts_with(FEATURE_NEGOTIATION)) {
-            NO_FEATURES
-        } else if interface != self.interface {
-            UNKNOWN_INTERFACE
-        } else if !syntaxes.contains(NDR) {
-            UNKNOWN_TRANSFER_SYNTAX
-        } else if self.contexts.contains(&id) {
-            ACCEPTED
-        } else if self.contexts.len() == CONTEXTS_MAX {
-            LIMIT_EXCEEDED
-        } else {
-            self.contexts.push(id);
-            ACCEPTED
+            return NO_FEATURES;
+        }
+        let Some(interface) = self.offered.iter().copied().find(|it| it.syntax().as_slice() == interface)
+        else {
+            return UNKNOWN_INTERFACE;
+        };
+        match self.interface(id) {
+            _ if !syntaxes.contains(NDR) => UNKNOWN_TRANSFER_SYNTAX,
+            Some(bound) if bound == interface => ACCEPTED,
+            // A context keeps its interface.
+            Some(_) => UNKNOWN_INTERFACE,
+            None if self.contexts.len() == CONTEXTS_MAX => LIMIT_EXCEEDED,
+            None => {
+                self.contexts.push((id, interface));
+                ACCEPTED
+            }
         }
     }
 }

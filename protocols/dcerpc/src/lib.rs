@@ -1,18 +1,28 @@
 //! The server side of connection-oriented DCE/RPC (C706 chapter 12, MS-RPCE) on an SMB named pipe; no I/O.
 //!
-//! The interfaces are srvsvc for the list of shares, and lsarpc for the names of SIDs. The transfer syntax is
-//! little-endian NDR. There is no RPC-level authentication: the SMB session has authenticated the caller.
+//! The interfaces are srvsvc for shares, wkssvc and dssetup for the server's name and role, lsarpc for the names of
+//! SIDs, and samr for local accounts. None changes anything. The transfer syntax is little-endian NDR. There is no
+//! RPC-level authentication: the SMB session has authenticated the caller.
 
 #![forbid(unsafe_code)]
 
 mod bind;
+mod dssetup;
+mod dtyp;
+mod handles;
+mod host;
+mod interface;
 mod lsarpc;
 pub mod ndr;
 mod pdu;
 mod pipe;
+mod samr;
 mod srvsvc;
+mod status;
+mod wkssvc;
 
-pub use lsarpc::{Account, AccountKind, Accounts, Lookups};
+pub use host::{Account, AccountKind, Accounts, Domain, Host, Share};
+pub use lsarpc::Lookups;
 pub use pipe::Pipe;
 
 /// Why a pipe is broken. It accepts no more writes afterwards.

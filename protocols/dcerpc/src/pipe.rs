@@ -1,10 +1,12 @@
 //! One open named pipe: splits written bytes into PDUs, reassembles requests and queues the replies.
 
 use crate::bind::{Association, NAK_AUTHENTICATION};
-use crate::lsarpc::{self, Accounts, Lsa};
+use crate::interface::{Endpoint, Interface};
+use crate::lsarpc::{self, Lookups, Lsa};
 use crate::ndr::Reader;
 use crate::pdu::{self, Fault, HEADER_BYTES, Header, flag, kind};
-use crate::{PipeError, srvsvc};
+use crate::samr::Sam;
+use crate::{Accounts, Host, PipeError, Share, dssetup, srvsvc, wkssvc};
 use std::collections::VecDeque;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -24,9 +26,11 @@ struct Call {
 /// The server end of a pipe in message mode. Each reply fragment is one message.
 #[derive(Debug)]
 pub struct Pipe {
-    server_name: String,
-    /// The service, unless it is srvsvc.
-    lsa: Option<Lsa>,
+    endpoint: Endpoint,
+    host: Host,
+    accounts: Option<Box<dyn Accounts>>,
+    lsa: Lsa,
+    sam: Sam,
     association: Option<Association>,
     /// The beginning of the next PDU.
     input: Vec<u8>,
@@ -38,36 +42,32 @@ pub struct Pipe {
 
 impl Pipe {
     /// Opens the pipe of this name on `IPC$`, if there is one. Case and a leading `\` or `\PIPE\` are ignored.
+    /// A guest has no `accounts`, and cannot open the pipes that name them.
     #[must_use]
-    pub fn open(name: &str, server_name: &str) -> Option<Pipe> {
-        (bare_name(name) == "srvsvc").then(|| Pipe::new(server_name, None))
-    }
-
-    /// Like [`Self::open`], for the pipe of the service that translates SIDs and names.
-    #[must_use]
-    pub fn open_lsa(name: &str, accounts: Box<dyn Accounts>) -> Option<Pipe> {
-        matches!(&*bare_name(name), "lsarpc" | "lsass").then(|| Pipe::new("", Some(Lsa::new(accounts))))
-    }
-
-    fn new(server_name: &str, lsa: Option<Lsa>) -> Pipe {
-        Pipe {
-            server_name: server_name.to_owned(),
-            lsa,
+    pub fn open(name: &str, host: Host, accounts: Option<Box<dyn Accounts>>) -> Option<Pipe> {
+        let endpoint = Endpoint::named(name)
+            .filter(|it| accounts.is_some() || !it.interfaces.contains(&Interface::Lsarpc))?;
+        Some(Pipe {
+            endpoint,
+            host,
+            accounts,
+            lsa: Lsa::default(),
+            sam: Sam::default(),
             association: None,
             input: Vec::new(),
             call: None,
             messages: VecDeque::new(),
             unread_bytes: 0,
             is_broken: false,
-        }
+        })
     }
 
-    /// Takes bytes from the client: any number of PDUs, or a part of one. `shares` are the names of the disk
+    /// Takes bytes from the client: any number of PDUs, or a part of one. `shares` are the disk
     /// shares; `IPC$` is added.
     ///
     /// # Errors
     /// [`PipeError`]. A call that merely fails is answered with a fault or a status instead.
-    pub fn write(&mut self, bytes: &[u8], shares: &[String]) -> Result<(), PipeError> {
+    pub fn write(&mut self, bytes: &[u8], shares: &[Share]) -> Result<(), PipeError> {
         if self.is_broken {
             return Err(PipeError::Broken);
         }
@@ -77,14 +77,16 @@ impl Pipe {
     /// What the [`Accounts`] would be asked if `bytes`, one whole PDU, were written next. It lets the caller fetch
     /// them first.
     #[must_use]
-    pub fn lookups(&self, bytes: &[u8]) -> lsarpc::Lookups {
+    pub fn lookups(&self, bytes: &[u8]) -> Lookups {
         let find = || {
-            let (header, body) = bytes.split_first_chunk().filter(|_| self.lsa.is_some())?;
+            let (header, body) = bytes.split_first_chunk()?;
             let header = Header::decode(header)
                 .ok()
                 .filter(|it| it.kind == kind::REQUEST && it.flags & flag::LAST != 0)?;
-            let (_, operation, stub) = decode_request(&header, body.get(..header.length - HEADER_BYTES)?)?;
+            let (context, operation, stub) =
+                decode_request(&header, body.get(..header.length - HEADER_BYTES)?)?;
             let earlier = self.call.as_ref().map_or(&[][..], |call| &call.stub);
+            self.association.as_ref()?.interface(context).filter(|it| *it == Interface::Lsarpc)?;
             lsarpc::lookups(operation, &[earlier, stub].concat())
         };
         find().unwrap_or_default()
@@ -101,7 +103,7 @@ impl Pipe {
         Some((message, has_more))
     }
 
-    fn consume(&mut self, mut bytes: &[u8], shares: &[String]) -> Result<(), PipeError> {
+    fn consume(&mut self, mut bytes: &[u8], shares: &[Share]) -> Result<(), PipeError> {
         loop {
             let header = self.input.first_chunk().map(Header::decode).transpose()?;
             let missing = header.as_ref().map_or(HEADER_BYTES, |header| header.length) - self.input.len();
@@ -120,7 +122,7 @@ impl Pipe {
         }
     }
 
-    fn receive(&mut self, header: &Header, body: &[u8], shares: &[String]) -> Result<(), PipeError> {
+    fn receive(&mut self, header: &Header, body: &[u8], shares: &[Share]) -> Result<(), PipeError> {
         if self.unread_bytes > BACKLOG_BYTES_MAX {
             return Err(PipeError::Backlog);
         }
@@ -130,12 +132,8 @@ impl Pipe {
             }
             _ if header.has_auth => return Err(PipeError::Protocol("authentication was not negotiated")),
             (kind::BIND, None) => {
-                let (interface, address) = match self.lsa {
-                    Some(_) => (lsarpc::INTERFACE, lsarpc::ADDRESS),
-                    None => (srvsvc::INTERFACE, srvsvc::ADDRESS),
-                };
                 let (association, reply) =
-                    Association::bind(body, interface, address).ok_or(PipeError::Protocol("invalid bind"))?;
+                    Association::bind(body, self.endpoint).ok_or(PipeError::Protocol("invalid bind"))?;
                 self.association = Some(association);
                 self.send(pdu::encode(kind::BIND_ACK, WHOLE, header.call_id, &reply));
             }
@@ -173,18 +171,27 @@ impl Pipe {
         Ok(self.call.take_if(|_| header.flags & flag::LAST != 0))
     }
 
-    fn execute(&mut self, call: &Call, shares: &[String]) {
+    fn execute(&mut self, call: &Call, shares: &[Share]) {
         let bound =
-            self.association.as_ref().filter(|association| association.contexts.contains(&call.context));
-        let fragments = bound.ok_or(Fault::UnknownInterface).and_then(|association| {
-            let stub = match &mut self.lsa {
-                Some(lsa) => lsa.call(call.operation, &call.stub)?,
-                None => srvsvc::call(call.operation, &call.stub, &self.server_name, shares)?,
-            };
-            Ok(pdu::response(call.id, call.context, &stub, association.fragment_bytes))
+            self.association.as_ref().and_then(|it| Some((it.interface(call.context)?, it.fragment_bytes)));
+        let fragments = bound.ok_or(Fault::UnknownInterface).and_then(|(interface, fragment_bytes)| {
+            let stub = self.dispatch(interface, call, shares)?;
+            Ok(pdu::response(call.id, call.context, &stub, fragment_bytes))
         });
         for fragment in fragments.unwrap_or_else(|fault| vec![pdu::fault(call.id, call.context, fault)]) {
             self.send(fragment);
+        }
+    }
+
+    fn dispatch(&mut self, interface: Interface, call: &Call, shares: &[Share]) -> Result<Vec<u8>, Fault> {
+        let (operation, stub, host) = (call.operation, call.stub.as_slice(), &self.host);
+        match (interface, self.accounts.as_deref()) {
+            (Interface::Srvsvc, accounts) => srvsvc::call(operation, stub, host, shares, accounts.is_none()),
+            (Interface::Wkssvc, _) => wkssvc::call(operation, stub, host),
+            (Interface::Dssetup, _) => dssetup::call(operation, stub, host),
+            (Interface::Lsarpc, Some(accounts)) => self.lsa.call(operation, stub, host, accounts),
+            (Interface::Samr, Some(accounts)) => self.sam.call(operation, stub, host, accounts),
+            (Interface::Lsarpc | Interface::Samr, None) => Err(Fault::UnknownInterface),
         }
     }
 
@@ -192,11 +199,6 @@ impl Pipe {
         self.unread_bytes += message.len();
         self.messages.push_back(message);
     }
-}
-
-fn bare_name(name: &str) -> String {
-    let name = name.trim_start_matches('\\').to_ascii_lowercase();
-    name.strip_prefix("pipe\\").unwrap_or(&name).to_owned()
 }
 
 /// The context id, operation number and stub data of a request fragment.

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use dcerpc::{Account, AccountKind, Accounts, Pipe, PipeError};
+use dcerpc::{Account, AccountKind, Accounts, Host, Pipe, PipeError, Share};
 use proptest::prelude::*;
 use types::Sid;
 
@@ -55,14 +55,22 @@ fn enumerate(level: u32) -> Vec<u8> {
     [words(&[1]), string(r"\\host"), words(&[level, level, 1, 0, 0, u32::MAX, 0])].concat()
 }
 
+fn host() -> Host {
+    Host { name: "NAS".into(), sid: Sid::new(5, &[21]), domain: None }
+}
+
+fn disk(name: &str) -> Share {
+    Share { name: name.into(), ..Share::default() }
+}
+
 fn bound() -> Pipe {
-    let mut pipe = Pipe::open("srvsvc", "NAS").unwrap();
+    let mut pipe = Pipe::open("srvsvc", host(), None).unwrap();
     exchange(&mut pipe, &bind(11, 0, &[[SRVSVC, NDR]]));
     pipe
 }
 
 fn exchange(pipe: &mut Pipe, pdu: &[u8]) -> Vec<u8> {
-    pipe.write(pdu, &["Docs".to_owned()]).unwrap();
+    pipe.write(pdu, &[disk("Docs")]).unwrap();
     let (reply, has_more) = pipe.read(4280).unwrap();
     assert_eq!((has_more, word(&reply, 8) as usize, word(&reply, 12)), (false, reply.len(), 7));
     reply
@@ -73,14 +81,16 @@ fn call(operation: u32, stub: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn only_srvsvc_opens() {
-    assert!(["SrvSvc", r"\srvsvc", r"\PIPE\srvsvc"].iter().all(|name| Pipe::open(name, "").is_some()));
-    assert!(["", "lsarpc", "srvsvc2"].iter().all(|name| Pipe::open(name, "").is_none()));
+fn a_guest_opens_no_pipe_that_names_accounts() {
+    assert!(
+        ["SrvSvc", r"\srvsvc", r"\PIPE\srvsvc"].iter().all(|name| Pipe::open(name, host(), None).is_some())
+    );
+    assert!(["", "lsarpc", "samr", "srvsvc2"].iter().all(|name| Pipe::open(name, host(), None).is_none()));
 }
 
 #[test]
 fn each_offered_context_gets_its_own_result() {
-    let mut pipe = Pipe::open("srvsvc", "NAS").unwrap();
+    let mut pipe = Pipe::open("srvsvc", host(), None).unwrap();
     let ack = exchange(
         &mut pipe,
         &bind(11, 0, &[[SRVSVC, NDR], [SRVSVC, NDR64], [SRVSVC, FEATURES], [LSARPC, NDR]]),
@@ -101,8 +111,20 @@ fn each_offered_context_gets_its_own_result() {
 struct Ann;
 
 impl Accounts for Ann {
-    fn domain(&self) -> (&str, Sid) {
-        ("NAS", Sid::new(5, &[21]))
+    fn caller(&self) -> (&str, &str) {
+        ("NAS", "ann")
+    }
+
+    fn local(&self, _: AccountKind) -> Vec<(Sid, String)> {
+        vec![(Sid::new(5, &[21, 1]), "ann".into())]
+    }
+
+    fn members(&self, group: &Sid) -> Vec<Sid> {
+        vec![group.clone()]
+    }
+
+    fn groups(&self, user: &Sid) -> Vec<Sid> {
+        vec![user.clone()]
     }
 
     fn by_sid(&self, sid: &Sid) -> Option<Account> {
@@ -117,7 +139,7 @@ impl Accounts for Ann {
 /// Explorer's Security tab calls OpenPolicy3, OpenPolicy2 and LookupSids2; Samba's tools never call the first.
 #[test]
 fn the_calls_of_the_security_tab_name_a_sid() {
-    let mut pipe = Pipe::open_lsa("lsarpc", Box::new(Ann)).unwrap();
+    let mut pipe = Pipe::open("lsarpc", host(), Some(Box::new(Ann))).unwrap();
     exchange(&mut pipe, &bind(11, 0, &[[LSARPC, NDR]]));
     for (operation, handle_at) in [(130, 16), (44, 0)] {
         let opened = exchange(&mut pipe, &request(3, 0, operation, &[0; 48])).split_off(24);
@@ -155,7 +177,7 @@ fn bad_calls_get_faults() {
 
 #[test]
 fn fragments_work_in_both_directions_with_any_write_and_read_size() {
-    let shares: Vec<String> = (0..1000).map(|n| format!("share{n}")).collect();
+    let shares: Vec<Share> = (0..1000).map(|n| disk(&format!("share{n}"))).collect();
     let (mut pipe, stub) = (bound(), enumerate(1));
     for byte in [request(1, 0, 15, &stub[..8]), request(2, 0, 15, &stub[8..])].concat() {
         pipe.write(&[byte], &shares).unwrap();
@@ -191,7 +213,7 @@ proptest! {
             let at = at.index(input.len());
             input[at] = byte;
         }
-        let mut pipe = Pipe::open("srvsvc", "NAS").unwrap();
+        let mut pipe = Pipe::open("srvsvc", host(), None).unwrap();
         let _ = pipe.write(&input, &[]);
         while let Some((reply, _)) = pipe.read(usize::MAX) {
             prop_assert_eq!(word(&reply, 8) as usize, reply.len());

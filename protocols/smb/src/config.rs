@@ -44,7 +44,7 @@ pub fn node_guid(cluster: [u8; 16], node: u64) -> [u8; 16] {
 /// What a server is started with.
 #[derive(Clone)]
 pub struct SmbConfig {
-    /// The NetBIOS name of the server.
+    /// The NetBIOS name of the server while it is in no domain.
     pub name: String,
     /// Identifies the server to clients; the same after a restart. In a cluster, see [`node_guid`].
     pub guid: [u8; 16],

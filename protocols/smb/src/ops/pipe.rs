@@ -1,7 +1,7 @@
-//! Named pipes on IPC$, through which clients ask for the list of shares and the names of SIDs.
+//! Named pipes on IPC$, through which clients ask about the server, its shares and its accounts.
 
+use crate::accounts::Names;
 use crate::call::{Call, Created, Reply};
-use crate::security::Names;
 use crate::tree::Handle;
 use parking_lot::Mutex;
 use smb_wire::file_info::{self, FileInfo, OpenInfo};
@@ -32,6 +32,7 @@ impl OpenPipe {
             .config
             .listed_shares(&call.tree.pipe_user, &call.ctx.cred, call.connection.peer.ip())
             .await;
+        let shares: Vec<dcerpc::Share> = shares.into_iter().map(described).collect();
         let lookups = self.pipe.lock().lookups(bytes);
         Box::pin(self.names.resolve(lookups)).await;
         self.pipe.lock().write(bytes, &shares).map_err(|error| {
@@ -46,16 +47,26 @@ impl OpenPipe {
     }
 }
 
+fn described(share: serve::Share) -> dcerpc::Share {
+    dcerpc::Share {
+        comment: share.options.comment.clone(),
+        hidden: share.options.hidden,
+        read_only: share.read_only,
+        access_based_enumeration: share.options.access_based_enumeration,
+        name: share.name,
+    }
+}
+
 fn info() -> FileInfo {
     FileInfo { attributes: attribute::NORMAL, links: 1, ..FileInfo::default() }
 }
 
 pub(super) fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply> {
-    // Guests are not told the names of users.
-    let names = Names::new(call.server.mapper.clone());
-    let told = (call.ctx.cred.uid != NOBODY).then(|| Box::new(names.clone()));
-    let pipe = dcerpc::Pipe::open(&request.path, &call.server.config.name)
-        .or_else(|| dcerpc::Pipe::open_lsa(&request.path, told?))
+    let names = Names::new(&call.server.config, &call.tree.pipe_user);
+    // Guests do not learn the names of users.
+    let accounts =
+        (call.ctx.cred.uid != NOBODY).then(|| Box::new(names.clone()) as Box<dyn dcerpc::Accounts>);
+    let pipe = dcerpc::Pipe::open(&request.path, names.host.clone(), accounts)
         .ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
     let permit =
         call.connection.pipes.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;

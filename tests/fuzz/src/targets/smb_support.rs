@@ -1,7 +1,7 @@
 //! The decoders that SMB clients reach besides SMB itself: SPNEGO, NTLM, DCE/RPC and security descriptors.
 
 use crate::parts::{Parts, joined};
-use dcerpc::{Account, AccountKind, Accounts, Pipe};
+use dcerpc::{Account, AccountKind, Accounts, Domain, Host, Pipe, Share};
 use mechs::kerberos::Negotiation;
 use mechs::{Acceptor, Step};
 use smb_wire::security::Descriptor;
@@ -15,7 +15,11 @@ pub(super) fn ntlmssp(input: &[u8]) {
 }
 
 pub(super) fn ntlmssp_seeds() -> Vec<Vec<u8>> {
-    vec![joined(ntlm_messages())]
+    // The same without the flag for Unicode.
+    let mut oem = ntlm_messages();
+    oem[0][4] &= !1;
+    oem[1][52] &= !1;
+    vec![joined(ntlm_messages()), joined(oem)]
 }
 
 /// Each part is one token of a logon, which may also choose Kerberos.
@@ -81,12 +85,29 @@ pub(super) fn descriptor_seeds() -> Vec<Vec<u8>> {
 struct AnyAccount;
 
 impl Accounts for AnyAccount {
-    fn domain(&self) -> (&str, Sid) {
-        ("server", Sid::new(5, &[21]))
+    fn caller(&self) -> (&str, &str) {
+        ("NAS", "ann")
+    }
+
+    fn local(&self, _: AccountKind) -> Vec<(Sid, String)> {
+        vec![(Sid::new(5, &[21, 1]), "ann".into())]
+    }
+
+    fn members(&self, group: &Sid) -> Vec<Sid> {
+        vec![group.clone()]
+    }
+
+    fn groups(&self, user: &Sid) -> Vec<Sid> {
+        vec![user.clone()]
     }
 
     fn by_sid(&self, sid: &Sid) -> Option<Account> {
-        Some(Account { sid: sid.clone(), kind: AccountKind::User, domain: "d".into(), name: "n".into() })
+        let kind = match sid.parts.last() {
+            Some(2) => AccountKind::Group,
+            Some(3) => AccountKind::Alias,
+            _ => AccountKind::User,
+        };
+        Some(Account { sid: sid.clone(), kind, domain: "d".into(), name: "n".into() })
     }
 
     fn by_name(&self, _: &str) -> Option<Account> {
@@ -96,10 +117,14 @@ impl Accounts for AnyAccount {
 
 /// Each part is one write to the pipe of each service.
 pub(super) fn dcerpc(input: &[u8]) {
-    for pipe in [Pipe::open("srvsvc", "server"), Pipe::open_lsa("lsarpc", Box::new(AnyAccount))] {
+    let (sid, shares) = (Sid::new(5, &[21]), [Share { name: "a".into(), ..Share::default() }]);
+    let domain = Domain { short_name: "D".into(), dns_name: "d.test".into(), sid: sid.clone() };
+    for (name, domain) in [("srvsvc", None), ("wkssvc", None), ("lsarpc", None), ("samr", Some(domain))] {
+        let host = Host { name: "a".into(), sid: sid.clone(), domain };
+        let pipe = Pipe::open(name, host, Some(Box::new(AnyAccount)));
         let Some(mut pipe) = pipe else { panic!("a pipe does not open") };
         for part in Parts(input) {
-            let _ = pipe.write(part, &["a".to_owned()]);
+            let _ = (pipe.lookups(part), pipe.write(part, &shares));
             while let Some((bytes, _)) = pipe.read(100) {
                 assert!((1..=100).contains(&bytes.len()));
             }
@@ -120,14 +145,49 @@ pub(super) fn dcerpc_seeds() -> Vec<Vec<u8>> {
         pdu(0, &[0, 44 << 16]),
         pdu(0, &[0, 57 << 16, 0, 1, 0, 0, 0, 1, 1, 1, 1, 1, 0x101, 1 << 24, 0]),
         pdu(0, &[0, 68 << 16, 0, 1, 0, 0, 0, 1, 1, 2 << 16 | 2, 1, 1, 0, 1, u32::from(b'a')]),
+        pdu(0, &[0, 45 << 16, 0, 1, 0, 0, 1, 0]),
+        pdu(0, &[0, 46 << 16, 0, 1, 0, 0, 0, 12]),
     ]);
+    let bind_to = |interface: [u32; 5]| pdu(11, &[&bind[..4], &interface, &ndr].concat());
+    let on = |handle: u32, operation: u32, arguments: &[u32]| {
+        pdu(0, &[&[0, operation << 16, 0, handle, 0, 0, 0][..], arguments].concat())
+    };
+    // The handles are those of the server, its domain, a user, a group and a built-in group.
+    let samr = joined([
+        bind_to([0x1234_5778, 0xabcd_1234, 0x2301_00ef, 0xac89_6745, 1]),
+        pdu(0, &[0, 64 << 16]),
+        on(1, 5, &[0x2_0002, 1, 1, 0, 1, u32::from(b'a')]),
+        on(1, 6, &[0]),
+        on(1, 7, &[0, 1, 0x101, 5 << 24, 21]),
+        on(2, 8, &[2]),
+        on(2, 13, &[0, 0]),
+        on(2, 16, &[1, 1, 1, 1, 1, 0x101, 1 << 24, 0]),
+        on(2, 17, &[1, 1000, 0, 1, 0x2_0002, 1, 1, 0, 1, u32::from(b'a')]),
+        on(2, 18, &[1, 1000, 0, 1, 1]),
+        on(2, 40, &[1, 0, 9]),
+        on(2, 34, &[0, 1]),
+        on(2, 19, &[0, 2]),
+        on(2, 27, &[0, 3]),
+        on(3, 36, &[21]),
+        on(3, 39, &[]),
+        on(4, 20, &[1]),
+        on(4, 25, &[]),
+        on(5, 33, &[]),
+        on(5, 1, &[]),
+    ]);
+    let wkssvc = bind_to([0x6bff_d098, 0x3610_a112, 0xc346_3398, 0x5a34_7ef8, 1]);
+    let dssetup = bind_to([0x3919_286a, 0x11d0_b10c, 0xc000_a89b, 0xf52e_d94f, 0]);
     vec![
         lookups,
+        samr,
+        joined([wkssvc, pdu(0, &[0, 0, 0, 102]), pdu(0, &[0, 20 << 16, 0, 0])]),
+        joined([dssetup, pdu(0, &[0, 0, 1])]),
         joined([
             pdu(11, &bind),
             pdu(14, &bind),
             pdu(0, &[0, 15 << 16, 0, 1, 1, 1, 0, 0, u32::MAX, 1, 0]),
             pdu(0, &[0, 16 << 16, 0, 2, 0, 2, u32::from(b'a'), 1]),
+            pdu(0, &[0, 16 << 16, 0, 2, 0, 2, u32::from(b'a'), 502]),
             pdu(0, &[0, 21 << 16, 0, 101]),
         ]),
     ]
