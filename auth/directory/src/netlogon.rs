@@ -13,7 +13,7 @@ use crate::connection::Connection;
 use crate::{Error, Machine, Secret};
 use dcerpc::ndr::{Reader, Writer};
 use env::Random;
-use identity::NtlmResponse;
+use identity::{LogonError, NtlmResponse};
 use logon::Validation;
 use rpc::Association;
 use seal::Sealer;
@@ -60,16 +60,16 @@ impl Netlogon {
         in_time(server, self.open(server, machine)).await.map(drop)
     }
 
-    /// [`Error::Credentials`] if the domain controller refuses the user.
+    /// The domain controller's verdict on the user. The outer error means that this controller has failed.
     pub(crate) async fn logon(
         &self,
         server: &Connection,
         machine: &Machine,
         response: NtlmResponse<'_>,
-    ) -> Result<Validation, Error> {
-        let request = logon::request(&server.host, &machine.name, response);
-        let request =
-            request.ok_or_else(|| Error::Credentials("the NTLM response is too large".to_owned()))?;
+    ) -> Result<Result<Validation, LogonError>, Error> {
+        let Some(request) = logon::request(&server.host, &machine.name, response) else {
+            return Ok(Err(LogonError::Refused("the NTLM response is too large".to_owned())));
+        };
         let call = async {
             let mut kept = self.channel.lock().await;
             let mut failure = malformed();
@@ -89,7 +89,7 @@ impl Netlogon {
             }
             Err(failure)
         };
-        in_time(server, call).await?.map_err(Error::Credentials)
+        in_time(server, call).await
     }
 
     async fn open(&self, server: &Connection, machine: &Machine) -> io::Result<Association> {

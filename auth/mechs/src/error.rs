@@ -16,7 +16,9 @@ pub enum AuthError {
     #[error("the client does not support NTLM {0}")]
     Unsupported(&'static str),
     /// The client sent no credentials.
-    #[error("anonymous logon is not allowed")]
+    #[error(
+        "a logon without a name needs a share that admits guests, and a server that does not require encryption"
+    )]
     Anonymous,
     /// The response is LM or NTLMv1.
     #[error("user {0:?} sent an LM or NTLMv1 response; only NTLMv2 is accepted")]

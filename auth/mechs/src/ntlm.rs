@@ -1,7 +1,7 @@
 //! The server side of the three NTLM messages (MS-NLMP 2.2.1, 3.2.5.1).
 
 use crate::AuthError;
-use crate::ntlm_keys::{hmac_md5, rc4, response_key, utf16, verify_hmac_md5};
+use crate::ntlm_keys::{hmac_md5, rc4, response_key, upper_cases, utf16, verify_hmac_md5};
 
 /// Begins every NTLM message.
 pub(crate) const SIGNATURE: &[u8] = b"NTLMSSP\0";
@@ -9,11 +9,13 @@ pub(crate) const SIGNATURE: &[u8] = b"NTLMSSP\0";
 /// Negotiate flags (MS-NLMP 2.2.2.5).
 pub(crate) mod flag {
     pub(crate) const UNICODE: u32 = 0x1;
+    pub(crate) const OEM: u32 = 0x2;
     pub(crate) const REQUEST_TARGET: u32 = 0x4;
     pub(crate) const SIGN: u32 = 0x10;
     pub(crate) const SEAL: u32 = 0x20;
     pub(crate) const NTLM: u32 = 0x200;
     pub(crate) const ALWAYS_SIGN: u32 = 0x8000;
+    pub(crate) const TARGET_TYPE_DOMAIN: u32 = 0x1_0000;
     pub(crate) const TARGET_TYPE_SERVER: u32 = 0x2_0000;
     pub(crate) const EXTENDED_SESSION_SECURITY: u32 = 0x8_0000;
     pub(crate) const TARGET_INFO: u32 = 0x80_0000;
@@ -23,7 +25,7 @@ pub(crate) mod flag {
     pub(crate) const KEY_56: u32 = 0x8000_0000;
 
     /// Set in every challenge.
-    pub(super) const ALWAYS: u32 = UNICODE | REQUEST_TARGET | NTLM | TARGET_TYPE_SERVER | TARGET_INFO;
+    pub(super) const ALWAYS: u32 = REQUEST_TARGET | NTLM | TARGET_INFO;
     /// Set if the client asks.
     pub(super) const ECHOED: u32 =
         SIGN | SEAL | ALWAYS_SIGN | EXTENDED_SESSION_SECURITY | VERSION | KEY_128 | KEY_EXCHANGE | KEY_56;
@@ -81,6 +83,8 @@ pub struct Response {
     pub user: String,
     /// As the client sent it.
     pub domain: String,
+    /// The name that the client gives its machine; it may be empty.
+    pub workstation: String,
     /// The server's challenge.
     pub challenge: [u8; 8],
     /// The NT response.
@@ -100,12 +104,19 @@ impl Server {
         let asked = u32_at(negotiate, 12)
             .filter(|_| has_type(negotiate, 1) && negotiate.len() <= NEGOTIATE_BYTES_MAX)
             .ok_or(AuthError::Malformed("NTLM NEGOTIATE message"))?;
-        if asked & flag::UNICODE == 0 {
-            return Err(AuthError::Unsupported("with Unicode"));
-        }
-        let flags = flag::ALWAYS | asked & flag::ECHOED;
         let host = self.name.chars().take_while(|c| *c != '.').take(NETBIOS_CHARS_MAX);
-        let netbios = utf16(&host.collect::<String>().to_uppercase());
+        let host = host.collect::<String>().to_uppercase();
+        let (target, target_type) = match &self.domain {
+            Some((domain, _)) => (domain, flag::TARGET_TYPE_DOMAIN),
+            None => (&host, flag::TARGET_TYPE_SERVER),
+        };
+        // The target information is in Unicode either way.
+        let (target, encoding) = match asked & flag::UNICODE {
+            0 => (target.as_bytes().to_vec(), flag::OEM),
+            _ => (utf16(target), flag::UNICODE),
+        };
+        let flags = flag::ALWAYS | target_type | encoding | asked & flag::ECHOED;
+        let netbios = utf16(&host);
         let dns = utf16(&self.name.chars().take(NAME_CHARS_MAX).collect::<String>().to_lowercase());
         // A standalone server is its own domain. The timestamp makes clients send a MIC.
         let own = || (netbios.clone(), dns.clone());
@@ -126,13 +137,13 @@ impl Server {
         let challenge = [
             SIGNATURE,
             &2u32.to_le_bytes(),
-            &descriptor(netbios.len(), CHALLENGE_HEADER_BYTES),
+            &descriptor(target.len(), CHALLENGE_HEADER_BYTES),
             &flags.to_le_bytes(),
             &self.nonce,
             &[0; 8],
-            &descriptor(info.len(), CHALLENGE_HEADER_BYTES + netbios.len()),
+            &descriptor(info.len(), CHALLENGE_HEADER_BYTES + target.len()),
             &if flags & flag::VERSION == 0 { [0; 8] } else { VERSION },
-            &netbios,
+            &target,
             &info,
         ]
         .concat();
@@ -145,28 +156,37 @@ struct Authenticate<'a> {
     nt_response: &'a [u8],
     domain: String,
     user: String,
+    workstation: String,
     encrypted_key: &'a [u8],
     flags: u32,
 }
 
 impl Authenticate<'_> {
-    fn decode(message: &[u8]) -> Option<Authenticate<'_>> {
+    fn decode(message: &[u8], challenge_flags: u32) -> Option<Authenticate<'_>> {
+        let flags = u32_at(message, 60)?;
+        // Some clients ask for the OEM character set, and then answer in Unicode.
+        let is_unicode = (flags | challenge_flags) & flag::UNICODE != 0;
+        let name =
+            |at| payload(message, at).and_then(|it| if is_unicode { unicode_name(it) } else { oem_name(it) });
         has_type(message, 3).then_some(Authenticate {
             nt_response: payload(message, 20)?,
-            domain: name(payload(message, 28)?)?,
-            user: name(payload(message, 36)?)?,
+            domain: name(28)?,
+            user: name(36)?,
+            workstation: name(44).unwrap_or_default(),
             encrypted_key: payload(message, 52)?,
-            flags: u32_at(message, 60)?,
+            flags,
         })
     }
 }
 
 impl Challenged {
     pub(crate) fn response(&self, message: &[u8]) -> Option<Response> {
-        let Authenticate { nt_response, domain, user, .. } = Authenticate::decode(message)?;
+        let Authenticate { nt_response, domain, user, workstation, .. } =
+            Authenticate::decode(message, self.flags)?;
         (!user.is_empty() && nt_response.len() > V1_RESPONSE_BYTES).then(|| Response {
             user,
             domain,
+            workstation,
             challenge: self.nonce,
             response: nt_response.to_vec(),
         })
@@ -178,8 +198,9 @@ impl Challenged {
         message: &[u8],
         nt_hash_of: impl Fn(&str) -> Option<[u8; 16]>,
     ) -> Result<Logon, AuthError> {
-        let Authenticate { nt_response, domain, user, encrypted_key, flags } =
-            Authenticate::decode(message).ok_or(AuthError::Malformed("NTLM AUTHENTICATE message"))?;
+        let Authenticate { nt_response, domain, user, encrypted_key, flags, .. } =
+            Authenticate::decode(message, self.flags)
+                .ok_or(AuthError::Malformed("NTLM AUTHENTICATE message"))?;
         if user.is_empty() {
             return Err(AuthError::Anonymous);
         }
@@ -191,9 +212,12 @@ impl Challenged {
 
         // An unknown user costs the same work as a wrong password. Clients differ in the domain they hash.
         let nt_hash = nt_hash_of(&user);
-        let key = [domain.as_str(), &domain.to_uppercase(), ""]
-            .map(|domain| response_key(&nt_hash.unwrap_or_default(), &user, domain))
+        let (hash, upper_domain) = (nt_hash.unwrap_or_default(), domain.to_uppercase());
+        let key = upper_cases(&user)
             .into_iter()
+            .flat_map(|user| {
+                [domain.as_str(), upper_domain.as_str(), ""].map(|it| response_key(&hash, &user, it))
+            })
             .find(|key| verify_hmac_md5(key, &[&self.nonce, blob], proof));
         let base_key = match (self.vouched, nt_hash, key) {
             (Some(base_key), ..) => base_key,
@@ -254,7 +278,22 @@ fn payload(message: &[u8], at: usize) -> Option<&[u8]> {
     }
 }
 
-fn name(bytes: &[u8]) -> Option<String> {
+/// The client does not say which code page it uses. What is not UTF-8 is read as code page 850.
+fn oem_name(bytes: &[u8]) -> Option<String> {
+    const UPPER_HALF: &str = "ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜø£Ø×ƒáíóúñÑªº¿®¬½¼¡«»░▒▓│┤ÁÂÀ©╣║╗╝¢¥┐\
+                              └┴┬├─┼ãÃ╚╔╩╦╠═╬¤ðÐÊËÈıÍÎÏ┘┌█▄¦Ì▀ÓßÔÒõÕµþÞÚÛÙýÝ¯´\u{ad}±‗¾¶§÷¸°¨·¹³²■\u{a0}";
+    let character = |byte: &u8| match byte.checked_sub(128) {
+        Some(at) => UPPER_HALF.chars().nth(at.into()),
+        None => Some(char::from(*byte)),
+    };
+    match str::from_utf8(bytes) {
+        _ if bytes.len() > NAME_CHARS_MAX => None,
+        Ok(name) => Some(name.to_owned()),
+        Err(_) => bytes.iter().map(character).collect(),
+    }
+}
+
+fn unicode_name(bytes: &[u8]) -> Option<String> {
     let (units, []) = bytes.as_chunks() else { return None };
     let units: Vec<u16> = units.iter().copied().map(u16::from_le_bytes).collect();
     String::from_utf16(&units).ok().filter(|_| units.len() <= NAME_CHARS_MAX)

@@ -38,9 +38,24 @@ pub(crate) fn rc4<const N: usize>(key: &[u8; 16], mut data: [u8; N]) -> [u8; N] 
     data
 }
 
-/// NTOWFv2.
+/// The forms in which clients hash a user's name. Windows converts only letters that have exactly one counterpart, so
+/// not `ß` or `ı`; Samba's table also lacks the newer Latin letters; libraries convert all letters, or only ASCII.
+pub(crate) fn upper_cases(user: &str) -> Vec<String> {
+    let paired = |c: char| c.to_uppercase().next().filter(|upper| upper.to_lowercase().eq([c])).unwrap_or(c);
+    let older = |c: char| if ('\u{218}'..='\u{24f}').contains(&c) { c } else { paired(c) };
+    let mut forms: Vec<String> = vec![
+        user.chars().map(paired).collect(),
+        user.chars().map(older).collect(),
+        user.to_uppercase(),
+        user.to_ascii_uppercase(),
+    ];
+    forms.dedup();
+    forms
+}
+
+/// NTOWFv2. Letters beyond ASCII in `user` must be converted already, by [`upper_cases`].
 pub(crate) fn response_key(nt_hash: &[u8; 16], user: &str, domain: &str) -> [u8; 16] {
-    hmac_md5(nt_hash, &[&utf16(&user.to_uppercase()), &utf16(domain)])
+    hmac_md5(nt_hash, &[&utf16(&user.to_ascii_uppercase()), &utf16(domain)])
 }
 
 /// Signs the first message of one direction, with extended session security (MS-NLMP 3.4.4.2).

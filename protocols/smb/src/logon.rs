@@ -1,9 +1,11 @@
 //! The token exchange of one logon, by Kerberos or NTLM, and what it proves.
 
+use crate::admission::GUEST;
 use crate::config::SmbConfig;
 use kerberos::{Client, Context, Unidentified};
 use mechs::kerberos::{Carried, Negotiation};
 use mechs::{Acceptor, AuthError, Step};
+use smb_wire::Status;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -28,6 +30,21 @@ pub(crate) struct Logon {
     pub(crate) session_key: Vec<u8>,
 }
 
+impl Logon {
+    /// The guest's logon for an anonymous NTLM message in `request`, if a share admits guests. It shares no key with
+    /// the client, so it cannot encrypt.
+    pub(crate) fn nameless(config: &SmbConfig, request: &[u8]) -> Option<Logon> {
+        // A real user named `guest` has a password.
+        let guest = config.logon_user(GUEST).filter(|user| user.nt_hash == mechs::nt_hash(""))?;
+        (!config.require_encryption).then(|| Logon {
+            token: if request.starts_with(b"NTLMSSP") { Vec::new() } else { mechs::spnego::accepted_token() },
+            user: guest.name,
+            proof: Proof::Password(guest.nt_hash),
+            session_key: vec![0; 16],
+        })
+    }
+}
+
 pub(crate) enum Progress {
     /// The client answers this token with another.
     Continue(Vec<u8>),
@@ -37,15 +54,29 @@ pub(crate) enum Progress {
 /// The texts are for the log.
 pub(crate) enum Failure {
     Anonymous,
+    Malformed(String),
     Refused(String),
+    /// The domain controller's status, which the client shows to its user.
+    Restricted(Status, String),
     /// No server of the directory answers.
     Unavailable(String),
 }
 
 impl From<AuthError> for Failure {
     fn from(error: AuthError) -> Failure {
-        if error == AuthError::Anonymous { Failure::Anonymous } else { Failure::Refused(error.to_string()) }
+        match error {
+            AuthError::Anonymous => Failure::Anonymous,
+            AuthError::Malformed(_) => Failure::Malformed(error.to_string()),
+            _ => Failure::Refused(error.to_string()),
+        }
     }
+}
+
+fn refuse_shadowed(config: &SmbConfig, user: &str, uid: u32) -> Result<(), Failure> {
+    if config.is_shadowed(user, uid) {
+        return Err(Failure::Refused(format!("a local user has the name of the directory's user {user:?}")));
+    }
+    Ok(())
 }
 
 /// The server's side of one logon.
@@ -81,6 +112,7 @@ impl Exchange {
 
     async fn ntlm(&mut self, config: &SmbConfig, token: &[u8]) -> Result<Progress, Failure> {
         if let Some((user, known)) = Box::pin(config.pass_through(&mut self.ntlm, token)).await? {
+            refuse_shadowed(config, &user, known.uid)?;
             let Step::Done { token, session_key, .. } = self.ntlm.step(token, |_| None)? else {
                 return Err(AuthError::Ended.into());
             };
@@ -91,9 +123,10 @@ impl Exchange {
                 session_key: session_key.to_vec(),
             }));
         }
+        let domain = self.ntlm.response(token).map(|sent| sent.domain).unwrap_or_default();
         let user = RefCell::new(None);
         let step = self.ntlm.step(token, |name| {
-            user.replace(config.logon_user(name));
+            user.replace(config.ntlm_user(name, &domain));
             user.borrow().as_ref().map(|user| user.nt_hash)
         })?;
         match (step, user.into_inner()) {
@@ -141,6 +174,7 @@ impl Exchange {
             Unidentified::Unavailable(_) => Failure::Unavailable(why.to_string()),
             _ => refused(&why.to_string()),
         })?;
+        refuse_shadowed(config, &identity.name, identity.cred.uid)?;
         Ok(Progress::Done(Logon {
             token: negotiation.reply(true, &reply, mic.as_deref()),
             user: identity.name.to_string(),

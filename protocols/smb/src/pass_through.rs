@@ -2,7 +2,7 @@
 
 use crate::config::SmbConfig;
 use crate::logon::Failure;
-use identity::{DirectoryUser, LogonError, NtlmResponse};
+use identity::{DirectoryUser, LocalUser, LogonError, NtlmResponse};
 use mechs::Acceptor;
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl SmbConfig {
     }
 
     /// If `token` is a domain user's response, has it checked and tells `acceptor`. Returns the session's name for
-    /// the user. A local user of the same name comes first, unless the client names the domain.
+    /// the user. A local user of the same name comes first, unless the client names a domain that has it.
     pub(crate) async fn pass_through(
         &self,
         acceptor: &mut Acceptor,
@@ -31,26 +31,42 @@ impl SmbConfig {
         let directory = self.users.directory();
         let Some(domain) = directory.domain().filter(|domain| domain.sid.is_some()) else { return Ok(None) };
         let Some(sent) = acceptor.response(token) else { return Ok(None) };
-        let names_domain =
-            [&domain.short_name, &domain.name].iter().any(|own| own.eq_ignore_ascii_case(&sent.domain));
-        let is_local = self.logon_user(&sent.user).is_some() && !names_domain;
-        if is_local || sent.user.eq_ignore_ascii_case(crate::admission::GUEST) {
+        let mechs::Response { user, domain: sent_domain, workstation, challenge, response } = &sent;
+        let names_domain = domain.named(sent_domain).is_some();
+        let has_local = self.ntlm_user(user, sent_domain).is_some();
+        if (has_local && !names_domain) || user.eq_ignore_ascii_case(crate::admission::GUEST) {
             return Ok(None);
         }
-        let mechs::Response { user, domain: sent_domain, challenge, response } = &sent;
-        match directory
-            .check_ntlm(NtlmResponse { user, domain: sent_domain, challenge: *challenge, response })
-            .await
-        {
+        let response =
+            NtlmResponse { user, domain: sent_domain, workstation, challenge: *challenge, response };
+        let error = match directory.check_ntlm(response).await {
             Ok((user, base_key)) => {
                 acceptor.vouch(base_key);
-                Ok(Some((domain.qualify(&user.name), user)))
+                return Ok(Some((domain.qualify(&user.name), user)));
             }
-            Err(LogonError::Refused(why)) => {
-                Err(Failure::Refused(format!("NTLM of domain user {user:?}: {why}")))
-            }
-            Err(error) => Err(Failure::Unavailable(format!("NTLM of domain user {user:?}: {error}"))),
+            Err(error) => error,
+        };
+        // A client that is given no domain may take it from the challenge, also for a local user.
+        if has_local && matches!(directory.user(user).await, Ok(None)) {
+            return Ok(None);
         }
+        let why = format!("NTLM of domain user {user:?} at {workstation:?}: {error}");
+        Err(match error {
+            LogonError::Refused(_) => Failure::Refused(why),
+            LogonError::Restricted(status, _) => Failure::Restricted(Status(status), why),
+            LogonError::Unavailable(_) => Failure::Unavailable(why),
+        })
+    }
+
+    /// The local user that an NTLM response names. Some clients send the two parts of `name@example.org` separately.
+    pub(crate) fn ntlm_user(&self, name: &str, domain: &str) -> Option<LocalUser> {
+        self.users.get(&format!("{name}@{domain}")).or_else(|| self.logon_user(name))
+    }
+
+    /// Whether a local user, created before the join, has a directory user's `name@domain`. Shares, home directories
+    /// and durable opens go by the name, so it must mean one user.
+    pub(crate) fn is_shadowed(&self, user: &str, uid: u32) -> bool {
+        user.contains('@') && self.users.get(user).is_some_and(|local| local.uid != uid)
     }
 
     /// The current ids of a domain user; `None` once it is deleted or disabled.

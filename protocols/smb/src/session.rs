@@ -30,6 +30,8 @@ pub(crate) struct Session {
     pub(crate) keys: Arc<Keys>,
     /// The client has authenticated again without a user: it can use its opens, and nothing else.
     pub(crate) is_anonymous: AtomicBool,
+    /// A guest has logged on without a name. The client has no key, so nothing is signed (MS-SMB2 3.3.5.5.3).
+    pub(crate) is_nameless: bool,
     pub(crate) signing_required: bool,
     pub(crate) encryption_required: bool,
     /// `None` once the session has ended.
@@ -53,7 +55,7 @@ impl Session {
                 identity => identity.ok().filter(|it| *it.name == *self.user).map(|it| it.cred),
             },
         };
-        cred.ok_or(Status::USER_SESSION_DELETED)
+        cred.filter(|cred| !config.is_shadowed(&self.user, cred.uid)).ok_or(Status::USER_SESSION_DELETED)
     }
 
     /// Whether the client must authenticate again, because its ticket has expired.

@@ -2,7 +2,7 @@
 
 use super::malformed;
 use dcerpc::ndr::{Reader, Writer};
-use identity::{NtlmResponse, Token};
+use identity::{LogonError, NtlmResponse, Token, Unavailable};
 use std::io;
 use types::Sid;
 
@@ -12,13 +12,22 @@ const VALIDATION_SAM_INFO_4: u16 = 6;
 const ALLOW_TRUST_ACCOUNTS: u32 = 0x820;
 const LOGON_GUEST: u32 = 1;
 
-/// The statuses that are a verdict on the user.
-const REFUSALS: [(u32, &str); 13] = [
+/// The statuses that the client gets as one logon failure, so that it cannot probe for users.
+const REFUSALS: [(u32, &str); 4] = [
     (0xc000_000d, "the response is not valid"),
-    (0xc000_005e, "no controller of the domain that the client names can be reached"),
     (0xc000_0064, "no such user"),
     (0xc000_006a, "wrong password"),
     (0xc000_006d, "wrong name or password"),
+];
+/// The statuses that say nothing about the user.
+const OUTAGES: [(u32, &str); 4] = [
+    (0xc000_005e, "no controller of the domain that the client names can be reached"),
+    (0xc000_018c, "the trust with the user's domain has failed"),
+    (0xc000_018d, "the trust between this server and its domain has failed"),
+    (0xc000_0192, "the Netlogon service is not running"),
+];
+/// The statuses that the client gets as they are, so that it can show the reason.
+const RESTRICTIONS: [(u32, &str); 12] = [
     (0xc000_006e, "the account is restricted"),
     (0xc000_006f, "outside the account's logon hours"),
     (0xc000_0070, "the account may not log on at this computer"),
@@ -27,6 +36,10 @@ const REFUSALS: [(u32, &str); 13] = [
     (0xc000_0193, "the account has expired"),
     (0xc000_0224, "the password must be changed"),
     (0xc000_0234, "the account is locked out"),
+    (0xc000_015b, "the account may not log on over the network"),
+    (0xc000_02fa, "the account needs a smart card"),
+    (0xc000_0413, "the account may not authenticate to this server"),
+    (0xc000_0418, "the domain does not allow NTLM"),
 ];
 /// The channel is no longer valid. No status that a client can provoke may count as that.
 const ACCESS_DENIED: u32 = 0xc000_0022;
@@ -50,7 +63,9 @@ impl Validation {
 /// `None` if it is too large for one fragment.
 pub(super) fn request(host: &str, computer: &str, response: NtlmResponse<'_>) -> Option<Vec<u8>> {
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-    let (domain, user, workstation) = (utf16(response.domain), utf16(response.user), utf16(computer));
+    // An empty name might pass an account's list of workstations.
+    let client = Some(response.workstation).filter(|name| !name.is_empty()).unwrap_or(computer);
+    let (domain, user, workstation) = (utf16(response.domain), utf16(response.user), utf16(client));
     let counted = |out: &mut Writer, bytes: &[u8]| {
         out.u16(bytes.len() as u16).u16(bytes.len() as u16).pointer();
     };
@@ -74,7 +89,7 @@ pub(super) fn request(host: &str, computer: &str, response: NtlmResponse<'_>) ->
 }
 
 /// The validation, or why the user is refused.
-pub(super) fn reply(stub: &[u8]) -> io::Result<Result<Validation, String>> {
+pub(super) fn reply(stub: &[u8]) -> io::Result<Result<Validation, LogonError>> {
     let status = u32::from_le_bytes(*stub.last_chunk().ok_or_else(malformed)?);
     let mut reader = Reader::new(stub);
     let (level, has_validation) = (reader.u16(), reader.pointer());
@@ -82,15 +97,25 @@ pub(super) fn reply(stub: &[u8]) -> io::Result<Result<Validation, String>> {
         return Err(io::Error::other(format!("status {status:#x}")));
     }
     if status != 0 || (level, has_validation) != (Some(VALIDATION_SAM_INFO_4), Some(true)) {
-        let why = REFUSALS.iter().find(|(known, _)| *known == status).map_or("refused", |(_, why)| why);
-        return Ok(Err(format!("{why} (status {status:#x} from the domain controller)")));
+        return Ok(Err(refusal(status)));
     }
     let validation = validation(&mut reader).ok_or_else(malformed)?;
     Ok(if validation.is_guest {
-        Err("the domain controller admits the user only as a guest".to_owned())
+        Err(LogonError::Refused("the domain controller admits the user only as a guest".to_owned()))
     } else {
         Ok(validation)
     })
+}
+
+fn refusal(status: u32) -> LogonError {
+    let known = REFUSALS.iter().chain(&OUTAGES).chain(&RESTRICTIONS).find(|it| it.0 == status);
+    let why =
+        format!("{} (status {status:#x} from the domain controller)", known.map_or("refused", |it| it.1));
+    match known {
+        Some(known) if RESTRICTIONS.contains(known) => LogonError::Restricted(status, why),
+        Some(known) if OUTAGES.contains(known) => Unavailable(why).into(),
+        _ => LogonError::Refused(why),
+    }
 }
 
 /// The fixed parts of `count` counted strings: whether each has characters.

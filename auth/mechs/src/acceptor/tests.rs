@@ -96,6 +96,31 @@ fn the_example_of_the_specification_logs_on() {
 }
 
 #[test]
+fn a_client_without_unicode_logs_on_to_a_member() {
+    let flags = 0x8_8206_u32.to_le_bytes();
+    for (sent, hashed) in [("Jörg Weiß".as_bytes(), "JÖRG WEISS"), (&b"J\x94rg Wei\xe1"[..], "JÖRG WEIß")]
+    {
+        let mut acceptor = acceptor().in_domain("CORP", "corp.test");
+        let challenge = proceed(&mut acceptor, &[ntlm::SIGNATURE, &1u32.to_le_bytes(), &flags].concat());
+        assert_eq!((challenge[20] & 3, challenge[22] & 3), (2, 1), "OEM, and the target is a domain");
+        assert_eq!((challenge[12], &challenge[56..60]), (4, &b"CORP"[..]));
+
+        let proof = hmac_md5(&response_key(&[7; 16], hashed, "CORP"), &[&NONCE, &blob(&[])]);
+        let response = [&proof[..], &blob(&[])].concat();
+        let fields: [&[u8]; 6] = [&[], &response, b"CORP", sent, b"WS1", &[]];
+        let (mut message, mut payload) = ([ntlm::SIGNATURE, &3u32.to_le_bytes()].concat(), Vec::new());
+        for field in fields {
+            message.extend(ntlm::descriptor(field.len(), 64 + payload.len()));
+            payload.extend_from_slice(field);
+        }
+        let message = [&message[..], &flags, &payload].concat();
+        assert_eq!(acceptor.response(&message).unwrap().workstation, "WS1");
+        let done = acceptor.step(&message, |name| (name == "Jörg Weiß").then_some([7; 16]));
+        assert!(matches!(done, Ok(Step::Done { .. })), "{done:?}");
+    }
+}
+
+#[test]
 fn each_refusal_names_its_reason() {
     let user = || "User".to_owned();
     assert_eq!(raw_logon(|c| answer(c, "User", nt_hash("password"))), Err(AuthError::WrongPassword(user())));

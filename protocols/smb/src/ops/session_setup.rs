@@ -23,6 +23,7 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
     let is_own = connection.session(id).is_some();
     match (request.binding, session) {
         (true, Some(_)) if is_own => return Err(Status::REQUEST_NOT_ACCEPTED),
+        (true, Some(session)) if session.is_nameless => return Err(Status::NOT_SUPPORTED),
         (true, Some(session)) => check_binding(server, session, suite)?,
         (true, None) if suite.dialect < smb_wire::negotiate::Dialect::Smb300 => {
             return Err(Status::REQUEST_NOT_ACCEPTED);
@@ -40,7 +41,10 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
     let (id, mut logon) = pending_logon(scope, id)?;
     logon.preauth.add(&scope.member.message);
 
-    let outcome = match logon.exchange.step(config, &request.token).await {
+    let step = logon.exchange.step(config, &request.token).await;
+    let is_nameless = matches!(step, Err(Failure::Anonymous)) && session.is_none_or(|own| own.is_nameless);
+    let anonymous = || (Status::LOGON_FAILURE, AuthError::Anonymous.to_string());
+    let outcome = match step {
         Ok(Progress::Continue(token)) => {
             connection.logons.lock().insert(id, logon);
             let body = reply::session_setup(false, &token);
@@ -50,14 +54,19 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
         }
         Ok(Progress::Done(done)) if session.is_none_or(|own| own.user == done.user) => Ok(done),
         Ok(Progress::Done(_)) if request.binding => return Err(Status::ACCESS_DENIED),
+        Err(Failure::Anonymous) if is_nameless => {
+            Logon::nameless(config, &request.token).ok_or_else(anonymous)
+        }
         Err(Failure::Anonymous) if is_own => {
             session.iter().for_each(|session| session.is_anonymous.store(true, Ordering::Relaxed));
             let body = reply::session_setup(config.require_encryption, &mechs::spnego::accepted_token());
             return Ok(Reply::ok(body).creating(Created::Session(id)));
         }
-        Ok(Progress::Done(_)) => Err("a session cannot change its user".to_owned()),
-        Err(Failure::Anonymous) => Err(AuthError::Anonymous.to_string()),
-        Err(Failure::Refused(reason)) => Err(reason),
+        Ok(Progress::Done(_)) => Err((Status::LOGON_FAILURE, "a session cannot change its user".to_owned())),
+        Err(Failure::Anonymous) => Err(anonymous()),
+        Err(Failure::Malformed(reason)) if request.binding => Err((Status::INVALID_PARAMETER, reason)),
+        Err(Failure::Malformed(reason) | Failure::Refused(reason)) => Err((Status::LOGON_FAILURE, reason)),
+        Err(Failure::Restricted(status, reason)) => Err((status, reason)),
         Err(Failure::Unavailable(reason)) => {
             tracing::warn!(%peer, reason, "SMB logon refused");
             return Err(Status::NO_LOGON_SERVERS);
@@ -65,12 +74,12 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
     };
     let Logon { token, user, proof, session_key } = match outcome {
         Ok(done) => done,
-        Err(reason) => {
+        Err((status, reason)) => {
             tracing::warn!(%peer, reason, "SMB logon refused");
             if let Some(session) = session.filter(|_| is_own) {
                 session.end(server).await;
             }
-            return Err(Status::LOGON_FAILURE);
+            return Err(status);
         }
     };
 
@@ -91,7 +100,7 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
     } else {
         let keys = keys()?;
         let previous = server.session(request.previous_session_id);
-        if let Some(previous) = previous.filter(|previous| previous.user == user) {
+        if let Some(previous) = previous.filter(|previous| previous.user == user && !is_nameless) {
             previous.disconnect(server).await;
         }
         let session = Arc::new(Session {
@@ -102,6 +111,7 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
             since: tokio::time::Instant::now(),
             keys,
             is_anonymous: false.into(),
+            is_nameless,
             signing_required: config.require_signing
                 || request.security_mode & security_mode::SIGNING_REQUIRED != 0,
             encryption_required: config.require_encryption,
@@ -118,7 +128,12 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
         drop(sessions);
         server.sessions.lock().insert(id, Arc::downgrade(&session));
     }
-    Ok(Reply::ok(reply::session_setup(config.require_encryption, &token)).creating(Created::Session(id)))
+    let body = if is_nameless {
+        reply::null_session_setup(&token)
+    } else {
+        reply::session_setup(config.require_encryption, &token)
+    };
+    Ok(Reply::ok(body).creating(Created::Session(id)))
 }
 
 /// Takes the logon that the request continues, or starts one.
