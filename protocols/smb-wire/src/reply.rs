@@ -16,7 +16,15 @@ pub fn empty() -> Vec<u8> {
 }
 
 pub fn session_setup(encrypt_data: bool, token: &[u8]) -> Vec<u8> {
-    let flags = if encrypt_data { 0x4 } else { 0 };
+    session_setup_with(if encrypt_data { 0x4 } else { 0 }, token)
+}
+
+/// The last reply of an anonymous logon.
+pub fn null_session_setup(token: &[u8]) -> Vec<u8> {
+    session_setup_with(0x2, token)
+}
+
+fn session_setup_with(flags: u16, token: &[u8]) -> Vec<u8> {
     with_buffer(Writer::new().u16(9).u16(flags).size16(HEADER_BYTES + 8).size16(token.len()), token)
 }
 

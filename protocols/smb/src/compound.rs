@@ -122,7 +122,7 @@ impl Compound {
             }
             before = Some(Inherited { session_id: out.session_id, tree_id: out.tree_id, handle });
             out.status = reply.status.0;
-            let signer = signer.map(|session| connection.signer(&session));
+            let signer = signer.filter(|it| !it.is_nameless).map(|session| connection.signer(&session));
             replies.push(Outgoing { header: out, body: reply.body, signer, order: reply.order });
             if replies.iter().map(|reply| reply.body.len()).sum::<usize>() > FRAME_BYTES_MAX {
                 self.send(connection, std::mem::take(&mut replies)).await;
@@ -156,6 +156,7 @@ impl Compound {
         let problem = match &self.encrypted_by {
             Some(key_owner) if key_owner.id == session.id => return Ok(()),
             Some(_) => "it is encrypted with the key of another session",
+            None if session.is_nameless => return Ok(()),
             None if session.encryption_required && head.command != command::SESSION_SETUP => {
                 "it is not encrypted"
             }

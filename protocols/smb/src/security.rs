@@ -6,7 +6,6 @@ use crate::open::Open;
 use crate::status::status;
 use access::Object;
 use identity::Mapper;
-use parking_lot::Mutex;
 use smb_wire::flags::access::{SYSTEM_SECURITY, expand_generic};
 use smb_wire::request::{QueryInfo, SetInfo};
 use smb_wire::security::{self, Descriptor, control, part};
@@ -223,66 +222,4 @@ pub(crate) async fn set(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbR
             .map_err(|error| if error == FsError::Invalid { Status::INVALID_ACL } else { status(error) })?;
     }
     Ok(Reply::ok(reply::set_info()))
-}
-
-/// The mapper as the LSA service uses it.
-#[derive(Clone, Debug)]
-pub(crate) struct Names {
-    own: Mapper,
-    /// Knows the directory's accounts that the current request asks for.
-    resolved: Arc<Mutex<Mapper>>,
-}
-
-impl Names {
-    pub(crate) fn new(own: Mapper) -> Names {
-        Names { resolved: Arc::new(Mutex::new(own.clone())), own }
-    }
-
-    /// What cannot be looked up is reported as unknown.
-    pub(crate) async fn resolve(&self, lookups: dcerpc::Lookups) {
-        let mut mapper = self.own.clone();
-        mapper.resolve_ids(lookups.sids.iter().map(|sid| self.own.who(sid)).collect()).await;
-        drop(mapper.resolve_sids(lookups.sids.into_iter().collect()).await);
-        for name in &lookups.names {
-            mapper.resolve_name(name).await;
-        }
-        *self.resolved.lock() = mapper;
-    }
-
-    fn for_lsa(
-        &self,
-        identity::Account { who, domain, name }: identity::Account,
-        sid: Sid,
-    ) -> dcerpc::Account {
-        let kind = match who {
-            Who::User(_) => dcerpc::AccountKind::User,
-            Who::Group(_) => dcerpc::AccountKind::Group,
-            _ if domain == "BUILTIN" => dcerpc::AccountKind::Alias,
-            _ => dcerpc::AccountKind::WellKnownGroup,
-        };
-        let domain = match (sid.authority, kind) {
-            (22, dcerpc::AccountKind::User) => "Unix User".to_owned(),
-            (22, _) => "Unix Group".to_owned(),
-            _ => domain,
-        };
-        dcerpc::Account { sid, kind, domain, name }
-    }
-}
-
-impl dcerpc::Accounts for Names {
-    fn domain(&self) -> (&str, Sid) {
-        self.own.domain()
-    }
-
-    fn by_sid(&self, sid: &Sid) -> Option<dcerpc::Account> {
-        let mapper = self.resolved.lock();
-        Some(self.for_lsa(mapper.account(&mapper.who(sid))?, sid.clone()))
-    }
-
-    fn by_name(&self, name: &str) -> Option<dcerpc::Account> {
-        let mapper = self.resolved.lock();
-        let account = mapper.find(name)?;
-        let sid = mapper.sid(&account.who);
-        Some(self.for_lsa(account, sid))
-    }
 }
