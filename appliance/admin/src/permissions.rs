@@ -27,8 +27,11 @@ pub struct GroupReport {
 /// `plexus group list`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Groups {
-    /// All groups, sorted by name.
+    /// All groups that have an id, sorted by name.
     pub groups: Vec<GroupReport>,
+    /// The members of the built-in group `administrators`; absent if it has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub administrators: Vec<String>,
 }
 
 /// The decision on one right.

@@ -7,11 +7,14 @@ use crate::text::table;
 use admin::{AccessReport, Client, CreateGroup, Groups};
 use clap::Subcommand;
 
+const ADMINISTRATORS: &str = "administrators";
+const BUILTIN: &str = "BUILTIN\\administrators";
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum GroupCommand {
     /// Create a group
     Create {
-        /// Its name: letters, digits, ".", "_" and "-"
+        /// Its name, which may have spaces, "@" and any letters
         name: String,
         /// The group id for file access
         #[arg(long, value_name = "N")]
@@ -24,18 +27,18 @@ pub(crate) enum GroupCommand {
         /// The group's name
         name: String,
     },
-    /// Add a local user to a group
+    /// Add a member to a group
     AddMember {
         /// The group's name
         name: String,
-        /// The user's name
+        /// A local user; for the group "administrators" also NAME@DOMAIN, a user or group of the directory
         user: String,
     },
-    /// Remove a local user from a group
+    /// Remove a member from a group
     RemoveMember {
         /// The group's name
         name: String,
-        /// The user's name
+        /// A local user; for the group "administrators" also NAME@DOMAIN, a user or group of the directory
         user: String,
     },
 }
@@ -54,6 +57,9 @@ pub(crate) async fn group(command: GroupCommand, client: &Client, out: &Output) 
         GroupCommand::AddMember { name, user } => {
             client.group_add_member(&name, &user).await?;
             out.done(&format!("{user} is a member of {name}"))?;
+            if name.eq_ignore_ascii_case(ADMINISTRATORS) && is_name_taken(&client.groups().await?) {
+                eprintln!("plexus: this ordinary group gives no privileges; the built-in one is '{BUILTIN}'");
+            }
         }
         GroupCommand::RemoveMember { name, user } => {
             client.group_remove_member(&name, &user).await?;
@@ -63,10 +69,17 @@ pub(crate) async fn group(command: GroupCommand, client: &Client, out: &Output) 
     Ok(())
 }
 
+/// Whether an ordinary group from before format 8 has the short name of the built-in one.
+fn is_name_taken(groups: &Groups) -> bool {
+    groups.groups.iter().any(|group| group.name.eq_ignore_ascii_case(ADMINISTRATORS))
+}
+
 fn groups(groups: &Groups) -> String {
     let row =
         |group: &admin::GroupReport| [group.name.clone(), group.gid.to_string(), group.members.join(",")];
-    table(["NAME", "GID", "MEMBERS"], &groups.groups.iter().map(row).collect::<Vec<_>>())
+    let name = if is_name_taken(groups) { BUILTIN } else { ADMINISTRATORS };
+    let builtin = [name.to_owned(), "-".to_owned(), groups.administrators.join(",")];
+    table(["NAME", "GID", "MEMBERS"], &groups.groups.iter().map(row).chain([builtin]).collect::<Vec<_>>())
 }
 
 pub(crate) fn access(report: &AccessReport) -> String {

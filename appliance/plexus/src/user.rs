@@ -14,7 +14,7 @@ const LINE_BYTES_MAX: u64 = 4096;
 pub(crate) enum UserCommand {
     /// Create a user
     Create {
-        /// The logon name: letters, digits, ".", "_" and "-"; case is ignored at logon
+        /// The logon name, which may have spaces, "@" and any letters; case is ignored at logon
         name: String,
         /// The user id for file access
         #[arg(long, value_name = "N")]

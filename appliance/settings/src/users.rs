@@ -1,22 +1,26 @@
 //! Local users: validation, storage in the data directory, and the table that the SMB server reads.
 
+mod administrators;
 mod groups;
+mod names;
+
+pub use names::check_name_version;
 
 use crate::directories::DirectoryStore;
-use crate::table::{Table, TableError};
+use crate::table::{Format, Table, TableError};
 use crate::table_file;
 use admin::errors::invalid;
 use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
 use control::documents::Documents;
 use groups::GroupRow;
-use identity::{LocalUser, LocalUsers};
+use identity::{LocalUser, LocalUsers, same_name};
+use names::{check_name, is_plain_name};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
 
 const NAME: &str = "users";
 const USERS_MAX: usize = 10_000;
-const NAME_BYTES_MAX: usize = 64;
 const GROUPS_MAX: usize = 256;
 const PASSWORD_CHARS_MAX: usize = 256;
 
@@ -29,13 +33,34 @@ struct Row {
     gid: u32,
     groups: Vec<u32>,
     nt_hash: [u8; 16],
+    /// Only in version 2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    administrator: bool,
 }
 
 impl Row {
     fn user(&self) -> LocalUser {
-        let Row { name, uid, gid, groups, nt_hash } = self.clone();
+        let Row { name, uid, gid, groups, nt_hash, .. } = self.clone();
         LocalUser { name, uid, gid, groups, nt_hash }
     }
+}
+
+/// Version 2 is written only while a row needs it.
+fn format() -> Format<Row> {
+    Format {
+        encode: |name, rows: &[Row]| {
+            let is_old = rows.iter().all(|row| !row.administrator && is_plain_name(&row.name));
+            table_file::encode_as(name, if is_old { 1 } else { 2 }, rows)
+        },
+        decode: |name, text| table_file::decode_up_to(name, 2, text),
+        ..table_file::format(NAME)
+    }
+}
+
+fn publish(rows: &[Row], table: &LocalUsers) {
+    let uids: Vec<u32> = rows.iter().filter(|row| row.administrator).map(|row| row.uid).collect();
+    table.update_administrators(|members| members.local = uids);
+    table.replace(rows.iter().map(Row::user));
 }
 
 /// The stored users.
@@ -52,16 +77,16 @@ impl UserStore {
     /// The users of a single node.
     pub fn open(data: &Path) -> Result<UserStore, TableError> {
         UserStore::new(
-            table_file::open(data, NAME, Vec::new())?,
-            table_file::open(data, groups::NAME, Vec::new())?,
+            table_file::open_as(data, format(), Vec::new())?,
+            table_file::open_as(data, groups::format(), Vec::new())?,
             |directory| DirectoryStore::open(data, directory),
         )
     }
 
     /// The users of a cluster.
     pub fn replicated(documents: Arc<dyn Documents>) -> Result<UserStore, TableError> {
-        let groups = Table::replicated(documents.clone(), table_file::format(groups::NAME), Vec::new())?;
-        let rows = Table::replicated(documents.clone(), table_file::format(NAME), Vec::new())?;
+        let groups = Table::replicated(documents.clone(), groups::format(), Vec::new())?;
+        let rows = Table::replicated(documents.clone(), format(), Vec::new())?;
         UserStore::new(rows, groups, |directory| DirectoryStore::replicated(documents, directory))
     }
 
@@ -72,9 +97,9 @@ impl UserStore {
     ) -> Result<UserStore, TableError> {
         let table = Arc::new(LocalUsers::default());
         let published = table.clone();
-        rows.publish_to(move |rows| published.replace(rows.iter().map(Row::user)));
+        rows.publish_to(move |rows| publish(rows, &published));
         let published = table.clone();
-        groups.publish_to(move |rows| published.replace_groups(rows.iter().map(GroupRow::group)));
+        groups.publish_to(move |rows| groups::publish(rows, &published));
         Ok(UserStore { rows, groups, directory: directory(table.directory().clone())?, table })
     }
 
@@ -82,7 +107,7 @@ impl UserStore {
     pub(crate) fn on_change(&self, changed: impl Fn() + Send + Sync + 'static) {
         let published = self.table.clone();
         self.rows.publish_to(move |rows| {
-            published.replace(rows.iter().map(Row::user));
+            publish(rows, &published);
             changed();
         });
     }
@@ -103,14 +128,15 @@ impl UserStore {
     /// Checks and stores a new user.
     pub async fn create(&self, request: CreateUser) -> Result<UserReport, ControlError> {
         let CreateUser { name, uid, gid, groups, password } = request;
-        check_name("user", &name)?;
+        self.refresh();
+        check_name("user", &name, self.table.directory())?;
         if groups.len() > GROUPS_MAX {
             return Err(invalid(format!("a user has at most {GROUPS_MAX} supplementary groups")));
         }
         if [uid, gid].iter().chain(&groups).any(|id| *id == u32::MAX) {
             return Err(invalid(format!("{} is not a valid user or group id", u32::MAX)));
         }
-        let row = Row { name, uid, gid, groups, nt_hash: hash(&password)? };
+        let row = Row { name, uid, gid, groups, nt_hash: hash(&password)?, administrator: false };
         let add = move |rows: &mut Vec<Row>| {
             let conflict = |message| Err(ControlError::new(ErrorKind::Conflict, message));
             if let Ok(at) = position(rows, &row.name) {
@@ -139,26 +165,12 @@ impl UserStore {
 }
 
 fn position(rows: &[Row], name: &str) -> Result<usize, ControlError> {
-    let found = rows.iter().position(|row| row.name.eq_ignore_ascii_case(name));
+    let found = rows.iter().position(|row| same_name(&row.name, name));
     found.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no user {name:?}")))
 }
 
 fn report(LocalUser { name, uid, gid, groups, .. }: LocalUser) -> UserReport {
     UserReport { name, uid, gid, groups }
-}
-
-fn check_name(what: &str, name: &str) -> Result<(), ControlError> {
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.chars().all(allowed)
-        && !name.starts_with(['.', '-'])
-    {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "a {what} name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, \".\", \"_\" or \"-\", \
-         and does not begin with \".\" or \"-\""
-    )))
 }
 
 fn hash(Password(password): &Password) -> Result<[u8; 16], ControlError> {
@@ -217,13 +229,69 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let store = UserStore::open(data.path()).unwrap();
         let long = "x".repeat(257);
-        let names = ["", "a b", "a\\b", "a@b", "-a", "..", "ä", &long[..65]].map(|name| request(name, "x"));
+        let names = ["", "a ", "a\\b", "@b", "-a", "..", "a,b", "a\u{202e}", "UID 0", &long[..65]]
+            .map(|name| request(name, "x"));
         let passwords = ["", "a\0b", &long].map(|password| request("a", password));
         let ids = [CreateUser { uid: u32::MAX, ..request("a", "x") }];
         for bad in names.into_iter().chain(passwords).chain(ids) {
             assert_eq!(store.create(bad.clone()).await.unwrap_err().kind, ErrorKind::Invalid, "{bad:?}");
         }
         assert_eq!(store.list(), []);
+    }
+
+    #[tokio::test]
+    async fn an_older_group_of_that_name_makes_no_administrators() {
+        let data = tempfile::tempdir().unwrap();
+        let file = concat!("plexus-groups 1 20554b22\n", r#"[{"name":"Administrators","gid":7}]"#, "\n");
+        std::fs::write(data.path().join("groups"), file).unwrap();
+        let store = UserStore::open(data.path()).unwrap();
+        store.create(request("ann", "x")).await.unwrap();
+        store.set_member("administrators", "ann".into(), true).await.unwrap();
+        let ann = types::Cred::user(1000, 7);
+        assert_eq!(store.groups()[0].members, ["ann"]);
+        assert!(!store.table.is_administrator(&ann).await);
+        assert!(std::fs::read_to_string(data.path().join("users")).unwrap().starts_with("plexus-users 1 "));
+
+        store.set_member("builtin\\Administrators", "ANN".into(), true).await.unwrap();
+        assert!(store.table.is_administrator(&ann).await);
+        store.delete("ann".into()).await.unwrap();
+        store.create(request("ann", "x")).await.unwrap();
+        assert!(!store.table.is_administrator(&ann).await);
+    }
+
+    #[test]
+    fn new_names_and_administrators_wait_for_the_upgrade() {
+        let data = tempfile::tempdir().unwrap();
+        let store = UserStore::open(data.path()).unwrap();
+        assert!(check_name_version("a.b", 6).is_ok() && store.check_group_version("staff", 6).is_ok());
+        for (version, is_allowed) in [(6, false), (7, true)] {
+            assert_eq!(check_name_version("a@b", version).is_ok(), is_allowed);
+            assert_eq!(store.check_group_version("administrators", version).is_ok(), is_allowed);
+        }
+    }
+
+    #[tokio::test]
+    async fn version_2_is_frozen() {
+        let data = tempfile::tempdir().unwrap();
+        let users = concat!(
+            "plexus-users 2 b3453f93\n",
+            r#"[{"name":"Jö B","uid":1,"gid":2,"groups":[],"nt_hash":[9,9,9,9,9,9,9,9,9,9,9,9,9,9,9,9],"administrator":true}]"#,
+            "\n"
+        );
+        let groups = concat!(
+            "plexus-groups 2 84c77636\n",
+            r#"[{"name":"BUILTIN\\administrators","gid":4294967295,"members":["#,
+            r#"{"name":"it@corp.test","joined":"corp.test","is_group":true,"id":7,"sid":"S-1-5-21-1-512"}]}]"#,
+            "\n"
+        );
+        std::fs::write(data.path().join("users"), users).unwrap();
+        std::fs::write(data.path().join("groups"), groups).unwrap();
+        let store = UserStore::open(data.path()).unwrap();
+        assert_eq!((format().encode)("users", &store.rows.rows()).unwrap(), users);
+        assert_eq!((groups::format().encode)("groups", &store.groups.rows()).unwrap(), groups);
+        assert_eq!(store.administrators(), ["Jö B", "it@corp.test"]);
+        assert!(store.groups().is_empty() && store.table.get("JÖ b").is_some());
+        assert!(!store.table.is_administrator(&types::Cred::user(5, 7)).await, "the domain is not joined");
     }
 
     #[test]

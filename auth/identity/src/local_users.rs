@@ -1,9 +1,23 @@
 //! Users that the administrator has created in Plexus itself, with the secret that NTLM needs.
 
+mod administrators;
+
+pub use administrators::{ADMINISTRATORS, Administrators, BUILTIN_ADMINISTRATORS, DirectoryMember};
+
 use crate::Directory;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
+
+/// Whether two names of users or groups are equal when case is ignored.
+#[must_use]
+pub fn same_name(a: &str, b: &str) -> bool {
+    if a.is_ascii() && b.is_ascii() {
+        a.eq_ignore_ascii_case(b)
+    } else {
+        a.to_lowercase() == b.to_lowercase()
+    }
+}
 
 /// One user.
 #[derive(Clone, PartialEq, Eq)]
@@ -45,6 +59,7 @@ pub struct LocalGroup {
 pub struct LocalUsers {
     by_lower_name: RwLock<BTreeMap<String, LocalUser>>,
     groups: RwLock<Vec<LocalGroup>>,
+    administrators: RwLock<Administrators>,
     directory: Arc<Directory>,
 }
 
@@ -63,11 +78,11 @@ impl LocalUsers {
         &self.directory
     }
 
-    /// The user of this name, ignoring case. User names are ASCII.
+    /// The user of this name, ignoring case.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<LocalUser> {
         let users = self.by_lower_name.read().unwrap_or_else(PoisonError::into_inner);
-        users.get(&name.to_ascii_lowercase()).cloned()
+        users.get(&name.to_lowercase()).cloned()
     }
 
     /// All users, sorted by name.
@@ -83,11 +98,17 @@ impl LocalUsers {
         users.values().find(|user| user.uid == uid).map(|user| user.name.clone())
     }
 
+    /// All groups that have an id.
+    #[must_use]
+    pub fn groups(&self) -> Vec<LocalGroup> {
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// The group of this name, ignoring case.
     #[must_use]
     pub fn group(&self, name: &str) -> Option<LocalGroup> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        groups.iter().find(|group| group.name.eq_ignore_ascii_case(name)).cloned()
+        groups.iter().find(|group| same_name(&group.name, name)).cloned()
     }
 
     /// The name of the group with this id.
@@ -104,7 +125,7 @@ impl LocalUsers {
 
     /// Replaces all users in one step.
     pub fn replace(&self, users: impl IntoIterator<Item = LocalUser>) {
-        let users = users.into_iter().map(|user| (user.name.to_ascii_lowercase(), user)).collect();
+        let users = users.into_iter().map(|user| (user.name.to_lowercase(), user)).collect();
         *self.by_lower_name.write().unwrap_or_else(PoisonError::into_inner) = users;
     }
 }

@@ -1,25 +1,44 @@
 //! Local groups. A group is a name for a group id; memberships are the group ids of the users.
 
-use super::{GROUPS_MAX, Row, UserStore, check_name, invalid, position};
+use super::administrators::{MemberRow, NO_GID};
+use super::{GROUPS_MAX, Row, UserStore, check_name, invalid, is_plain_name, position};
+use crate::table::Format;
+use crate::table_file;
 use admin::{ControlError, CreateGroup, ErrorKind, GroupReport};
-use identity::LocalGroup;
+use identity::{LocalGroup, LocalUsers, same_name};
 use serde::{Deserialize, Serialize};
 
-pub(super) const NAME: &str = "groups";
+const NAME: &str = "groups";
 const ROWS_MAX: usize = 10_000;
 
 /// A group as stored. Format: docs/formats/users-and-shares.md.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GroupRow {
-    name: String,
-    gid: u32,
+    pub(super) name: String,
+    pub(super) gid: u32,
+    /// Only in version 2, and only for the built-in group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) members: Vec<MemberRow>,
 }
 
-impl GroupRow {
-    pub(super) fn group(&self) -> LocalGroup {
-        LocalGroup { name: self.name.clone(), gid: self.gid }
+/// Version 2 is written only while a row needs it.
+pub(super) fn format() -> Format<GroupRow> {
+    Format {
+        encode: |name, rows: &[GroupRow]| {
+            let is_old = rows.iter().all(|row| row.members.is_empty() && is_plain_name(&row.name));
+            table_file::encode_as(name, if is_old { 1 } else { 2 }, rows)
+        },
+        decode: |name, text| table_file::decode_up_to(name, 2, text),
+        ..table_file::format(NAME)
     }
+}
+
+pub(super) fn publish(rows: &[GroupRow], table: &LocalUsers) {
+    let listed: Vec<_> = rows.iter().flat_map(|row| &row.members).map(MemberRow::member).collect();
+    table.update_administrators(|members| members.directory = listed);
+    let ordinary = rows.iter().filter(|row| row.gid != NO_GID);
+    table.replace_groups(ordinary.map(|row| LocalGroup { name: row.name.clone(), gid: row.gid }));
 }
 
 fn conflict<T>(message: String) -> Result<T, ControlError> {
@@ -37,9 +56,9 @@ impl UserStore {
     /// All local groups, with their members.
     pub fn groups(&self) -> Vec<GroupReport> {
         self.refresh();
-        let (users, mut groups) = (self.table.list(), self.groups.rows());
-        groups.sort_by_key(|group| group.name.to_ascii_lowercase());
-        let report = |GroupRow { name, gid }| {
+        let (users, mut groups) = (self.table.list(), self.table.groups());
+        groups.sort_by_key(|group| group.name.to_lowercase());
+        let report = |LocalGroup { name, gid }| {
             let members = users.iter().filter(|user| user.gid == gid || user.groups.contains(&gid));
             GroupReport { name, gid, members: members.map(|user| user.name.clone()).collect() }
         };
@@ -49,15 +68,14 @@ impl UserStore {
     /// Checks and stores a new group.
     pub async fn create_group(&self, request: CreateGroup) -> Result<GroupReport, ControlError> {
         let CreateGroup { name, gid } = request;
-        check_name("group", &name)?;
+        self.refuse_builtin(&name)?;
+        check_name("group", &name, self.table.directory())?;
         if gid == u32::MAX {
             return Err(invalid(format!("{gid} is not a valid group id")));
         }
-        let row = GroupRow { name: name.clone(), gid };
+        let row = GroupRow { name: name.clone(), gid, members: Vec::new() };
         let add = move |rows: &mut Vec<GroupRow>| {
-            if let Some(old) =
-                rows.iter().find(|old| old.gid == gid || old.name.eq_ignore_ascii_case(&row.name))
-            {
+            if let Some(old) = rows.iter().find(|old| old.gid == gid || same_name(&old.name, &row.name)) {
                 return conflict(format!("group {} already exists, with id {}", old.name, old.gid));
             }
             if rows.len() >= ROWS_MAX {
@@ -73,6 +91,7 @@ impl UserStore {
 
     /// The memberships end first, so that an interrupted deletion leaves nobody with rights of a deleted group.
     pub async fn delete_group(&self, name: &str) -> Result<(), ControlError> {
+        self.refuse_builtin(name)?;
         let group = self.group(name)?;
         let gid = group.gid;
         let leave = move |users: &mut Vec<Row>| {
@@ -90,6 +109,9 @@ impl UserStore {
 
     /// Adds a user to a group, or removes the user from it.
     pub async fn set_member(&self, name: &str, user: String, is_member: bool) -> Result<(), ControlError> {
+        if self.is_builtin(name) {
+            return Box::pin(self.set_administrator(user, is_member)).await;
+        }
         let group = self.group(name)?;
         let change = move |users: &mut Vec<Row>| {
             let at = position(users, &user)?;
@@ -106,6 +128,21 @@ impl UserStore {
             Ok(())
         };
         self.rows.update(change).await
+    }
+
+    /// Whether a name means the built-in group `administrators`.
+    pub(super) fn is_builtin(&self, name: &str) -> bool {
+        self.refresh();
+        self.table.names_administrators(name)
+    }
+
+    fn refuse_builtin(&self, name: &str) -> Result<(), ControlError> {
+        if self.is_builtin(name) {
+            return conflict(format!(
+                "group {name} is built in: it always exists, and only its members change"
+            ));
+        }
+        Ok(())
     }
 
     fn group(&self, name: &str) -> Result<LocalGroup, ControlError> {
