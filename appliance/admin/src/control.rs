@@ -343,10 +343,10 @@ crate::declare::operations! {
         group_create(body request: CreateGroup) -> GroupReport, POST "/v1/groups", Admin, OWN;
         /// Deletes a local group and ends its memberships.
         group_delete(path name: String) -> (), DELETE "/v1/groups/{name}", Admin, OWN;
-        /// Adds a local user to a group.
+        /// Adds a local user to a group, or also a user or group of the directory to `administrators`.
         group_add_member(path name: String, path user: String) -> (),
             PUT "/v1/groups/{name}/members/{user}", Admin, OWN;
-        /// Removes a local user from a group.
+        /// Removes a member from a group.
         group_remove_member(path name: String, path user: String) -> (),
             DELETE "/v1/groups/{name}/members/{user}", Admin, OWN;
         /// A user's rights on a file, and what decides each; the path begins with the filesystem's name.

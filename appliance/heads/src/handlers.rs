@@ -148,6 +148,7 @@ impl HeadsHandler for Heads {
     }
 
     async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+        settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.keys.delete_orphans(&self.users, &request.name).await?;
         self.users.create(request).await
     }
@@ -223,10 +224,11 @@ impl HeadsHandler for Heads {
     }
 
     async fn groups(&self) -> Result<admin::Groups, ControlError> {
-        Ok(admin::Groups { groups: self.users.groups() })
+        Ok(admin::Groups { groups: self.users.groups(), administrators: self.users.administrators() })
     }
 
     async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
+        settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.users.create_group(request).await
     }
 
@@ -235,6 +237,7 @@ impl HeadsHandler for Heads {
     }
 
     async fn group_add_member(&self, name: String, user: String) -> Result<(), ControlError> {
+        self.users.check_group_version(&name, (self.cluster_version)())?;
         self.users.set_member(&name, user, true).await
     }
 

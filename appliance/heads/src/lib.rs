@@ -85,6 +85,7 @@ pub struct Heads {
     pub(crate) exports: Arc<Exports>,
     pub(crate) keys: Arc<S3Keys>,
     pub(crate) users: Arc<UserStore>,
+    cluster_version: Arc<dyn Fn() -> u32 + Send + Sync>,
     pub(crate) shares: Arc<ShareStore>,
     buckets: settings::buckets::BucketStore,
     audits: audit::AuditStore,
@@ -175,6 +176,7 @@ impl Listeners {
         let mut heads = Heads {
             audits,
             kerberos,
+            cluster_version: identity.cluster_version.clone(),
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
             clients: identity.clients.clone(),

@@ -106,6 +106,12 @@ pub(crate) enum Command {
         /// The file to create
         file: PathBuf,
     },
+    /// Write scripts for PowerShell and sh that test a share from a Windows, macOS or Linux client
+    Selftest {
+        /// An existing directory for the scripts
+        #[arg(value_name = "DIR", default_value = ".")]
+        directory: PathBuf,
+    },
     /// Print a completion script for a shell
     Completions {
         /// The shell

@@ -38,6 +38,7 @@ mod reachability;
 mod reference;
 mod remote;
 mod run;
+mod selftest;
 mod setting;
 mod share;
 mod snapshot;

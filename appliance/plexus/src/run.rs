@@ -38,6 +38,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Tenant(command) => crate::tenant::run(command, &client, &out).await?,
         Command::Backup(command) => crate::backup::run(command, &client, &out).await?,
         Command::SupportBundle { file } => crate::backup::support_bundle(&file, &client, &out).await?,
+        Command::Selftest { directory } => crate::selftest::write_scripts(&with_home(directory), &out)?,
         Command::Completions { shell } => reference::completions(shell)?,
         Command::Man { directory, mount_helper } => reference::man_pages(&directory, mount_helper)?,
         Command::Cluster(command) => cluster::run(command, &client, &out).await?,

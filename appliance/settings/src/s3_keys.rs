@@ -217,7 +217,7 @@ impl S3Keys {
     ) -> Result<(), ControlError> {
         let (users, name) = (users.clone(), name.to_owned());
         let is_orphan = move |key: &Key| {
-            key.plexus_user && key.user.eq_ignore_ascii_case(&name) && {
+            key.plexus_user && identity::same_name(&key.user, &name) && {
                 users.refresh();
                 users.table.get(&name).is_none()
             }

@@ -12,5 +12,8 @@ pub use directory::{
     MachineAccount, MachinePassword, NtlmLogon, NtlmResponse, Token, Unavailable,
 };
 pub use host_users::{host_user, host_user_by_uid};
-pub use local_users::{LocalGroup, LocalUser, LocalUsers};
+pub use local_users::{
+    ADMINISTRATORS, Administrators, BUILTIN_ADMINISTRATORS, DirectoryMember, LocalGroup, LocalUser,
+    LocalUsers, same_name,
+};
 pub use mapper::{Account, Mapper};
