@@ -94,3 +94,47 @@ export function Groups({ users, freeId }: { users: User[]; freeId: number }) {
     </Card>
   );
 }
+
+const administrator = (user: string) => ({ params: { path: { name: "BUILTIN\\administrators", user } } });
+
+async function addAdministrator(values: Values) {
+  await call(api.PUT("/v1/groups/{name}/members/{user}", administrator(values.text("member"))));
+  return `Added ${values.text("member")}`;
+}
+
+export function AdministratorsGroup() {
+  const query = useGet("/v1/groups");
+  const add = (
+    <Action label="Add member" icon={Plus} submit="Add" run={addAdministrator}>
+      <Input label="Member" name="member" hint="A local user, or a user or group of the directory as NAME@DOMAIN." />
+    </Action>
+  );
+  return (
+    <Card title="Built-in administrators" about="Over SMB, they can back up, restore and own any file." actions={add}>
+      <Loaded query={query}>
+        {({ administrators }) => (
+          <Table
+            rows={(administrators ?? []).map((name) => ({ name }))}
+            id={(it) => it.name}
+            text={(it) => it.name}
+            empty={
+              <Empty icon={UsersRound} title="No members">
+                Add Domain Admins to let them set permissions from Windows.
+              </Empty>
+            }
+            columns={[["Member", (it) => it.name, "name"]]}
+            actions={({ name }) => (
+              <Remove
+                verb="Remove"
+                what={`member ${name}`}
+                run={() => call(api.DELETE("/v1/groups/{name}/members/{user}", administrator(name)))}
+              >
+                <p>The account and its files stay.</p>
+              </Remove>
+            )}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}

@@ -7,7 +7,7 @@ import { Card, Empty, Page } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
 import { IdInput, Input, NewPassword, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
-import { Groups } from "./groups";
+import { AdministratorsGroup, Groups } from "./groups";
 
 /** The number after all user and group ids in use, so that a new user or group inherits no access. */
 export function nextId(users: { uid: number; gid: number; groups: number[] }[], groups: { gid: number }[]) {
@@ -96,6 +96,7 @@ export function Users() {
         </Loaded>
       </Card>
       <Groups users={users} freeId={id} />
+      <AdministratorsGroup />
     </Page>
   );
 }
