@@ -91,7 +91,7 @@ async fn existing(
     for_execution: bool,
 ) -> Result<Attempt<OpenId>, FsError> {
     let role = role(fe.inode(file).await?.kind, handle.mode);
-    admit(fe, ctx, role, handle.mode).await?;
+    admit(fe, ctx, Some(file), role, handle.mode).await?;
     // No handle creates or renames this name meanwhile.
     let _names = lock_names(fe, entry.iter().map(|entry| (entry.dir, &entry.name))).await?;
     if let Some(open) = fe.locks.read(file, |locks| locks.find_handle(Client(ctx.client.0), handle.id)) {
@@ -125,7 +125,7 @@ async fn create(
     (mode, set): (Mode, SetAttr),
 ) -> Result<OpenHandleReply, FsError> {
     let role = role(if directory { FileKind::Directory } else { FileKind::File }, handle.mode);
-    admit(fe, ctx, role, handle.mode).await?;
+    admit(fe, ctx, None, role, handle.mode).await?;
     let (dir, name) = (entry.dir, entry.name.clone());
     let _names = lock_names(fe, [(dir, &name)]).await?;
     let check = match find_folded(fe, ctx, dir, &name).await? {
@@ -165,6 +165,7 @@ pub(crate) async fn open_new_handle(
     new: NewHandle,
 ) -> Result<OpenHandleReply, FsError> {
     let NewHandle { file, role, handle, cache, entry } = new;
+    fe.reclaim().clients.note_new(file);
     if !fe.owners().owns(entry.dir) {
         if cache.key.is_some() {
             subscribe(fe, ctx.client);
@@ -214,7 +215,7 @@ async fn resume(
     locks: &[HandleLock],
 ) -> Result<Attempt<OpenId>, FsError> {
     let role = role(fe.inode(file).await?.kind, handle.mode);
-    admit(fe, ctx, role, handle.mode).await?;
+    admit(fe, ctx, Some(file), role, handle.mode).await?;
     if !locks.is_empty() {
         fe.reclaim().clients.may_lock(ctx.client, false)?;
         fe.reclaim().note_holds(ctx.client, Holds::LOCK).await?;
@@ -246,13 +247,21 @@ fn role(kind: FileKind, mode: HandleMode) -> Role {
     if kind == FileKind::File && mode.access != Rights::NONE { Role::Handle } else { Role::MetadataHandle }
 }
 
-/// Waits out reclaims that could conflict, and records the client.
-async fn admit(fe: &Frontend, ctx: &Ctx, role: Role, mode: HandleMode) -> Result<(), FsError> {
+/// Waits out reclaims that could conflict, and records the client. `file` is `None` if it is yet to be created.
+async fn admit(
+    fe: &Frontend,
+    ctx: &Ctx,
+    file: Option<FileId>,
+    role: Role,
+    mode: HandleMode,
+) -> Result<(), FsError> {
     // A metadata handle conflicts only with handles, and all requests wait for the heads to reclaim those.
     if role == Role::MetadataHandle {
         return fe.reclaim().note_holds(ctx.client, Holds::open(Rights::NONE.data())).await;
     }
-    fe.reclaim().clients.may_open(ctx.client, false, mode.deny.data())?;
+    if file.is_some_and(|file| fe.reclaim().clients.is_reclaimable(file)) {
+        fe.reclaim().clients.may_open(ctx.client, false, mode.deny.data())?;
+    }
     fe.reclaim().note_holds(ctx.client, Holds::open(mode.deny.data())).await
 }
 

@@ -20,6 +20,7 @@ pub(crate) async fn create_stream(
     match fe.propose(ctx, file.fs, || Ok(Action::CreateStream { ino: file.ino, name: name.clone() })).await? {
         Reply::Created { attr, dir, .. } => {
             fe.note_change(file, dir.after);
+            fe.reclaim().clients.note_new(attr.file);
             Ok(NamedStream { name, attr })
         }
         reply => Err(unexpected(&reply)),

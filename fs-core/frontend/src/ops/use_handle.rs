@@ -18,7 +18,9 @@ pub(crate) async fn use_handle(fe: &Frontend, ctx: &Ctx, request: UseHandle) -> 
     let writer = ends_writing.then(|| ListedChange::of_writer(fe, open)).flatten();
     match &op {
         HandleOp::Lock(_) => {
-            fe.reclaim().clients.may_lock(opened.client, false)?;
+            if fe.reclaim().clients.is_reclaimable(file) {
+                fe.reclaim().clients.may_lock(opened.client, false)?;
+            }
             fe.reclaim().note_holds(opened.client, Holds::LOCK).await?;
         }
         // A handle that another client only caches would put the deletion off.

@@ -16,18 +16,20 @@ use namespace::queries::client;
 use namespace::records::Kept;
 use owners::ClientCall;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify};
 use tokio::time::Instant;
 use types::limits::{CLIENTS_MAX, COMMAND_KEYS_MAX};
-use types::{Cred, FsError, FsId};
+use types::{Cred, FileId, FsError, FsId};
 use vfs::ClientId;
 
 /// Filesystem 0, whose slot 0 holds the client records.
 const CLUSTER: FsId = FsId(0);
 /// Maximum number of concurrent updates to client records.
 const LOCKS: usize = 64;
+/// Files that a grace period remembers as new. Further ones wait like the files of the previous run.
+const NEW_FILES_MAX: usize = 1 << 18;
 
 /// All recorded clients, and what they may reclaim.
 pub(crate) struct Clients {
@@ -48,6 +50,8 @@ struct Table {
     /// The time of the last valid reclaim.
     claimed: Option<Instant>,
     grace: Grace,
+    /// The files and streams that were created for handles during the grace period.
+    new_files: HashSet<FileId>,
     /// The clients that are in a grace period of their own.
     adopted: HashMap<ClientId, Adoption>,
     /// The number of adoption requests so far.
@@ -120,6 +124,21 @@ impl Clients {
         self.may(client, reclaim, Grace::delays_locks)
     }
 
+    /// Records that `file` has just been created.
+    pub(crate) fn note_new(&self, file: FileId) {
+        if self.in_grace() {
+            let mut table = self.table.lock();
+            if !table.grace.is_over() && table.new_files.len() < NEW_FILES_MAX {
+                table.new_files.insert(file);
+            }
+        }
+    }
+
+    /// Whether a client may still reclaim an open or a lock of `file`.
+    pub(crate) fn is_reclaimable(&self, file: FileId) -> bool {
+        self.in_grace() && !self.table.lock().new_files.contains(&file)
+    }
+
     /// Reading or writing without an open.
     pub(crate) fn may_use(&self, client: ClientId) -> Result<(), FsError> {
         self.may(client, false, |grace| grace.delays_use(Client(client.0)))
@@ -182,6 +201,7 @@ impl Clients {
         let mut table = self.table.lock();
         let over = table.grace.settle(Client(client.0));
         if over {
+            table.new_files = HashSet::new();
             self.in_grace.store(false, Ordering::Release);
             self.over.notify_waiters();
         }
