@@ -134,6 +134,12 @@ impl Compound {
         self.send(connection, replies).await;
     }
 
+    /// Whether this is a CHANGE_NOTIFY, alone or after the CREATE of its directory.
+    pub(crate) fn is_notification(&self) -> bool {
+        let commands = || self.members.iter().map(|member| member.header.command);
+        commands().eq([command::CHANGE_NOTIFY]) || commands().eq([command::CREATE, command::CHANGE_NOTIFY])
+    }
+
     /// Whether this is a single write that failed for lack of space, and may share a frame with others.
     /// Encrypted ones may not: Linux accepts only a few replies in an encrypted frame.
     fn is_refused_write(&self, replies: &[Outgoing]) -> bool {

@@ -36,6 +36,9 @@ use tokio::time::{Instant, timeout};
 /// The requests in progress on a connection, in credits. Interim replies grant credits before a request has
 /// ended, so the window alone does not bound them. Blocked locks take at most the part above one window.
 const IN_FLIGHT_MAX: usize = 2 * CREDITS_MAX as usize;
+/// The waiting change notifications of a connection, and the largest frame that counts as one.
+const NOTIFICATIONS_MAX: usize = 16_384;
+const NOTIFICATION_FRAME_BYTES_MAX: usize = 4096;
 const SUPERVISION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The outcome of NEGOTIATE.
@@ -214,6 +217,7 @@ async fn read_requests(
 ) -> io::Result<()> {
     let mut reader = BufReader::new(reader);
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let notifications = Arc::new(Semaphore::new(NOTIFICATIONS_MAX));
     loop {
         let logged_on = connection.has_session();
         let bytes_max = if logged_on { FRAME_BYTES_MAX } else { LOGON_FRAME_BYTES_MAX };
@@ -225,8 +229,18 @@ async fn read_requests(
             answer_smb1(server, connection, &frame).await?;
             continue;
         }
-        let Some(compound) = admit(connection, frame)? else { continue };
-        let permit = in_flight.clone().acquire_many_owned(compound.weight as u32).await;
+        let is_small = frame.len() <= NOTIFICATION_FRAME_BYTES_MAX;
+        let Some(mut compound) = admit(connection, frame)? else { continue };
+        // A notification waits for hours and holds little memory, so it has a budget apart from the credits.
+        let permit = if is_small
+            && compound.is_notification()
+            && let Ok(permit) = notifications.clone().try_acquire_owned()
+        {
+            compound.weight = 0;
+            Ok(permit)
+        } else {
+            in_flight.clone().acquire_many_owned(compound.weight as u32).await
+        };
         let watches = compound.members.iter().any(|member| member.header.command == command::CHANGE_NOTIFY);
         let (server, connection) = (server.clone(), connection.clone());
         tasks.spawn_boxed(async move {
