@@ -17,11 +17,11 @@ pub(crate) const CREDIT_BYTES: usize = 64 * 1024;
 pub(crate) const WINDOW_MAX: u64 = 8192;
 /// The credits that one compound counts for at most. Twice as many are in progress on a connection.
 pub(crate) const CREDITS_MAX: u64 = 512;
-/// Per connection.
-pub(crate) const SESSIONS_MAX: usize = 64;
-pub(crate) const PENDING_LOGONS_MAX: usize = 4;
-pub(crate) const OPENS_MAX: usize = 16_384;
-pub(crate) const PIPES_MAX: usize = 32;
+/// Per connection. A terminal server has one connection for all its users.
+pub(crate) const SESSIONS_MAX: usize = 1024;
+pub(crate) const PENDING_LOGONS_MAX: usize = 64;
+pub(crate) const OPENS_MAX: usize = 131_072;
+pub(crate) const PIPES_MAX: usize = 256;
 pub(crate) const BLOCKED_LOCKS_MAX: usize = 256;
 /// Per session.
 pub(crate) const TREES_MAX: usize = 256;
