@@ -43,9 +43,10 @@ impl Open {
     /// As [`Open::current_info`], if `own` has just been read.
     pub(crate) async fn info_with(&self, call: &Call<'_>, own: &Attr) -> SmbResult<FileInfo> {
         let root = call.tree.disk()?.root;
+        let corrected = |attr| crate::times::corrected(call.server, self, attr);
+        let Some(base) = &self.extra.base else { return Ok(self.info(&corrected(own.clone()), root)) };
         let own = self.info(own, root);
-        let Some(base) = &self.extra.base else { return Ok(own) };
-        let file = base.info(&getattr(call, base.file).await?, root);
+        let file = base.info(&corrected(getattr(call, base.file).await?), root);
         let attributes = file.attributes & !(attribute::DIRECTORY | attribute::SPARSE)
             | own.attributes & attribute::SPARSE;
         let attributes = if attributes == 0 { attribute::NORMAL } else { attributes };

@@ -39,6 +39,7 @@ mod security;
 mod server;
 mod session;
 mod status;
+mod times;
 mod transport;
 mod tree;
 mod watches;

@@ -7,13 +7,14 @@ use crate::server::Server;
 use crate::status::status;
 use parking_lot::Mutex;
 use smb_wire::file_info::FileInfo;
+use smb_wire::flags::{access, option};
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit};
-use types::{AccessMask, Attr, ByteRange, Cookie, Cred, FileId, FileKind, FsError, SetAttr, SetTime, Time};
+use types::{Attr, ByteRange, Cookie, Cred, FileId, FileKind, FsError, SetAttr};
 use vfs::{
-    Access, Commit, Ctx, EntryPath, FsResult, HandleLock, HandleOp, HandleState, OpenId, OpenName, ReadDir,
-    RemoveIf, SetAttrOf, UseHandle, Verifier, Vfs,
+    Commit, Ctx, EntryPath, FsResult, HandleLock, HandleOp, HandleState, OpenId, OpenName, ReadDir, RemoveIf,
+    SetAttrOf, UseHandle, Verifier, Vfs,
 };
 
 pub(crate) struct Open {
@@ -45,8 +46,7 @@ pub(crate) struct OpenState {
     pub(crate) position: u64,
     /// The verifier of the first write.
     pub(crate) verifier: Option<Verifier>,
-    /// A modification time that the client set, which writes through this open must not change.
-    pub(crate) pinned_mtime: Option<Time>,
+    pub(crate) times: crate::times::Times,
 }
 
 impl Open {
@@ -102,8 +102,7 @@ impl Open {
         }
     }
 
-    /// Changes attributes. On Windows the right to write a file includes setting its times, which POSIX leaves
-    /// to the owner; so a user that may write sets times as the owner.
+    /// Changes attributes. The handle's rights decide on times and flags, and the user's on anything else.
     pub(crate) async fn set_attributes(&self, vfs: &dyn Vfs, user: &Ctx, set: SetAttr) -> FsResult<()> {
         let only_times = set
             == SetAttr {
@@ -113,25 +112,10 @@ impl Open {
                 flags: set.flags,
                 ..SetAttr::default()
             };
-        let change = SetAttrOf { file: self.file, open: None, set, if_ctime: None };
-        match vfs.setattr(user, change.clone()).await {
-            Err(FsError::NotPermitted) if only_times => {
-                let rights = vfs.access(user, Access { file: self.file, mask: AccessMask::WRITE }).await?;
-                if access::rights(&user.cred, &(&rights.attr).into()) & types::right::WRITE_ATTRIBUTES == 0 {
-                    return Err(FsError::NotPermitted);
-                }
-                let owner = Ctx { cred: Cred::user(rights.attr.uid, rights.attr.gid), ..user.clone() };
-                vfs.setattr(&owner, change).await.map(drop)
-            }
-            result => result.map(drop),
+        if only_times && self.access & access::WRITE_ATTRIBUTES != 0 {
+            return set_granted(vfs, user, self.shown(), set).await;
         }
-    }
-
-    /// Restores a pinned modification time after a change of the content.
-    pub(crate) async fn restore_mtime(&self, vfs: &dyn Vfs) -> SmbResult<()> {
-        let Some(mtime) = self.state.lock().pinned_mtime else { return Ok(()) };
-        let set = SetAttr { mtime: Some(SetTime::At(mtime)), ..SetAttr::default() };
-        self.set_attributes(vfs, &self.ctx, set).await.map_err(status)
+        vfs.setattr(user, SetAttrOf { file: self.shown(), open: None, set, if_ctime: None }).await.map(drop)
     }
 
     /// Ends the blocked locks of this open, and refuses new ones.
@@ -149,7 +133,7 @@ impl Open {
             return Ok(());
         }
         let has_written = self.state.lock().verifier.is_some();
-        let mut result = if has_written { self.restore_mtime(vfs).await } else { Ok(()) };
+        let mut result = crate::times::flush(server, self).await;
         result = result.and(self.release(server).await.map_err(status));
         // Last, so that other clients do not wait for the drives and a deleted file is not written at all.
         if has_written {
@@ -168,8 +152,16 @@ impl Open {
     /// Ends the handle in the core. The last handle of a delete-pending name removes the name.
     async fn release(&self, server: &Server) -> FsResult<()> {
         let vfs = &*server.vfs;
+        // A directory that still has entries is not deleted on close (MS-FSA 2.1.5.5).
+        let deletes = self.state.lock().mode & option::DELETE_ON_CLOSE != 0;
+        let stays = deletes
+            && self.kind == FileKind::Directory
+            && vfs
+                .getattr(&self.ctx, vfs::GetAttr { file: self.file })
+                .await
+                .is_ok_and(|it| it.attr.size > 0);
         let locks = self.locks.lock().await;
-        let closed = self.apply(vfs, HandleOp::Close).await?;
+        let closed = self.apply(vfs, if stays { HandleOp::Forget } else { HandleOp::Close }).await?;
         if !locks.is_empty() {
             self.released.notify_waiters();
         }
@@ -182,15 +174,10 @@ impl Open {
             return Ok(());
         };
         let remove = RemoveIf { dir: entry.dir, name: entry.name, file: self.file };
-        let (uid, ctx) = (user.uid, |cred| Ctx { origin: self.ctx.origin.clone(), ..server.ctx(cred) });
+        let ctx = |cred| Ctx { origin: self.ctx.origin.clone(), ..server.ctx(cred) };
         let mut removed = vfs.remove_if(&ctx(user), remove.clone()).await;
-        // The open that creates a file may delete it, even if the inherited ACL gives no such right.
-        if removed == Err(FsError::AccessDenied)
-            && vfs
-                .getattr(&self.ctx, vfs::GetAttr { file: self.file })
-                .await
-                .is_ok_and(|it| it.attr.uid == uid)
-        {
+        // The handle that asked for the deletion had the right to, whatever the permissions are now.
+        if removed == Err(FsError::AccessDenied) {
             removed = vfs.remove_if(&ctx(Cred::root()), remove).await;
         }
         self.forget(vfs).await;
@@ -206,6 +193,22 @@ impl Open {
         if let Err(error) = self.apply(vfs, HandleOp::Forget).await {
             tracing::debug!(file = %self.file, %error, "the handle was already lost");
         }
+    }
+}
+
+/// The context for a request that a handle's rights allow. The core would check the user's current permissions.
+pub(crate) fn granted(user: &Ctx) -> Ctx {
+    Ctx { cred: Cred::root(), ..user.clone() }
+}
+
+/// Sets times and flags that a handle's rights allow. The user tries first, so that audit records have their id.
+pub(crate) async fn set_granted(vfs: &dyn Vfs, user: &Ctx, file: FileId, set: SetAttr) -> FsResult<()> {
+    let change = SetAttrOf { file, open: None, set, if_ctime: None };
+    match vfs.setattr(user, change.clone()).await {
+        Err(FsError::NotPermitted | FsError::AccessDenied) => {
+            vfs.setattr(&granted(user), change).await.map(drop)
+        }
+        result => result.map(drop),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::call::Call;
 use crate::config::IO_BYTES_MAX;
 use crate::open::{Open, check_range};
 use crate::status::io_status;
+use crate::times;
 use crate::tree::Handle;
 use parking_lot::Mutex;
 use smb_wire::flags::access;
@@ -113,7 +114,7 @@ pub(super) async fn copy_chunks(
             }
         }
     }
-    target.restore_mtime(call.vfs).await?;
+    times::flush(call.server, target).await?;
     Ok((status, fsctl::copied(done, 0, bytes)))
 }
 
@@ -137,7 +138,7 @@ pub(super) async fn duplicate_extents(call: &Call<'_>, target: &Open, input: &[u
     if chunk.length > 0 {
         clone(call, &source, target, chunk).await?;
     }
-    target.restore_mtime(call.vfs).await
+    times::flush(call.server, target).await
 }
 
 fn overlaps(source: &Open, target: &Open, chunk: Chunk) -> bool {
@@ -155,7 +156,9 @@ async fn clone(call: &Call<'_>, source: &Open, target: &Open, chunk: Chunk) -> S
         to_offset: chunk.to,
         length: chunk.length,
     };
-    call.vfs.clone_range(call.ctx, request).await.map_err(io_status)
+    call.vfs.clone_range(call.ctx, request).await.map_err(io_status)?;
+    times::note_written(call.server, target);
+    Ok(())
 }
 
 /// Copies one chunk through memory.

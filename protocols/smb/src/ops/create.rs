@@ -253,7 +253,8 @@ async fn check_existing(
     if truncate {
         dos::check_overwrite(attr, request.attributes)?;
     }
-    if request.options & option::DELETE_ON_CLOSE != 0 {
+    // A directory need not be empty until it is closed.
+    if !is_directory && request.options & option::DELETE_ON_CLOSE != 0 {
         check_deletable(call, attr).await?;
     }
     Ok(access)

@@ -3,8 +3,10 @@
 use super::{ea, stream};
 use crate::call::Call;
 use crate::open::Open;
+use crate::times;
 use smb_wire::SmbResult;
 use smb_wire::file_info::FileInfo;
+use smb_wire::flags::{access, option};
 use smb_wire::reply::CreateAction;
 use smb_wire::request::Create;
 use types::Attr;
@@ -24,9 +26,18 @@ pub(super) async fn finish(
                 stream::remove_all(call, open.file).await?;
             }
             if !request.contexts.extended_attributes.is_empty() {
-                ea::set(call, open.file, &request.contexts.extended_attributes).await?;
+                let is_granted = action == CreateAction::Created || open.access & access::WRITE_EA != 0;
+                ea::set(call, open.file, is_granted, &request.contexts.extended_attributes).await?;
             }
         }
+        if open.extra.base.is_some() {
+            if matches!(action, CreateAction::Superseded | CreateAction::Overwritten) {
+                times::note_committed(call.server, open).await?;
+            } else if action == CreateAction::Created || request.options & option::DELETE_ON_CLOSE != 0 {
+                times::note_changed(call, open).await;
+            }
+        }
+        times::note_opened(call, open, attr);
         open.info_with(call, attr).await
     };
     let finished = steps.await;

@@ -2,7 +2,7 @@
 //! keep their case and are found in any ASCII case.
 
 use crate::call::Call;
-use crate::open::Open;
+use crate::open::{Open, granted};
 use crate::status::status;
 use smb_wire::chain::{self, Chain, Ea};
 use smb_wire::flags::access;
@@ -10,7 +10,7 @@ use smb_wire::request::QueryInfo;
 use smb_wire::{SmbResult, Status};
 use std::sync::atomic::Ordering;
 use types::{FileId, FsError, XattrName};
-use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
+use vfs::{Ctx, FsResult, GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
 
 const PREFIX: &[u8] = b"user.";
 const FORBIDDEN: &[u8] = b"\"*+,/:;<=>?[\\]|";
@@ -24,6 +24,8 @@ const ENTRIES_MAX: usize = 1024;
 
 pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<(Status, Chain)> {
     open.require(access::READ_EA)?;
+    let ctx = granted(call.ctx);
+    let call = &Call { ctx: &ctx, ..*call };
     let (stored, asked) = (names(call, open.file).await?, chain::decode_ea_names(&request.input)?);
     if asked.len() > ENTRIES_MAX {
         return Err(Status::EA_TOO_LARGE);
@@ -89,27 +91,30 @@ pub(super) fn validate(eas: &[Ea]) -> SmbResult<()> {
     if eas.iter().all(is_name) { Ok(()) } else { Err(Status::INVALID_EA_NAME) }
 }
 
-/// Sets attributes one by one; an empty value removes one.
-pub(super) async fn set(call: &Call<'_>, file: FileId, eas: &[Ea]) -> SmbResult<()> {
+/// Sets attributes one by one; an empty value removes one. `is_granted` if the handle has the right to.
+pub(super) async fn set(call: &Call<'_>, file: FileId, is_granted: bool, eas: &[Ea]) -> SmbResult<()> {
     validate(eas)?;
-    let mut known = names(call, file).await?;
+    let known = names(call, file).await?;
     for ea in eas {
         let name = stored(find(&known, &ea.name).unwrap_or(&ea.name))?;
-        let changed = if ea.value.is_empty() {
-            call.vfs.removexattr(call.ctx, RemoveXattr { file, name }).await
-        } else {
-            if find(&known, &ea.name).is_none() {
-                known.push(ea.name.clone());
-            }
-            let value = ea.value.clone().into();
-            call.vfs.setxattr(call.ctx, SetXattr { file, name, value, how: SetXattrHow::Either }).await
-        };
+        let mut changed = change(call, call.ctx, file, name.clone(), &ea.value).await;
+        if is_granted && changed == Err(FsError::AccessDenied) {
+            changed = change(call, &granted(call.ctx), file, name, &ea.value).await;
+        }
         match changed {
-            Ok(_) | Err(FsError::NoAttribute) => {}
+            Ok(()) | Err(FsError::NoAttribute) => {}
             Err(error) => return Err(status(error)),
         }
     }
     Ok(())
+}
+
+async fn change(call: &Call<'_>, ctx: &Ctx, file: FileId, name: XattrName, value: &[u8]) -> FsResult<()> {
+    if value.is_empty() {
+        return call.vfs.removexattr(ctx, RemoveXattr { file, name }).await.map(drop);
+    }
+    let value = value.to_vec().into();
+    call.vfs.setxattr(ctx, SetXattr { file, name, value, how: SetXattrHow::Either }).await.map(drop)
 }
 
 async fn names(call: &Call<'_>, file: FileId) -> SmbResult<Vec<Vec<u8>>> {

@@ -10,7 +10,7 @@ pub(super) async fn flush(call: &Call<'_>, open: &Open) -> SmbResult<Reply> {
     open.require(access::ANY_WRITE)?;
     // Directory entries are durable when they are acknowledged.
     if open.kind == FileKind::File {
-        open.restore_mtime(call.vfs).await?;
+        crate::times::flush(call.server, open).await?;
         open.flush(call.vfs).await?;
     }
     Ok(Reply::ok(reply::empty()))

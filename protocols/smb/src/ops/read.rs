@@ -17,6 +17,7 @@ pub(super) async fn read(call: &Call<'_>, open: &Open, request: &Read) -> SmbRes
         return Err(Status::END_OF_FILE);
     }
     open.state.lock().position = offset + data.len() as u64;
+    crate::times::note_accessed(call, open).await;
     telemetry::SMB.read(data.len());
     Ok(Reply::ok(reply::read(&data)))
 }

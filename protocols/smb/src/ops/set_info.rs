@@ -3,14 +3,14 @@
 use super::rename;
 use crate::attrs::getattr;
 use crate::call::{Call, Reply};
-use crate::dos;
 use crate::open::{Open, check_deletable};
 use crate::status::status;
+use crate::{dos, times};
 use smb_wire::flags::{access, attribute, info_type, option};
 use smb_wire::request::SetInfo;
 use smb_wire::set_info::{Basic, FileChange, TimeChange};
 use smb_wire::{SmbResult, Status, reply};
-use types::{FileKind, FsError, SetAttr, SetTime, Time};
+use types::{Attr, FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{HandleOp, SetAttrOf};
 
 pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
@@ -18,18 +18,31 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
     let open = if request.info_type == info_type::FILE { open } else { open.of_file() };
     match request.info_type {
         info_type::FILE => {}
-        info_type::SECURITY => return Box::pin(crate::security::set(call, open, request)).await,
+        info_type::SECURITY => {
+            let reply = Box::pin(crate::security::set(call, open, request)).await?;
+            times::note_changed(call, open).await;
+            return Ok(reply);
+        }
         info_type::FILESYSTEM | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_PARAMETER),
     }
-    match FileChange::decode(request.class, &request.input)? {
-        FileChange::Basic(basic) => set_basic(call, open.of_file(), basic).await?,
+    let change = FileChange::decode(request.class, &request.input)?;
+    let needs_backup = match change {
+        FileChange::Rename(_) | FileChange::Link(_) | FileChange::ExtendedAttributes(_) => true,
+        FileChange::Disposition { delete } => delete && open.extra.base.is_some(),
+        _ => false,
+    };
+    match change {
+        FileChange::Basic(basic) => {
+            let before = set_basic(call, open.of_file(), basic).await?;
+            times::pin(open, &basic, &before);
+        }
         FileChange::Rename(target) => Box::pin(rename::rename(call, open, &target)).await?,
         FileChange::Link(target) => Box::pin(rename::link(call, open, &target)).await?,
         FileChange::Disposition { delete } => set_disposition(call, open, delete).await?,
         FileChange::ExtendedAttributes(eas) => {
             open.require(access::WRITE_EA)?;
-            Box::pin(super::ea::set(call, open.of_file().file, &eas)).await?;
+            Box::pin(super::ea::set(call, open.of_file().file, true, &eas)).await?;
         }
         FileChange::Position(position) => open.state.lock().position = position,
         FileChange::Mode(mode) => {
@@ -49,6 +62,9 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
             }
         }
     }
+    if needs_backup {
+        times::note_changed(call, open).await;
+    }
     Ok(Reply::ok(reply::set_info()))
 }
 
@@ -63,7 +79,7 @@ async fn resize(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
     let change = SetAttrOf { file: open.file, open: Some(core), set, if_ctime: None };
     call.vfs.setattr(call.ctx, change).await.map_err(status)?;
-    open.restore_mtime(call.vfs).await
+    times::note_committed(call.server, open).await
 }
 
 /// Windows sets a file's size before it buffers writes under a lease, and expects a full disk to show then.
@@ -80,14 +96,15 @@ async fn check_quota(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
     Ok(())
 }
 
-/// The change time cannot be set.
-async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<()> {
+/// Returns the attributes from before the change.
+async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<Attr> {
     open.require(access::WRITE_ATTRIBUTES)?;
     let misfit = if open.kind == FileKind::Directory { attribute::TEMPORARY } else { attribute::DIRECTORY };
     if basic.attributes & misfit != 0 {
         return Err(Status::INVALID_PARAMETER);
     }
-    let attr = getattr(call, open.file).await?;
+    times::flush_file(call.server, open).await?;
+    let attr = getattr(call, open.shown()).await?;
     let time = |change| if let TimeChange::Set(time) = change { Some(Time::from(time)) } else { None };
     let keeps =
         basic.attributes == 0 || basic.attributes == open.info(&attr, call.tree.disk()?.root).attributes;
@@ -106,14 +123,7 @@ async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<()> 
         }
         .map_err(status)?;
     }
-    let pinned = &mut open.state.lock().pinned_mtime;
-    match basic.last_write {
-        TimeChange::Keep => {}
-        TimeChange::Freeze => *pinned = pinned.or(Some(attr.mtime)),
-        TimeChange::Thaw => *pinned = None,
-        TimeChange::Set(time) => *pinned = Some(time.into()),
-    }
-    Ok(())
+    Ok(attr)
 }
 
 async fn set_disposition(call: &Call<'_>, open: &Open, delete: bool) -> SmbResult<()> {

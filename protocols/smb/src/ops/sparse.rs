@@ -3,13 +3,13 @@
 
 use crate::attrs::getattr;
 use crate::call::Call;
-use crate::open::{Open, check_range};
+use crate::open::{Open, check_range, set_granted};
 use crate::status::{io_status, status};
 use smb_wire::flags::access;
 use smb_wire::request::Ioctl;
 use smb_wire::{SmbResult, Status, fsctl};
-use types::{Attr, ByteRange, Cred, FileKind, FlagChange, Flags, FsError, SetAttr};
-use vfs::{Allocate, AllocateHow, Seek, SeekWhat, SetAttrOf};
+use types::{Attr, ByteRange, FileKind, FlagChange, Flags, FsError, SetAttr};
+use vfs::{Allocate, AllocateHow, Seek, SeekWhat};
 
 const RANGE_BYTES: usize = 16;
 /// Ranges in one reply; the client asks again from the last.
@@ -26,14 +26,7 @@ pub(super) async fn set_sparse(call: &Call<'_>, open: &Open, input: &[u8]) -> Sm
         return Ok(());
     }
     let set = SetAttr { flags: Some(FlagChange::of(Flags::SPARSE, sparse)), ..SetAttr::default() };
-    // Only the superuser may change the hidden file of a stream.
-    let user = if open.extra.base.is_some() {
-        &vfs::Ctx { cred: Cred::root(), ..call.ctx.clone() }
-    } else {
-        call.ctx
-    };
-    let change = SetAttrOf { file: open.file, open: None, set, if_ctime: None };
-    call.vfs.setattr(user, change).await.map(drop).map_err(status)
+    set_granted(call.vfs, call.ctx, open.file, set).await.map_err(status)
 }
 
 pub(super) async fn zero_data(call: &Call<'_>, open: &Open, input: &[u8]) -> SmbResult<()> {
@@ -50,7 +43,7 @@ pub(super) async fn zero_data(call: &Call<'_>, open: &Open, input: &[u8]) -> Smb
     let how = if is_sparse(&attr) { AllocateHow::Punch } else { AllocateHow::ZeroKeepSize };
     let request = Allocate { file: open.file, open: Some(open.core), range, how };
     call.vfs.allocate(call.ctx, request).await.map_err(io_status)?;
-    open.restore_mtime(call.vfs).await
+    crate::times::note_committed(call.server, open).await
 }
 
 pub(super) async fn allocated_ranges(

@@ -4,6 +4,7 @@ use crate::attrs::getattr;
 use crate::call::{Call, Reply};
 use crate::open::{Open, check_range};
 use crate::status::io_status;
+use crate::times;
 use bytes::Bytes;
 use smb_wire::flags::{access, option};
 use smb_wire::request::Write;
@@ -29,9 +30,15 @@ pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbR
         durability: if write_through { Durability::File } else { Durability::Unstable },
     };
     let written = call.vfs.write(call.ctx, write).await.map_err(io_status)?;
-    let mut state = open.state.lock();
-    state.verifier.get_or_insert(written.verifier);
-    state.position = offset + length as u64;
+    {
+        let mut state = open.state.lock();
+        state.verifier.get_or_insert(written.verifier);
+        state.position = offset + length as u64;
+    }
+    if length > 0 {
+        times::note_written(call.server, open);
+        times::note_accessed(call, open).await;
+    }
     telemetry::SMB.wrote(request.data.len());
     Ok(Reply::ok(reply::write(length)))
 }
