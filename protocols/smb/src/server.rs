@@ -32,6 +32,7 @@ pub struct Server {
     pub(crate) random: Arc<dyn Random>,
     pub(crate) watches: crate::watches::Watches,
     pub(crate) copy_sources: crate::ops::copy::Sources,
+    pub(crate) time_corrections: crate::times::Corrections,
     released: Vec<Arc<Notify>>,
     /// The logged-on sessions of all connections, so that a client that reconnects can end its old one.
     pub(crate) sessions: Mutex<HashMap<u64, Weak<Session>>>,
@@ -63,6 +64,7 @@ impl Server {
             random,
             watches: Default::default(),
             copy_sources: Arc::default(),
+            time_corrections: Mutex::default(),
             released,
             sessions: Mutex::default(),
             connections: Mutex::default(),
