@@ -13,14 +13,15 @@ use types::{FileId, FsError, XattrName};
 use vfs::{Ctx, FsResult, GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
 
 const PREFIX: &[u8] = b"user.";
-const FORBIDDEN: &[u8] = b"\"*+,/:;<=>?[\\]|";
+/// NTFS also forbids `+,/:;=[]`, but programs on Linux and macOS use those in names.
+const FORBIDDEN: &[u8] = b"\"*<>?\\|";
 const RESTART_SCAN: u32 = 0x1;
 const SINGLE_ENTRY: u32 = 0x2;
 const INDEX_SPECIFIED: u32 = 0x4;
 /// The largest list that a reply holds, as on NTFS but for one attribute of the largest size.
 const LIST_BYTES_MAX: usize = 65 * 1024;
-/// Attributes that one request sets or names.
-const ENTRIES_MAX: usize = 1024;
+/// Attributes that one request sets or names: as many as a reply can list.
+const ENTRIES_MAX: usize = LIST_BYTES_MAX / 12;
 
 pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<(Status, Chain)> {
     open.require(access::READ_EA)?;
@@ -44,7 +45,7 @@ pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> 
     for (index, name) in if is_scan { &stored } else { &asked }.iter().enumerate().skip(start) {
         let name = find(&stored, name).unwrap_or(name);
         let ea = Ea { name: name.to_vec(), value: value(call, open.file, name).await? };
-        if is_scan && ea.value.is_empty() {
+        if is_scan && !is_listed(&ea) {
             continue;
         }
         if !list.push_ea(&ea, request.output_max.min(LIST_BYTES_MAX)) {
@@ -74,7 +75,8 @@ pub(super) async fn size(call: &Call<'_>, file: FileId) -> SmbResult<u32> {
             Err(Status::ACCESS_DENIED) => return Ok(0),
             value => value?,
         };
-        if !value.is_empty() && !list.push_ea(&Ea { name, value }, LIST_BYTES_MAX) {
+        let ea = Ea { name, value };
+        if is_listed(&ea) && !list.push_ea(&ea, LIST_BYTES_MAX) {
             break;
         }
     }
@@ -86,9 +88,17 @@ pub(super) fn validate(eas: &[Ea]) -> SmbResult<()> {
     if eas.len() > ENTRIES_MAX {
         return Err(Status::EA_TOO_LARGE);
     }
+    if eas.iter().all(has_valid_name) { Ok(()) } else { Err(Status::INVALID_EA_NAME) }
+}
+
+fn has_valid_name(ea: &Ea) -> bool {
     let is_allowed = |byte: &u8| *byte >= b' ' && !FORBIDDEN.contains(byte);
-    let is_name = |ea: &Ea| !ea.name.is_empty() && ea.name.iter().all(is_allowed) && stored(&ea.name).is_ok();
-    if eas.iter().all(is_name) { Ok(()) } else { Err(Status::INVALID_EA_NAME) }
+    !ea.name.is_empty() && ea.name.iter().all(is_allowed) && stored(&ea.name).is_ok()
+}
+
+/// Windows copies a file with the list that it has read, so a list has only what can be set.
+fn is_listed(ea: &Ea) -> bool {
+    !ea.value.is_empty() && has_valid_name(ea)
 }
 
 /// Sets attributes one by one; an empty value removes one. `is_granted` if the handle has the right to.
