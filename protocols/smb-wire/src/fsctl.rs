@@ -10,10 +10,13 @@ pub const SET_REPARSE_POINT: u32 = 0x0009_00A4;
 pub const GET_REPARSE_POINT: u32 = 0x0009_00A8;
 pub const CREATE_OR_GET_OBJECT_ID: u32 = 0x0009_00C0;
 pub const SET_SPARSE: u32 = 0x0009_00C4;
+pub const GET_INTEGRITY: u32 = 0x0009_027C;
 pub const QUERY_ALLOCATED_RANGES: u32 = 0x0009_40CF;
 pub const SET_ZERO_DATA: u32 = 0x0009_80C8;
 pub const DUPLICATE_EXTENTS: u32 = 0x0009_8344;
+pub const DUPLICATE_EXTENTS_EX: u32 = 0x0009_83E8;
 pub const SET_COMPRESSION: u32 = 0x0009_C040;
+pub const SET_INTEGRITY: u32 = 0x0009_C280;
 pub const REQUEST_RESUME_KEY: u32 = 0x0014_0078;
 pub const COPYCHUNK: u32 = 0x0014_40F2;
 pub const COPYCHUNK_WRITE: u32 = 0x0014_80F2;
@@ -51,6 +54,16 @@ pub fn decode_duplicate(input: &[u8]) -> SmbResult<(HandleId, Chunk)> {
     let input = Fields(input);
     let source = HandleId { persistent: input.u64(0)?, volatile: input.u64(8)? };
     Ok((source, Chunk { from: offset(input, 16)?, to: offset(input, 24)?, length: offset(input, 32)? }))
+}
+
+/// The DUPLICATE_EXTENTS_DATA within a DUPLICATE_EXTENTS_DATA_EX. An atomic clone is not offered.
+pub fn unwrap_duplicate(input: &[u8]) -> SmbResult<&[u8]> {
+    if Fields(input).u32(48)? == 0 { Ok(&input[8..48]) } else { Err(Status::NOT_SUPPORTED) }
+}
+
+/// FSCTL_GET_INTEGRITY_INFORMATION_BUFFER of a file that is no integrity stream.
+pub fn integrity(cluster_bytes: usize) -> Vec<u8> {
+    Writer::new().zeros(8).size32(cluster_bytes).size32(cluster_bytes).0
 }
 
 /// Two offsets, or an offset and a length.

@@ -18,8 +18,9 @@ use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use types::FileKind;
-use vfs::{CloneRange, Read};
+use types::limits::BLOCK_BYTES;
+use types::{ByteRange, FileKind};
+use vfs::{Allocate, AllocateHow, CloneRange, Read};
 
 /// The limits of one request, which are those of Windows.
 const CHUNKS_MAX: usize = 256;
@@ -128,15 +129,25 @@ pub(super) async fn duplicate_extents(call: &Call<'_>, target: &Open, input: &[u
     if chunk.length == 0 {
         return Ok(());
     }
-    if chunk.from + chunk.length > from.size
+    // Clients clone whole clusters, so the last one may reach past the end of the source.
+    let end = chunk.from + chunk.length;
+    if (end > from.size && end != from.size.next_multiple_of(BLOCK_BYTES as u64))
         || overlaps(&source, target, chunk)
         || (is_sparse(&from) && !is_sparse(&to))
     {
         return Err(Status::NOT_SUPPORTED);
     }
     chunk.length = chunk.length.min(to.size.saturating_sub(chunk.to));
-    if chunk.length > 0 {
-        clone(call, &source, target, chunk).await?;
+    let length = chunk.length.min(from.size.saturating_sub(chunk.from));
+    if length > 0 {
+        clone(call, &source, target, Chunk { length, ..chunk }).await?;
+    }
+    if length < chunk.length {
+        let range = ByteRange { offset: chunk.to + length, end: chunk.to + chunk.length };
+        let rest =
+            Allocate { file: target.file, open: Some(target.core), range, how: AllocateHow::ZeroKeepSize };
+        call.vfs.allocate(call.ctx, rest).await.map_err(io_status)?;
+        times::note_written(call.server, target);
     }
     times::flush(call.server, target).await
 }

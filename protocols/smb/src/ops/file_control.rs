@@ -7,10 +7,13 @@ use smb_wire::flags::access;
 use smb_wire::request::Ioctl;
 use smb_wire::{SmbResult, Status, fsctl};
 use std::sync::Arc;
-use types::FsId;
+use types::limits::BLOCK_BYTES;
+use types::{FileKind, FsId};
 
 /// COMPRESSION_FORMAT_NONE.
 const NOT_COMPRESSED: [u8; 2] = [0; 2];
+/// CHECKSUM_TYPE_NONE without flags.
+const NO_INTEGRITY: [u8; 8] = [0; 8];
 
 pub(super) async fn run(call: &Call<'_>, open: &Arc<Open>, request: &Ioctl) -> SmbResult<(Status, Vec<u8>)> {
     let (input, done) = (&request.input[..], |()| (Status::SUCCESS, Vec::new()));
@@ -18,6 +21,16 @@ pub(super) async fn run(call: &Call<'_>, open: &Arc<Open>, request: &Ioctl) -> S
         fsctl::REQUEST_RESUME_KEY => Ok((Status::SUCCESS, copy::resume_key(call, open))),
         fsctl::COPYCHUNK | fsctl::COPYCHUNK_WRITE => copy::copy_chunks(call, open, request).await,
         fsctl::DUPLICATE_EXTENTS => copy::duplicate_extents(call, open, input).await.map(done),
+        fsctl::DUPLICATE_EXTENTS_EX => {
+            copy::duplicate_extents(call, open, fsctl::unwrap_duplicate(input)?).await.map(done)
+        }
+        // A program that clones gets the cluster size from the source, and gives the target the same setting.
+        fsctl::GET_INTEGRITY if open.kind == FileKind::File => {
+            Ok((Status::SUCCESS, fsctl::integrity(BLOCK_BYTES)))
+        }
+        fsctl::SET_INTEGRITY if open.kind == FileKind::File && input.starts_with(&NO_INTEGRITY) => {
+            Ok(done(()))
+        }
         fsctl::SET_SPARSE => sparse::set_sparse(call, open, input).await.map(done),
         fsctl::SET_ZERO_DATA => sparse::zero_data(call, open, input).await.map(done),
         fsctl::QUERY_ALLOCATED_RANGES => sparse::allocated_ranges(call, open, request).await,
@@ -33,7 +46,11 @@ pub(super) async fn run(call: &Call<'_>, open: &Arc<Open>, request: &Ioctl) -> S
         fsctl::SET_COMPRESSION => {
             open.require(access::WRITE_DATA)?;
             let format = input.first_chunk().ok_or(Status::INVALID_PARAMETER)?;
-            if *format == NOT_COMPRESSED { Ok(done(())) } else { Err(Status::NOT_SUPPORTED) }
+            match *format {
+                NOT_COMPRESSED => Ok(done(())),
+                [1 | 2, 0] => Err(Status::NOT_SUPPORTED),
+                _ => Err(Status::INVALID_PARAMETER),
+            }
         }
         _ => Err(Status::INVALID_DEVICE_REQUEST),
     }
