@@ -5,6 +5,7 @@ use crate::call::Call;
 use crate::open::Open;
 use crate::ops::copy::SourceKey;
 use crate::watches::Watch;
+use parking_lot::Mutex;
 use smb_wire::SmbResult;
 use smb_wire::file_info::FileInfo;
 use smb_wire::flags::attribute;
@@ -18,8 +19,8 @@ pub(crate) struct Extra {
     pub(crate) base: Option<Arc<Open>>,
     pub(crate) watch: OnceLock<Arc<Watch>>,
     pub(crate) source_key: OnceLock<SourceKey>,
-    /// The symbolic link that has replaced the open's empty file.
-    pub(crate) link: OnceLock<FileId>,
+    /// The symbolic link that has replaced the open's empty file or link.
+    pub(crate) link: Mutex<Option<FileId>>,
     /// The index of the extended attribute that the next query starts with.
     pub(crate) next_ea: AtomicUsize,
 }
@@ -32,7 +33,7 @@ impl Open {
 
     /// The inode that the client sees through this open.
     pub(crate) fn shown(&self) -> FileId {
-        self.extra.link.get().copied().unwrap_or(self.file)
+        self.extra.link.lock().unwrap_or(self.file)
     }
 
     /// The current attributes. A stream has those of its file, with its own size.

@@ -227,12 +227,12 @@ async fn check_existing(
     attr: &Attr,
 ) -> SmbResult<u32> {
     let (is_directory, truncate) = (attr.kind == FileKind::Directory, request.disposition.truncates());
-    if request.disposition == Disposition::Create {
-        return Err(Status::OBJECT_NAME_COLLISION);
-    }
     let is_link = attr.kind == FileKind::Symlink;
     if is_link && request.options & option::OPEN_REPARSE_POINT == 0 {
         return Err(Status::STOPPED_ON_SYMLINK);
+    }
+    if request.disposition == Disposition::Create {
+        return Err(Status::OBJECT_NAME_COLLISION);
     }
     if is_directory && request.options & option::NON_DIRECTORY != 0 {
         return Err(Status::FILE_IS_A_DIRECTORY);
@@ -244,8 +244,14 @@ async fn check_existing(
         return Err(Status::INVALID_PARAMETER);
     }
     let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
-    // Clients ask to read a link in order to get its target.
-    let no_data = if is_link { access::ANY_READ } else { 0 };
+    // Clients ask to read a link in order to get its target, and to write it in order to set that.
+    let no_data = match is_link {
+        true if maximal & access::WRITE_ATTRIBUTES != 0 => {
+            access::ANY_READ | access::ANY_WRITE | access::DELETE_CHILD
+        }
+        true => access::ANY_READ,
+        false => 0,
+    };
     let access = grant(request, maximal | no_data)? & !no_data;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);

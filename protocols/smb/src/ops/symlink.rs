@@ -41,7 +41,7 @@ pub(super) async fn get_reparse_point(
     open: &Open,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {
-    if open.kind != FileKind::Symlink && open.extra.link.get().is_none() {
+    if open.kind != FileKind::Symlink && open.shown() == open.file {
         return Err(Status::NOT_A_REPARSE_POINT);
     }
     if request.output_max < HEADER_BYTES {
@@ -63,12 +63,17 @@ pub(super) async fn set_reparse_point(call: &Call<'_>, open: &Open, input: &[u8]
     let attr = getattr(call, open.shown()).await?;
     match attr.kind {
         FileKind::Directory if attr.size > 0 => return Err(Status::DIRECTORY_NOT_EMPTY),
-        FileKind::Directory => {}
+        FileKind::Directory | FileKind::Symlink => {}
         FileKind::File if attr.size == 0 => {}
         _ => return Err(Status::IO_REPARSE_DATA_INVALID),
     }
-    if !super::stream::list(call, open.file, None).await?.is_empty() {
+    if !super::stream::list(call, attr.file, None).await?.is_empty() {
         return Err(Status::IO_REPARSE_DATA_INVALID);
+    }
+    if attr.kind == FileKind::Symlink {
+        let link = retarget(call, entry, attr.file, target).await?;
+        *open.extra.link.lock() = Some(link);
+        return Ok(());
     }
     let (dir, name) = (entry.dir, entry.name);
     call.vfs
@@ -81,8 +86,31 @@ pub(super) async fn set_reparse_point(call: &Call<'_>, open: &Open, input: &[u8]
         FsError::Delay | FsError::Grace => Status::IO_TIMEOUT,
         error => status(error),
     })?;
-    open.extra.link.get_or_init(|| link.attr.file);
+    *open.extra.link.lock() = Some(link.attr.file);
     Ok(())
+}
+
+/// Replaces the link `old`. The new one is made first, so that a lack of rights or space leaves the old one.
+async fn retarget(call: &Call<'_>, entry: vfs::EntryPath, old: FileId, target: Vec<u8>) -> SmbResult<FileId> {
+    let (dir, spare) = (entry.dir, format!(".link-{:016x}", call.server.random.next()));
+    let spare = types::Name::new(spare).map_err(|_| Status::INTERNAL_ERROR)?;
+    let link = Symlink { dir, name: spare.clone(), target: target.into(), set: SetAttr::default() };
+    let file = call.vfs.symlink(call.ctx, link).await.map_err(status)?.attr.file;
+    if let Err(error) =
+        call.vfs.remove_if(call.ctx, RemoveIf { dir, name: entry.name.clone(), file: old }).await
+    {
+        let undo = RemoveIf { dir, name: spare, file };
+        call.vfs.remove_if(&crate::open::granted(call.ctx), undo).await.map_err(status)?;
+        return Err(status(error));
+    }
+    let rename = vfs::Rename {
+        from_dir: dir,
+        from: spare,
+        to_dir: dir,
+        to: entry.name,
+        how: vfs::RenameHow::NoReplace,
+    };
+    call.vfs.rename(call.ctx, rename).await.map(|_| file).map_err(status)
 }
 
 /// The target of a link as clients spell it.
