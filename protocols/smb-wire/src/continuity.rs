@@ -21,6 +21,7 @@ const BREAK_IN_PROGRESS: u32 = 0x2;
 const PARENT_KEY_SET: u32 = 0x4;
 const PERSISTENT: u32 = 0x2;
 const APP_INSTANCE_ID: &[u8] = b"\x45\xBC\xA6\x6A\xEF\xA7\xF7\x4A\x90\x08\xFA\x46\x2E\x14\x4D\x74";
+const APP_INSTANCE_VERSION: &[u8] = b"\xB9\x82\xD0\xB7\x3B\x56\x07\x4F\xA0\x7B\x52\x4A\x81\x16\xA0\x10";
 const OPLOCK_BREAK_BYTES: u16 = 24;
 const LEASE_ACKNOWLEDGEMENT_BYTES: u16 = 36;
 
@@ -60,6 +61,8 @@ pub struct Wishes {
     pub durable_v2: Option<DurableV2>,
     pub reconnect: Option<Reconnect>,
     pub app_instance: Option<u128>,
+    /// The high and the low part.
+    pub app_version: Option<(u64, u64)>,
 }
 
 impl Wishes {
@@ -88,6 +91,7 @@ impl Wishes {
                 self.reconnect = Some(Reconnect { handle: HandleId::decode(fields, 0)?, create_guid });
             }
             (APP_INSTANCE_ID, 20) => self.app_instance = Some(guid(fields, 4)?),
+            (APP_INSTANCE_VERSION, 24) => self.app_version = Some((fields.u64(8)?, fields.u64(16)?)),
             (b"RqLs" | b"DHnQ" | b"DH2Q" | b"DHnC" | b"DH2C" | APP_INSTANCE_ID, _) => {
                 return Err(Status::INVALID_PARAMETER);
             }

@@ -36,6 +36,7 @@ pub(crate) struct Table {
     pub(crate) by_create: HashMap<CreateId, Option<Arc<Open>>>,
     /// Those of `by_id` that wait for their clients.
     pub(crate) waiting: HashMap<u64, Arc<Open>>,
+    pub(crate) instances: crate::instances::Instances,
 }
 
 impl Durables {
@@ -75,6 +76,7 @@ impl Durables {
         let Some(origin) = open.continuity.origin() else { return true };
         origin.lease.iter().for_each(|lease| lease.leave(open));
         let mut table = self.table.lock();
+        table.instances.remove(open);
         table.by_id.remove(&origin.id);
         table.waiting.remove(&origin.id);
         if let Some(id) = origin.create_guid.map(|guid| (origin.client_guid, guid))

@@ -25,6 +25,7 @@ mod crypto;
 mod dos;
 mod durable;
 mod extra;
+mod instances;
 mod leases;
 mod logon;
 mod metered;

@@ -257,6 +257,7 @@ async fn resume(server: &Server, (dir, id): (FileId, u64), record: Record) -> Fs
     open.continuity.state.lock().survival = Some((Survival::Persistent(dir), timeout));
     {
         let mut table = server.durables.table.lock();
+        table.instances.add(&open, None);
         table.by_id.insert(id, open.clone());
         table.by_create.insert((client_guid, create_guid), Some(open.clone()));
     }
