@@ -145,8 +145,8 @@ pub(super) async fn open_handle(
         return call.vfs.open_handle(&ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status);
     };
     let client = call.connection.client_guid();
-    if let (Some(file), Some(instance), Some(_)) = (existing, wishes.app_instance, wishes.durable_v2) {
-        close_former_instance(call, file, instance).await;
+    if let Some(file) = existing {
+        crate::instances::take_over(call, file, wishes).await?;
     }
     cache.has_waited = *has_waited;
     if let Some(lease) = wishes.lease {
@@ -198,21 +198,6 @@ async fn kind(call: &Call<'_>, request: &Create, existing: Option<FileId>) -> Sm
             Ok(call.vfs.getattr(call.ctx, GetAttr { file }).await.map_err(handle_status)?.attr.kind)
         }
         _ => Ok(FileKind::File),
-    }
-}
-
-/// An application that has moved to another client ends the opens that it has left behind.
-async fn close_former_instance(call: &Call<'_>, file: FileId, instance: u128) {
-    let is_former = |open: &&Arc<Open>| {
-        let is_left = |origin: &Origin| {
-            origin.app_instance == Some(instance) && origin.client_guid != call.connection.client_guid()
-        };
-        open.file == file && open.continuity.origin().is_some_and(is_left)
-    };
-    let former: Vec<Arc<Open>> =
-        call.server.durables.table.lock().by_create.values().flatten().filter(is_former).cloned().collect();
-    for open in former {
-        durable::close(call.server, &open).await;
     }
 }
 
@@ -291,6 +276,7 @@ async fn register(
         (state.session, state.channel_sequence) =
             (Arc::downgrade(call.session), call.head.channel_sequence());
         state.survival = survival.map(|survival| (survival, timeout));
+        table.instances.add(open, wishes.app_version);
         table.by_id.extend(survival.map(|_| (id, open.clone())));
         let create_id = origin.create_guid.filter(|guid| *guid != 0).map(|guid| (origin.client_guid, guid));
         table.by_create.extend(create_id.map(|create_id| (create_id, Some(open.clone()))));
