@@ -61,13 +61,13 @@ impl Chain {
 
 /// A list of FILE_FULL_EA_INFORMATION.
 pub fn decode_eas(input: &[u8]) -> SmbResult<Vec<Ea>> {
-    decode(input, |entry| {
+    const NEED_EA: u8 = 0x80;
+    let entries = decode(input, |entry| {
         let (name_bytes, value_bytes) = (usize::from(entry.u8(5)?), entry.size16(6)?);
-        Ok(Ea {
-            name: entry.slice(8, name_bytes)?.to_vec(),
-            value: entry.slice(9 + name_bytes, value_bytes)?.to_vec(),
-        })
-    })
+        let (name, value) = (entry.slice(8, name_bytes)?, entry.slice(9 + name_bytes, value_bytes)?);
+        Ok((entry.u8(4)? & !NEED_EA == 0).then(|| Ea { name: name.to_vec(), value: value.to_vec() }))
+    })?;
+    entries.into_iter().map(|ea| ea.ok_or(Status::INVALID_EA_NAME)).collect()
 }
 
 /// A list of FILE_GET_EA_INFORMATION.

@@ -97,6 +97,9 @@ const NETWORK_OPEN: u8 = 34;
 const ATTRIBUTE_TAG: u8 = 35;
 pub const NORMALIZED_NAME: u8 = 48;
 const ID: u8 = 59;
+const QUOTA: u8 = 32;
+/// Classes that SMB does not carry: name, object id, reparse point, bandwidth reservation, hard links and link counts.
+const LOCAL_CLASSES: [u8; 6] = [9, 29, 33, 44, 46, 54];
 
 /// Encodes a class, if the open's access allows it (MS-FSA 2.1.5.12).
 pub fn encode(class: u8, file: &FileInfo, open: &OpenInfo<'_>) -> SmbResult<Output> {
@@ -136,6 +139,8 @@ pub fn encode(class: u8, file: &FileInfo, open: &OpenInfo<'_>) -> SmbResult<Outp
             let name = open.path.rsplit('\\').next().filter(|name| is_short(name));
             Output::variable(8, out.counted_text(name.ok_or(Status::NOT_SUPPORTED)?))
         }
+        QUOTA => return Err(Status::INVALID_PARAMETER),
+        _ if LOCAL_CLASSES.contains(&class) => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_INFO_CLASS),
     })
 }

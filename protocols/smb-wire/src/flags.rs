@@ -102,6 +102,8 @@ pub mod sharing {
 pub mod option {
     pub const DIRECTORY: u32 = 0x1;
     pub const WRITE_THROUGH: u32 = 0x2;
+    /// FILE_SYNCHRONOUS_IO_ALERT and FILE_SYNCHRONOUS_IO_NONALERT, which exclude each other.
+    pub const SYNCHRONOUS: u32 = 0x30;
     pub const NON_DIRECTORY: u32 = 0x40;
     pub const DELETE_ON_CLOSE: u32 = 0x1000;
     pub const OPEN_BY_FILE_ID: u32 = 0x2000;
@@ -115,6 +117,7 @@ pub mod option {
 pub mod attribute {
     pub const READONLY: u32 = 0x1;
     pub const HIDDEN: u32 = 0x2;
+    pub const VOLUME: u32 = 0x8;
     pub const DIRECTORY: u32 = 0x10;
     pub const ARCHIVE: u32 = 0x20;
     pub const NORMAL: u32 = 0x80;

@@ -6,12 +6,14 @@ use crate::{SmbResult, Status};
 use types::limits::{BLOCK_BYTES, NAME_BYTES_MAX};
 
 const VOLUME: u8 = 1;
+const LABEL: u8 = 2;
 const SIZE: u8 = 3;
 const DEVICE: u8 = 4;
 pub const ATTRIBUTE: u8 = 5;
 const CONTROL: u8 = 6;
 const FULL_SIZE: u8 = 7;
 const OBJECT_ID: u8 = 8;
+const DRIVER_PATH: u8 = 9;
 const SECTOR_SIZE: u8 = 11;
 
 const SECTOR_BYTES: usize = 512;
@@ -47,6 +49,15 @@ pub struct Volume<'a> {
     pub total: u64,
     pub free: u64,
     pub available: u64,
+}
+
+/// The status of a SET_INFO. No class can be set here, and most can be set nowhere.
+pub fn refuse_change(class: u8) -> Status {
+    if matches!(class, LABEL | CONTROL | OBJECT_ID) {
+        Status::NOT_SUPPORTED
+    } else {
+        Status::INVALID_INFO_CLASS
+    }
 }
 
 pub fn encode(class: u8, volume: &Volume<'_>) -> SmbResult<Output> {
@@ -85,6 +96,7 @@ pub fn encode(class: u8, volume: &Volume<'_>) -> SmbResult<Output> {
         OBJECT_ID => Output::fixed(out.bytes(&volume.object_id).zeros(48)),
         // No default quota, and none is tracked.
         CONTROL => Output::fixed(out.zeros(24).u64(u64::MAX).u64(u64::MAX).zeros(8)),
+        DRIVER_PATH => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_INFO_CLASS),
     })
 }

@@ -54,8 +54,10 @@ const FULL_EA: u8 = 15;
 const MODE: u8 = 16;
 const ALLOCATION: u8 = 19;
 const END_OF_FILE: u8 = 20;
+const OBJECT_ID: u8 = 29;
 const VALID_DATA_LENGTH: u8 = 39;
 const SHORT_NAME: u8 = 40;
+const SFIO_RESERVE: u8 = 44;
 
 impl FileChange {
     pub fn decode(class: u8, input: &[u8]) -> SmbResult<FileChange> {
@@ -67,7 +69,7 @@ impl FileChange {
         };
         Ok(match class {
             BASIC => {
-                let fields = at_least(36)?;
+                let fields = at_least(40)?;
                 FileChange::Basic(Basic {
                     creation: time(fields.u64(0)?)?,
                     last_access: time(fields.u64(8)?)?,
@@ -84,7 +86,7 @@ impl FileChange {
             ALLOCATION => FileChange::Allocation(offset()?),
             END_OF_FILE => FileChange::EndOfFile(offset()?),
             FULL_EA => FileChange::ExtendedAttributes(crate::chain::decode_eas(input)?),
-            VALID_DATA_LENGTH | SHORT_NAME => return Err(Status::NOT_SUPPORTED),
+            OBJECT_ID | VALID_DATA_LENGTH | SHORT_NAME | SFIO_RESERVE => return Err(Status::NOT_SUPPORTED),
             _ => return Err(Status::INVALID_INFO_CLASS),
         })
     }

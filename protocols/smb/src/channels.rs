@@ -65,9 +65,8 @@ pub(crate) fn check_binding(server: &Server, session: &Session, suite: Suite) ->
 /// FSCTL_QUERY_NETWORK_INTERFACE_INFO. Names only the address that the client has reached: another one may belong
 /// to another server of this node, or move to another node.
 pub(crate) fn interfaces(call: &Call<'_>, id: HandleId, output_max: usize) -> SmbResult<Vec<u8>> {
-    let local = call.connection.local.filter(|_| call.connection.dialect() >= Dialect::Smb300);
-    let output =
-        continuity::network_interface(local.ok_or(Status::NOT_SUPPORTED)?.ip(), NOMINAL_BITS_PER_SECOND);
+    let local = call.connection.local.ok_or(Status::NOT_SUPPORTED)?;
+    let output = continuity::network_interface(local.ip(), NOMINAL_BITS_PER_SECOND);
     if id != HandleId::NONE {
         Err(Status::INVALID_PARAMETER)
     } else if output.len() > output_max {

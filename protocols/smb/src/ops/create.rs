@@ -101,6 +101,8 @@ fn validate(request: &Create) -> SmbResult<()> {
     let is_temporary = request.attributes & attribute::TEMPORARY != 0;
     let may_delete = wanted(request) & (access::DELETE | access::MAXIMUM_ALLOWED) != 0;
     if has(option::RESERVED)
+        || request.options & option::SYNCHRONOUS == option::SYNCHRONOUS
+        || request.attributes & attribute::VOLUME != 0
         || request.share_access & !sharing::ALL != 0
         || (has(option::DIRECTORY)
             && (has(option::NON_DIRECTORY) || request.disposition.truncates() || is_temporary))
@@ -164,7 +166,7 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
     }
     let access = grant(request, access::FILE_ALL)?;
     let directory = request.options & option::DIRECTORY != 0;
-    let read_only = !directory && request.attributes & attribute::READONLY != 0;
+    let read_only = request.attributes & attribute::READONLY != 0;
     if read_only && request.options & option::DELETE_ON_CLOSE != 0 {
         return Err(Status::CANNOT_DELETE);
     }

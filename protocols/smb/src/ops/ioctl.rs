@@ -51,5 +51,5 @@ fn validate_negotiate(connection: &Connection, request: &Ioctl) -> Option<Vec<u8
     let is_same = Dialect::best(&claimed.dialects) == Some(negotiated.suite.dialect)
         && (claimed.guid, claimed.security_mode, claimed.capabilities)
             == (seen.guid, seen.security_mode, seen.capabilities);
-    is_same.then(|| negotiated.terms.encode_validation())
+    is_same.then(|| negotiated.terms.encode_validation()).filter(|output| output.len() <= request.output_max)
 }

@@ -8,7 +8,7 @@ use smb_wire::flags::{access, capability, lock};
 use smb_wire::request::LockElement;
 use smb_wire::{SmbResult, Status, reply};
 use std::time::Duration;
-use types::FsError;
+use types::{FileKind, FsError};
 use vfs::{HandleLock, HandleOp};
 
 /// How often a blocked lock is tried again; an unlock through this server wakes it at once.
@@ -37,7 +37,10 @@ pub(super) async fn once(
 }
 
 async fn lock(call: &Call<'_>, open: &Open, elements: &[LockElement]) -> SmbResult<Reply> {
-    open.for_data(access::ANY_READ | access::ANY_WRITE)?;
+    if open.kind == FileKind::Directory {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    open.require(access::ANY_READ | access::ANY_WRITE)?;
     if elements[0].flags & lock::UNLOCK != 0 {
         unlock(call, open, elements).await?;
         return Ok(Reply::ok(reply::empty()));

@@ -10,6 +10,7 @@ use smb_wire::flags::{access, attribute, info_type, option};
 use smb_wire::request::SetInfo;
 use smb_wire::set_info::{Basic, FileChange, TimeChange};
 use smb_wire::{SmbResult, Status, reply};
+use types::limits::{BLOCK_BYTES, FILE_BYTES_MAX};
 use types::{Attr, FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{HandleOp, SetAttrOf};
 
@@ -23,7 +24,8 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
             times::note_changed(call, open).await;
             return Ok(reply);
         }
-        info_type::FILESYSTEM | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
+        info_type::FILESYSTEM => return Err(smb_wire::fs_info::refuse_change(request.class)),
+        info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_PARAMETER),
     }
     let change = FileChange::decode(request.class, &request.input)?;
@@ -47,10 +49,12 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
         FileChange::Position(position) => open.state.lock().position = position,
         FileChange::Mode(mode) => {
             let settable = option::MODE & !option::DELETE_ON_CLOSE;
-            if mode & !settable != 0 {
+            let mut state = open.state.lock();
+            // Whether an open is synchronous is decided when it is created.
+            let synchronous = |mode: u32| (mode & option::SYNCHRONOUS).count_ones();
+            if mode & !settable != 0 || synchronous(mode) > synchronous(state.mode) {
                 return Err(Status::INVALID_PARAMETER);
             }
-            let mut state = open.state.lock();
             state.mode = state.mode & !settable | mode;
         }
         FileChange::EndOfFile(size) => resize(call, open, size).await?,
@@ -69,7 +73,8 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
 }
 
 async fn resize(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
-    if open.kind == FileKind::Directory {
+    // The allocation, in whole clusters, must be a valid size too.
+    if open.kind == FileKind::Directory || size.next_multiple_of(BLOCK_BYTES as u64) > FILE_BYTES_MAX {
         return Err(Status::INVALID_PARAMETER);
     }
     let core = open.for_data(access::WRITE_DATA)?;

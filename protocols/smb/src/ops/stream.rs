@@ -34,6 +34,9 @@ pub(super) fn split(request: &Create) -> SmbResult<(Cow<'_, Create>, Option<Name
         request.options |= option::DIRECTORY;
         return Ok((Cow::Owned(request), None));
     }
+    if suffix.split_once(':').is_some_and(|(_, kind)| kind.eq_ignore_ascii_case("$INDEX_ALLOCATION")) {
+        return Err(Status::INVALID_PARAMETER);
+    }
     let name = parse(suffix)?;
     if request.options & option::DIRECTORY != 0 {
         return Err(Status::NOT_A_DIRECTORY);
@@ -241,10 +244,23 @@ pub(super) async fn remove_all(call: &Call<'_>, file: FileId) -> SmbResult<()> {
     Ok(())
 }
 
+/// Reads the new name of a stream, which has stricter rules and other errors than a path (MS-FSA 2.1.5.15.11.1).
+fn parse_target(path: &str) -> SmbResult<Option<Name>> {
+    let suffix = path.strip_prefix(':').ok_or(Status::INVALID_PARAMETER)?;
+    let (name, kind) = suffix.split_once(':').unwrap_or((suffix, "$DATA"));
+    let is_forbidden = |letter: char| "\\/:*?<>\"\0".contains(letter);
+    if path.ends_with(':') || name.contains(is_forbidden) || kind.contains(is_forbidden) {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    if !kind.eq_ignore_ascii_case("$DATA") {
+        return Err(Status::OBJECT_TYPE_MISMATCH);
+    }
+    parse(suffix).map_err(|_| Status::INVALID_PARAMETER)
+}
+
 /// Renames a stream within its file. It cannot become the file's own data, nor the reverse.
 pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> SmbResult<()> {
-    let suffix = target.path.strip_prefix(':').ok_or(Status::INVALID_PARAMETER)?;
-    let (Some(base), Some(name)) = (&open.extra.base, parse(suffix)?) else {
+    let (Some(base), Some(name)) = (&open.extra.base, parse_target(&target.path)?) else {
         return Err(Status::NOT_SUPPORTED);
     };
     open.apply(call.vfs, vfs::HandleOp::Query).await.map_err(status)?;
