@@ -25,8 +25,6 @@ const ENTRIES_MAX: usize = LIST_BYTES_MAX / 12;
 
 pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<(Status, Chain)> {
     open.require(access::READ_EA)?;
-    let ctx = granted(call.ctx);
-    let call = &Call { ctx: &ctx, ..*call };
     let (stored, asked) = (names(call, open.file).await?, chain::decode_ea_names(&request.input)?);
     if asked.len() > ENTRIES_MAX {
         return Err(Status::EA_TOO_LARGE);
@@ -44,7 +42,11 @@ pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> 
     let (mut list, mut outcome) = (Chain::default(), Status::SUCCESS);
     for (index, name) in if is_scan { &stored } else { &asked }.iter().enumerate().skip(start) {
         let name = find(&stored, name).unwrap_or(name);
-        let ea = Ea { name: name.to_vec(), value: value(call, open.file, name).await? };
+        let value = match value(call, call.ctx, open.file, name).await {
+            Err(Status::ACCESS_DENIED) => value(call, &granted(call.ctx), open.file, name).await,
+            value => value,
+        };
+        let ea = Ea { name: name.to_vec(), value: value? };
         if is_scan && !is_listed(&ea) {
             continue;
         }
@@ -71,7 +73,7 @@ pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> 
 pub(super) async fn size(call: &Call<'_>, file: FileId) -> SmbResult<u32> {
     let mut list = Chain::default();
     for name in names(call, file).await? {
-        let value = match value(call, file, &name).await {
+        let value = match value(call, call.ctx, file, &name).await {
             Err(Status::ACCESS_DENIED) => return Ok(0),
             value => value?,
         };
@@ -142,8 +144,8 @@ fn stored(name: &[u8]) -> SmbResult<XattrName> {
 }
 
 /// Empty if there is none, or if it is too long for SMB.
-async fn value(call: &Call<'_>, file: FileId, name: &[u8]) -> SmbResult<Vec<u8>> {
-    match call.vfs.getxattr(call.ctx, GetXattr { file, name: stored(name)? }).await {
+async fn value(call: &Call<'_>, ctx: &Ctx, file: FileId, name: &[u8]) -> SmbResult<Vec<u8>> {
+    match call.vfs.getxattr(ctx, GetXattr { file, name: stored(name)? }).await {
         Ok(reply) if reply.value.len() <= usize::from(u16::MAX) => Ok(reply.value.to_vec()),
         Ok(_) | Err(FsError::NoAttribute) => Ok(Vec::new()),
         Err(error) => Err(status(error)),

@@ -105,9 +105,9 @@ async fn retarget(call: &Call<'_>, entry: vfs::EntryPath, old: FileId, target: V
     }
     let rename = vfs::Rename {
         from_dir: dir,
-        from: spare,
+        from_name: spare,
         to_dir: dir,
-        to: entry.name,
+        to_name: entry.name,
         how: vfs::RenameHow::NoReplace,
     };
     call.vfs.rename(call.ctx, rename).await.map(|_| file).map_err(status)
