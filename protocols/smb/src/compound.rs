@@ -95,8 +95,15 @@ impl Compound {
                         out.flags |= header::ASYNC;
                         out.async_id = head.message_id;
                         let interim = Header { status: Status::PENDING.0, ..out };
-                        replies.push(Outgoing { header: interim, body: reply::error(), signer: None, order: None });
-                        tokio::join!(self.send(connection, std::mem::take(&mut replies)), work).1
+                        let interim = Outgoing { header: interim, body: reply::error(), signer: None, order: None };
+                        let completed = std::mem::take(&mut replies);
+                        // Linux drops all replies of an encrypted frame that has an interim one, and then waits
+                        // for them for ever.
+                        let sending = async {
+                            self.send(connection, completed).await;
+                            self.send(connection, vec![interim]).await;
+                        };
+                        tokio::join!(sending, work).1
                     }
                 }
             };
