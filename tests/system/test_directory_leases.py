@@ -10,7 +10,6 @@ from harness import long_run, wait_for
 from test_owner_sessions import READ_WRITE, SHARE_ALL, Smb
 from trees import TreeCase
 
-LEASES = "smb.directory_leases = true"
 # From MS-SMB2 and MS-FSCC.
 READ, DELETE, OPEN, CREATE, OVERWRITE = 0x80000000, 0x10000, 1, 2, 4
 R, RH, RWH = 1, 3, 7
@@ -110,7 +109,7 @@ class OneNode(LeaseCase):
         return [holder["mode"] for holder in holders if holder["kind"] == "lease"]
 
     def test_what_breaks_a_lease_and_what_does_not(self):
-        node = self.daemon(LEASES)
+        node = self.daemon()
         self.prepare(node, node)
         self.check_changes()
 
@@ -141,8 +140,8 @@ class OneNode(LeaseCase):
             self.holder("close", handle)
         self.assertEqual(removal.returncode, 0)
 
-    def test_they_are_off_by_default(self):
-        node = self.daemon()
+    def test_they_can_be_switched_off(self):
+        node = self.daemon("smb.directory_leases = false")
         self.prepare(node, node)
         self.assertFalse(self.holder("leases_directories"))
         self.assertIsNone(self.holder("lease", "dir", READ, SHARE_ALL, OPEN)[1])
@@ -151,7 +150,7 @@ class OneNode(LeaseCase):
 @long_run("protocols")
 class Cluster(LeaseCase):
     def test_changes_on_other_nodes_break_and_several_owners_grant_none(self):
-        nodes = self.cluster(LEASES)
+        nodes = self.cluster("")
         owner = next(it["id"] for it in nodes[0].get("/v1/nodes")["nodes"] if it["owner"]) - 1
         self.prepare(nodes[owner - 1], nodes[owner - 2])
         self.check_changes()

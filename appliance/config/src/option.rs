@@ -93,7 +93,7 @@ impl Default for Config {
             smb_listen: crate::SmbListen::Default,
             smb_require_signing: true,
             smb_require_encryption: false,
-            smb_directory_leases: false,
+            smb_directory_leases: true,
             s3_listen: Some(listen(9000)),
             s3_root: "/buckets".to_owned(),
             s3_region: "us-east-1".to_owned(),

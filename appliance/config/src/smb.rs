@@ -82,7 +82,7 @@ pub(crate) const ENCRYPTION: OptionSpec<Config> = OptionSpec {
 pub(crate) const DIRECTORY_LEASES: OptionSpec<Config> = OptionSpec {
     key: "smb.directory_leases",
     flag: None,
-    default: "false",
+    default: "true",
     unit: "",
     meaning: "Whether SMB 3 clients may cache the listings of directories until they change. A cluster with several owners grants no such lease.",
     fits: "true or false",
