@@ -5,6 +5,7 @@ use crate::call::Call;
 use crate::open::Open;
 use crate::ops::copy::SourceKey;
 use crate::watches::Watch;
+use parking_lot::Mutex;
 use smb_wire::SmbResult;
 use smb_wire::file_info::FileInfo;
 use smb_wire::flags::attribute;
@@ -18,8 +19,8 @@ pub(crate) struct Extra {
     pub(crate) base: Option<Arc<Open>>,
     pub(crate) watch: OnceLock<Arc<Watch>>,
     pub(crate) source_key: OnceLock<SourceKey>,
-    /// The symbolic link that has replaced the open's empty file.
-    pub(crate) link: OnceLock<FileId>,
+    /// The symbolic link that has replaced the open's empty file or link.
+    pub(crate) link: Mutex<Option<FileId>>,
     /// The index of the extended attribute that the next query starts with.
     pub(crate) next_ea: AtomicUsize,
 }
@@ -32,7 +33,7 @@ impl Open {
 
     /// The inode that the client sees through this open.
     pub(crate) fn shown(&self) -> FileId {
-        self.extra.link.get().copied().unwrap_or(self.file)
+        self.extra.link.lock().unwrap_or(self.file)
     }
 
     /// The current attributes. A stream has those of its file, with its own size.
@@ -43,9 +44,10 @@ impl Open {
     /// As [`Open::current_info`], if `own` has just been read.
     pub(crate) async fn info_with(&self, call: &Call<'_>, own: &Attr) -> SmbResult<FileInfo> {
         let root = call.tree.disk()?.root;
+        let corrected = |attr| crate::times::corrected(call.server, self, attr);
+        let Some(base) = &self.extra.base else { return Ok(self.info(&corrected(own.clone()), root)) };
         let own = self.info(own, root);
-        let Some(base) = &self.extra.base else { return Ok(own) };
-        let file = base.info(&getattr(call, base.file).await?, root);
+        let file = base.info(&corrected(getattr(call, base.file).await?), root);
         let attributes = file.attributes & !(attribute::DIRECTORY | attribute::SPARSE)
             | own.attributes & attribute::SPARSE;
         let attributes = if attributes == 0 { attribute::NORMAL } else { attributes };

@@ -101,6 +101,8 @@ fn validate(request: &Create) -> SmbResult<()> {
     let is_temporary = request.attributes & attribute::TEMPORARY != 0;
     let may_delete = wanted(request) & (access::DELETE | access::MAXIMUM_ALLOWED) != 0;
     if has(option::RESERVED)
+        || request.options & option::SYNCHRONOUS == option::SYNCHRONOUS
+        || request.attributes & attribute::VOLUME != 0
         || request.share_access & !sharing::ALL != 0
         || (has(option::DIRECTORY)
             && (has(option::NON_DIRECTORY) || request.disposition.truncates() || is_temporary))
@@ -164,7 +166,7 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
     }
     let access = grant(request, access::FILE_ALL)?;
     let directory = request.options & option::DIRECTORY != 0;
-    let read_only = !directory && request.attributes & attribute::READONLY != 0;
+    let read_only = request.attributes & attribute::READONLY != 0;
     if read_only && request.options & option::DELETE_ON_CLOSE != 0 {
         return Err(Status::CANNOT_DELETE);
     }
@@ -227,12 +229,12 @@ async fn check_existing(
     attr: &Attr,
 ) -> SmbResult<u32> {
     let (is_directory, truncate) = (attr.kind == FileKind::Directory, request.disposition.truncates());
-    if request.disposition == Disposition::Create {
-        return Err(Status::OBJECT_NAME_COLLISION);
-    }
     let is_link = attr.kind == FileKind::Symlink;
     if is_link && request.options & option::OPEN_REPARSE_POINT == 0 {
         return Err(Status::STOPPED_ON_SYMLINK);
+    }
+    if request.disposition == Disposition::Create {
+        return Err(Status::OBJECT_NAME_COLLISION);
     }
     if is_directory && request.options & option::NON_DIRECTORY != 0 {
         return Err(Status::FILE_IS_A_DIRECTORY);
@@ -244,8 +246,14 @@ async fn check_existing(
         return Err(Status::INVALID_PARAMETER);
     }
     let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
-    // Clients ask to read a link in order to get its target.
-    let no_data = if is_link { access::ANY_READ } else { 0 };
+    // Clients ask to read a link in order to get its target, and to write it in order to set that.
+    let no_data = match is_link {
+        true if maximal & access::WRITE_ATTRIBUTES != 0 => {
+            access::ANY_READ | access::ANY_WRITE | access::DELETE_CHILD
+        }
+        true => access::ANY_READ,
+        false => 0,
+    };
     let access = grant(request, maximal | no_data)? & !no_data;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
@@ -253,7 +261,8 @@ async fn check_existing(
     if truncate {
         dos::check_overwrite(attr, request.attributes)?;
     }
-    if request.options & option::DELETE_ON_CLOSE != 0 {
+    // A directory need not be empty until it is closed.
+    if !is_directory && request.options & option::DELETE_ON_CLOSE != 0 {
         check_deletable(call, attr).await?;
     }
     Ok(access)

@@ -2,7 +2,7 @@
 //! keep their case and are found in any ASCII case.
 
 use crate::call::Call;
-use crate::open::Open;
+use crate::open::{Open, granted};
 use crate::status::status;
 use smb_wire::chain::{self, Chain, Ea};
 use smb_wire::flags::access;
@@ -10,17 +10,18 @@ use smb_wire::request::QueryInfo;
 use smb_wire::{SmbResult, Status};
 use std::sync::atomic::Ordering;
 use types::{FileId, FsError, XattrName};
-use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
+use vfs::{Ctx, FsResult, GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
 
 const PREFIX: &[u8] = b"user.";
-const FORBIDDEN: &[u8] = b"\"*+,/:;<=>?[\\]|";
+/// NTFS also forbids `+,/:;=[]`, but programs on Linux and macOS use those in names.
+const FORBIDDEN: &[u8] = b"\"*<>?\\|";
 const RESTART_SCAN: u32 = 0x1;
 const SINGLE_ENTRY: u32 = 0x2;
 const INDEX_SPECIFIED: u32 = 0x4;
 /// The largest list that a reply holds, as on NTFS but for one attribute of the largest size.
 const LIST_BYTES_MAX: usize = 65 * 1024;
-/// Attributes that one request sets or names.
-const ENTRIES_MAX: usize = 1024;
+/// Attributes that one request sets or names: as many as a reply can list.
+const ENTRIES_MAX: usize = LIST_BYTES_MAX / 12;
 
 pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<(Status, Chain)> {
     open.require(access::READ_EA)?;
@@ -41,8 +42,12 @@ pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> 
     let (mut list, mut outcome) = (Chain::default(), Status::SUCCESS);
     for (index, name) in if is_scan { &stored } else { &asked }.iter().enumerate().skip(start) {
         let name = find(&stored, name).unwrap_or(name);
-        let ea = Ea { name: name.to_vec(), value: value(call, open.file, name).await? };
-        if is_scan && ea.value.is_empty() {
+        let value = match value(call, call.ctx, open.file, name).await {
+            Err(Status::ACCESS_DENIED) => value(call, &granted(call.ctx), open.file, name).await,
+            value => value,
+        };
+        let ea = Ea { name: name.to_vec(), value: value? };
+        if is_scan && !is_listed(&ea) {
             continue;
         }
         if !list.push_ea(&ea, request.output_max.min(LIST_BYTES_MAX)) {
@@ -68,11 +73,12 @@ pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> 
 pub(super) async fn size(call: &Call<'_>, file: FileId) -> SmbResult<u32> {
     let mut list = Chain::default();
     for name in names(call, file).await? {
-        let value = match value(call, file, &name).await {
+        let value = match value(call, call.ctx, file, &name).await {
             Err(Status::ACCESS_DENIED) => return Ok(0),
             value => value?,
         };
-        if !value.is_empty() && !list.push_ea(&Ea { name, value }, LIST_BYTES_MAX) {
+        let ea = Ea { name, value };
+        if is_listed(&ea) && !list.push_ea(&ea, LIST_BYTES_MAX) {
             break;
         }
     }
@@ -84,32 +90,43 @@ pub(super) fn validate(eas: &[Ea]) -> SmbResult<()> {
     if eas.len() > ENTRIES_MAX {
         return Err(Status::EA_TOO_LARGE);
     }
-    let is_allowed = |byte: &u8| *byte >= b' ' && !FORBIDDEN.contains(byte);
-    let is_name = |ea: &Ea| !ea.name.is_empty() && ea.name.iter().all(is_allowed) && stored(&ea.name).is_ok();
-    if eas.iter().all(is_name) { Ok(()) } else { Err(Status::INVALID_EA_NAME) }
+    if eas.iter().all(has_valid_name) { Ok(()) } else { Err(Status::INVALID_EA_NAME) }
 }
 
-/// Sets attributes one by one; an empty value removes one.
-pub(super) async fn set(call: &Call<'_>, file: FileId, eas: &[Ea]) -> SmbResult<()> {
+fn has_valid_name(ea: &Ea) -> bool {
+    let is_allowed = |byte: &u8| *byte >= b' ' && !FORBIDDEN.contains(byte);
+    !ea.name.is_empty() && ea.name.iter().all(is_allowed) && stored(&ea.name).is_ok()
+}
+
+/// Windows copies a file with the list that it has read, so a list has only what can be set.
+fn is_listed(ea: &Ea) -> bool {
+    !ea.value.is_empty() && has_valid_name(ea)
+}
+
+/// Sets attributes one by one; an empty value removes one. `is_granted` if the handle has the right to.
+pub(super) async fn set(call: &Call<'_>, file: FileId, is_granted: bool, eas: &[Ea]) -> SmbResult<()> {
     validate(eas)?;
-    let mut known = names(call, file).await?;
+    let known = names(call, file).await?;
     for ea in eas {
         let name = stored(find(&known, &ea.name).unwrap_or(&ea.name))?;
-        let changed = if ea.value.is_empty() {
-            call.vfs.removexattr(call.ctx, RemoveXattr { file, name }).await
-        } else {
-            if find(&known, &ea.name).is_none() {
-                known.push(ea.name.clone());
-            }
-            let value = ea.value.clone().into();
-            call.vfs.setxattr(call.ctx, SetXattr { file, name, value, how: SetXattrHow::Either }).await
-        };
+        let mut changed = change(call, call.ctx, file, name.clone(), &ea.value).await;
+        if is_granted && changed == Err(FsError::AccessDenied) {
+            changed = change(call, &granted(call.ctx), file, name, &ea.value).await;
+        }
         match changed {
-            Ok(_) | Err(FsError::NoAttribute) => {}
+            Ok(()) | Err(FsError::NoAttribute) => {}
             Err(error) => return Err(status(error)),
         }
     }
     Ok(())
+}
+
+async fn change(call: &Call<'_>, ctx: &Ctx, file: FileId, name: XattrName, value: &[u8]) -> FsResult<()> {
+    if value.is_empty() {
+        return call.vfs.removexattr(ctx, RemoveXattr { file, name }).await.map(drop);
+    }
+    let value = value.to_vec().into();
+    call.vfs.setxattr(ctx, SetXattr { file, name, value, how: SetXattrHow::Either }).await.map(drop)
 }
 
 async fn names(call: &Call<'_>, file: FileId) -> SmbResult<Vec<Vec<u8>>> {
@@ -127,8 +144,8 @@ fn stored(name: &[u8]) -> SmbResult<XattrName> {
 }
 
 /// Empty if there is none, or if it is too long for SMB.
-async fn value(call: &Call<'_>, file: FileId, name: &[u8]) -> SmbResult<Vec<u8>> {
-    match call.vfs.getxattr(call.ctx, GetXattr { file, name: stored(name)? }).await {
+async fn value(call: &Call<'_>, ctx: &Ctx, file: FileId, name: &[u8]) -> SmbResult<Vec<u8>> {
+    match call.vfs.getxattr(ctx, GetXattr { file, name: stored(name)? }).await {
         Ok(reply) if reply.value.len() <= usize::from(u16::MAX) => Ok(reply.value.to_vec()),
         Ok(_) | Err(FsError::NoAttribute) => Ok(Vec::new()),
         Err(error) => Err(status(error)),
