@@ -25,12 +25,17 @@ pub struct QuotaLimits {
 pub struct SetQuota {
     /// A directory's path below the filesystem's root.
     pub directory: Option<String>,
-    /// A user.
+    /// A user. 4294967295 stands for each user without a quota, except root.
     pub uid: Option<u32>,
     /// A group.
     pub gid: Option<u32>,
     /// They replace all earlier limits of the quota.
     pub limits: QuotaLimits,
+}
+
+impl SetQuota {
+    /// The `uid` of the default quota of users.
+    pub const DEFAULT_UID: u32 = u32::MAX;
 }
 
 /// What a quota limits.
@@ -133,6 +138,9 @@ impl QuotaReport {
             QuotaKind::Tenant => format!("tenant {name}"),
             QuotaKind::Filesystem => format!("filesystem {filesystem}"),
             QuotaKind::Directory => format!("directory {filesystem}/{name}"),
+            QuotaKind::User if name.parse::<u32>() == Ok(SetQuota::DEFAULT_UID) => {
+                format!("default user in {filesystem}")
+            }
             QuotaKind::User => format!("user {name} in {filesystem}"),
             QuotaKind::Group => format!("group {name} in {filesystem}"),
         }

@@ -236,6 +236,16 @@ impl QuotaHandler for QuotaAdmin {
     async fn quota_set(&self, name: String, request: SetQuota) -> Result<QuotaReport, ControlError> {
         let limits = checked(&request.limits)?;
         let (fs, target) = self.target(&name, request.directory, (request.uid, request.gid)).await?;
+        if target == QuotaTarget::DEFAULT_USER {
+            if self.files.cluster_version() < namespace::VERSION_7 {
+                let why = "a default quota needs format 8: run `plexus upgrade finish` first";
+                return Err(ControlError::new(ErrorKind::Conflict, why.to_owned()));
+            }
+            // A grace time is stored in the quota, which all these users share.
+            if limits.both().iter().any(|limit| limit.soft.is_some()) {
+                return Err(invalid("a default quota has only hard limits"));
+            }
+        }
         self.files.quotas().set_quota(fs, target, limits).await.map_err(|error| refused(&name, error))?;
         self.one(&name, fs, target).await
     }

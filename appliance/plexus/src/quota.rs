@@ -58,6 +58,9 @@ pub(crate) struct Target {
     /// The files of this group in the filesystem: a gid, or a local group's name
     #[arg(long)]
     group: Option<String>,
+    /// The files of each user that has no quota in the filesystem, except root
+    #[arg(long, conflicts_with_all = ["user", "group"])]
+    default_user: bool,
 }
 
 /// Whether `request` would replace `quota`.
@@ -81,8 +84,8 @@ fn unknown(what: &str, name: &str) -> Failure {
 impl Target {
     fn tenant(&self) -> Result<Option<&str>, Failure> {
         let tenant = self.path.strip_suffix(':').filter(|name| !name.contains('/'));
-        if tenant.is_some() && (self.user.is_some() || self.group.is_some()) {
-            return Err(io::Error::other("--user and --group need a filesystem").into());
+        if tenant.is_some() && (self.user.is_some() || self.group.is_some() || self.default_user) {
+            return Err(io::Error::other("--default-user, --user and --group need a filesystem").into());
         }
         Ok(tenant)
     }
@@ -91,7 +94,8 @@ impl Target {
     async fn resolve(&self, client: &Client) -> Result<(&str, SetQuota), Failure> {
         let (filesystem, directory) = self.path.split_once('/').unwrap_or((&self.path, ""));
         let directory = (!directory.is_empty()).then(|| directory.to_owned());
-        let mut request = SetQuota { directory, ..SetQuota::default() };
+        let uid = self.default_user.then_some(SetQuota::DEFAULT_UID);
+        let mut request = SetQuota { directory, uid, ..SetQuota::default() };
         if let Some(name) = &self.user {
             request.uid = name.parse().ok();
             if request.uid.is_none() {

@@ -64,6 +64,22 @@ impl Book {
         self.totals.get(&target).copied().unwrap_or_default()
     }
 
+    fn takes_default(&self, target: Target) -> bool {
+        matches!(target, Target::User(1..)) && !self.quotas.contains_key(&target)
+    }
+
+    /// The usage that a quota is listed with. That of the default quota is the highest among its users.
+    pub(super) fn listed_usage(&self, target: Target) -> Amount {
+        if target != Target::DEFAULT_USER {
+            return self.used(target);
+        }
+        let users = self.totals.iter().filter(|(user, _)| self.takes_default(**user));
+        users.fold(Amount::default(), |most, (_, used)| Amount {
+            bytes: most.bytes.max(used.bytes),
+            files: most.files.max(used.files),
+        })
+    }
+
     /// The directory quotas that include a project, from the inside out.
     pub(super) fn chain(&self, mut project: u32) -> Vec<Target> {
         let mut chain = Vec::new();
@@ -212,7 +228,8 @@ impl Books {
     }
 
     pub(super) fn quota(&self, (fs, target): Key) -> Option<&Quota> {
-        self.get(fs)?.quotas.get(&target)
+        let book = self.get(fs)?;
+        book.quotas.get(&if book.takes_default(target) { Target::DEFAULT_USER } else { target })
     }
 
     pub(super) fn has_limits(&self, fs: FsId) -> bool {

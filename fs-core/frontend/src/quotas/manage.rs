@@ -183,7 +183,7 @@ impl Quotas<'_> {
                     target,
                     name: quota.name.clone().into_bytes(),
                     limits: quota.limits,
-                    used: book.used(target),
+                    used: book.listed_usage(target),
                     grace_ends: quota.exceeded.map(|since| since.map(end)),
                 });
             }

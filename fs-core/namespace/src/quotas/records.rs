@@ -130,6 +130,9 @@ pub enum Target {
 }
 
 impl Target {
+    /// The quota that applies to each user without one, except root. No user has this id.
+    pub const DEFAULT_USER: Target = Target::User(u32::MAX);
+
     /// The tenant of this name.
     #[must_use]
     pub fn tenant(name: &str) -> Target {
