@@ -4,6 +4,7 @@
 
 mod acl;
 mod attr;
+mod case;
 mod cred;
 mod delegation;
 mod error;
@@ -21,6 +22,7 @@ mod time;
 
 pub use acl::{Ace, Acl, AclChange, Who, right};
 pub use attr::{Attr, Device, FileKind, Mode, SetAttr, SetTime};
+pub use case::upper_case;
 pub use cred::{AccessMask, Cred};
 pub use delegation::{Delegation, DelegationId};
 pub use error::FsError;

@@ -13,13 +13,6 @@ use vfs::{
     ReadLinkReply, RemoveIf, RemoveReply, Rmdir, Symlink, Unlink,
 };
 
-/// Upper-cases each character that has a one-character upper case.
-fn upper_case(name: &Name) -> Vec<u8> {
-    let Ok(text) = str::from_utf8(name.as_bytes()) else { return name.as_bytes().to_ascii_uppercase() };
-    let upper = |c: char| if c.to_uppercase().len() == 1 { c.to_uppercase().next().unwrap_or(c) } else { c };
-    text.chars().map(upper).collect::<String>().into_bytes()
-}
-
 impl State {
     pub(crate) fn lookup(&self, ctx: &Ctx, request: &Lookup) -> FsResult<LookupReply> {
         self.demand_search(&ctx.cred, request.dir)?;
@@ -32,7 +25,7 @@ impl State {
         self.demand_search(&ctx.cred, dir)?;
         let names = || self.directory(dir).map(|directory| directory.by_name.keys());
         let exact = names()?.find(|stored| **stored == name);
-        let variant = names()?.find(|stored| upper_case(stored) == upper_case(&name));
+        let variant = names()?.find(|stored| stored.eq_ignore_case(&name));
         let name = exact.or(variant).ok_or(FsError::NotFound)?.clone();
         let file = self.entry(dir, &name)?;
         Ok(LookupFoldedReply { name, attr: self.inode(file)?.attr(file) })

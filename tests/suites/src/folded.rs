@@ -27,6 +27,13 @@ pub(crate) async fn run(desk: &Desk<'_>) {
     assert_eq!(must("not ASCII", find(desk, "äRGER-STRAßE").await).1, german);
     refused("ß is not SS", find(desk, "ÄRGER-STRASSE").await, FsError::NotFound);
 
+    for (stored, other) in [("kır", "kir"), ("5\u{B5}m", "5\u{3BC}m"), ("ſ", "S"), ("ς", "σ"), ("𐐨", "𐐀")]
+    {
+        desk.file(stored).await;
+        refused("another letter", find(desk, other).await, FsError::NotFound);
+    }
+    assert_eq!(must("in another case", find(desk, "KıR").await).0, name("kır").to_string());
+
     refused("in a file", find(&desk.at(lower), "x").await, FsError::NotDirectory);
     let private = desk.at(must("mkdir", desk.mkdir("private", 0o700).await).file);
     private.file("Secret").await;

@@ -48,7 +48,8 @@ pub fn lookup_folded(
     Ok((entry.name, entry.ino, read.whole(entry.ino)?))
 }
 
-/// The first entry of `holder`, in cookie order, that equals `name` after case folding.
+/// The first entry of `holder`, in cookie order, that differs from `name` only in case. The stored folding joins more
+/// letters than Windows does, so it only finds the candidates.
 fn case_variant(read: &Reader<'_>, holder: InodeId, body: &Directory, name: &Name) -> Answer<Option<Entry>> {
     let range = neighbours(natural(&body.hash_key, name));
     // A cookie collision can displace an entry past the end of its range.
@@ -56,9 +57,10 @@ fn case_variant(read: &Reader<'_>, holder: InodeId, body: &Directory, name: &Nam
     let dir = read.file(holder);
     let (from, to) = (keys::entry(dir, range.start), keys::entry(dir, Cookie(range.end.0 + overflow)));
     let folded = fold(name.as_bytes());
+    let is_variant = |other: &Name| other.eq_ignore_case(name) && fold(other.as_bytes()) == folded;
     let mut found = None;
     read.map.scan(&from, &to, &mut |_, value| match Entry::decode(value) {
-        Ok(entry) if fold(entry.name.as_bytes()) != folded || system::is_hidden(holder, &entry.name) => true,
+        Ok(entry) if !is_variant(&entry.name) || system::is_hidden(holder, &entry.name) => true,
         entry => {
             found = Some(entry);
             false

@@ -4,8 +4,8 @@ use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Name};
 
-/// Finds the entry with exactly this name, else one that differs from it only in case (Unicode simple upper-casing;
-/// ASCII for names that are not UTF-8). Among several such entries the choice is arbitrary, but stable while the
+/// Finds the entry with exactly this name, else one that differs from it only in case (see
+/// [`Name::eq_ignore_case`]). Among several such entries the choice is arbitrary, but stable while the
 /// directory does not change. Needs the right to search `dir`. Symbolic links are not followed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LookupFolded {
