@@ -25,10 +25,12 @@ pub(crate) enum ShareCommand {
         #[arg(long, conflicts_with = "read_only")]
         read_write: bool,
         #[command(flatten)]
-        options: ShareOptions,
+        options: Box<ShareOptions>,
     },
     /// List the shares
     List,
+    /// Print an Avahi service file that announces the Time Machine shares to macOS
+    Announcement,
     /// Remove a share; its files stay
     Remove {
         /// The share's name
@@ -65,6 +67,36 @@ pub(crate) struct ShareOptions {
     /// Grant persistent handles, which survive the loss of a server
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     continuously_available: Option<bool>,
+    /// The description that clients show beside the name
+    #[arg(long, value_name = "TEXT")]
+    comment: Option<String>,
+    /// These users and groups may only read; "" empties the list
+    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
+    read_list: Option<Vec<String>>,
+    /// These may write despite --read-only and --read-list; "" empties the list
+    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
+    write_list: Option<Vec<String>>,
+    /// All users act with this primary group, by name or id; "" restores their own
+    #[arg(long, value_name = "GROUP")]
+    force_group: Option<String>,
+    /// The permission bits that new files get of 0666; "" restores 0644
+    #[arg(long, value_name = "OCTAL")]
+    create_mask: Option<String>,
+    /// The permission bits of new directories; "" restores 0755
+    #[arg(long, value_name = "OCTAL")]
+    directory_mask: Option<String>,
+    /// Names that match, with * and ?, are neither listed, opened nor created; "" empties the list
+    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
+    veto: Option<Vec<String>>,
+    /// Give each user a private directory below --path, as a share with the name of the user
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    homes: Option<bool>,
+    /// Follow symbolic links that stay inside the share
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    follow_links: Option<bool>,
+    /// Let users pass through directories with a Windows ACL without the right to traverse them
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    bypass_traverse: Option<bool>,
 }
 
 /// An empty argument stands for an empty list.
@@ -90,6 +122,16 @@ pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) ->
                 guest: options.guest,
                 time_machine: options.time_machine,
                 continuously_available: options.continuously_available,
+                comment: options.comment,
+                read_list: entries(options.read_list),
+                write_list: entries(options.write_list),
+                force_group: options.force_group,
+                create_mask: options.create_mask,
+                directory_mask: options.directory_mask,
+                veto: entries(options.veto),
+                homes: options.homes,
+                follow_links: options.follow_links,
+                bypass_traverse: options.bypass_traverse,
             };
             let share = client.share_set(&request).await?;
             out.report(&share, |share| {
@@ -100,6 +142,11 @@ pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) ->
             })?;
         }
         ShareCommand::List => out.report(&client.shares().await?, list)?,
+        ShareCommand::Announcement => {
+            let mut announced = client.shares().await?;
+            announced.shares.retain(|share| share.time_machine && !share.hidden);
+            out.report(&announced, announcement)?;
+        }
         ShareCommand::Remove { name } => {
             client.share_remove(&name).await?;
             out.done(&format!("removed share {name}"))?;
@@ -110,7 +157,20 @@ pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) ->
 
 /// The access, followed by the options that are set.
 fn access(share: &ShareReport) -> String {
-    let lists = [("users", &share.users), ("groups", &share.groups), ("clients", &share.clients)];
+    let lists = [
+        ("users", &share.users),
+        ("groups", &share.groups),
+        ("clients", &share.clients),
+        ("read-list", &share.read_list),
+        ("write-list", &share.write_list),
+        ("veto", &share.veto),
+    ];
+    let texts = [
+        ("comment", &share.comment),
+        ("force-group", &share.force_group),
+        ("create-mask", &share.create_mask),
+        ("directory-mask", &share.directory_mask),
+    ];
     let switches = [
         ("hidden", share.hidden),
         ("require-encryption", share.require_encryption),
@@ -118,12 +178,39 @@ fn access(share: &ShareReport) -> String {
         ("guest", share.guest),
         ("time-machine", share.time_machine),
         ("continuously-available", share.continuously_available),
+        ("homes", share.homes),
+        ("follow-links", share.follow_links),
+        ("bypass-traverse", share.bypass_traverse),
     ];
     let mut words = vec![if share.read_only { "read-only" } else { "read-write" }.to_owned()];
     let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
     words.extend(lists.map(|(name, list)| format!("{name}={}", list.join(","))));
     words.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name.to_owned()));
+    let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    words.extend(texts.map(|(name, text)| format!("{name}={text}")));
     words.join(" ")
+}
+
+/// The `_adisk` record of Apple's "Time Machine over SMB Specification". It has the host's name, as `_smb._tcp` has.
+fn announcement(shares: &Shares) -> String {
+    const TXT_BYTES_MAX: usize = 255;
+    let mut lines = vec![
+        r#"<?xml version="1.0" standalone="no"?>"#.to_owned(),
+        "<service-group>".to_owned(),
+        r#"  <name replace-wildcards="yes">%h</name>"#.to_owned(),
+    ];
+    if !shares.shares.is_empty() {
+        lines.push("  <service>\n    <type>_adisk._tcp</type>\n    <port>9</port>".to_owned());
+        let disks =
+            shares.shares.iter().enumerate().map(|(n, it)| format!("dk{n}=adVN={},adVF=0x82", it.name));
+        let records = std::iter::once("sys=adVF=0x100".to_owned()).chain(disks);
+        for record in records.filter(|record| record.len() <= TXT_BYTES_MAX) {
+            // A share's name has none of XML's other special characters.
+            lines.push(format!("    <txt-record>{}</txt-record>", record.replace('&', "&amp;")));
+        }
+        lines.push("  </service>".to_owned());
+    }
+    lines.join("\n") + "\n</service-group>\n"
 }
 
 fn list(shares: &Shares) -> String {

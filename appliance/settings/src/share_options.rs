@@ -1,6 +1,8 @@
 //! The options of an SMB share: their stored form and their validation.
 
+use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, SetShare};
+use identity::LocalUsers;
 use serde::{Deserialize, Serialize};
 use serve::{ClientRule, ShareOptions};
 
@@ -21,6 +23,123 @@ pub(crate) struct StoredOptions {
     guest: bool,
     time_machine: bool,
     continuously_available: bool,
+    /// Only in version 3 of the table.
+    #[serde(default, skip_serializing_if = "Extended::is_default")]
+    extended: Extended,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Extended {
+    comment: String,
+    read_list: Vec<String>,
+    write_list: Vec<String>,
+    force_group: String,
+    create_mask: Option<u16>,
+    directory_mask: Option<u16>,
+    veto: Vec<String>,
+    homes: bool,
+    follow_links: bool,
+    bypass_traverse: bool,
+}
+
+fn list(what: &str, new: &Option<Vec<String>>, old: &[String]) -> Result<Vec<String>, ControlError> {
+    let entries = new.as_deref().unwrap_or(old);
+    let is_bad = |text: &String| {
+        !(1..=NAME_BYTES_MAX).contains(&text.len()) || text.contains(|c: char| c.is_control() || c == ',')
+    };
+    if entries.len() > ENTRIES_MAX || entries.iter().any(is_bad) {
+        return Err(invalid(format!(
+            "a share has at most {ENTRIES_MAX} {what}, each of 1 to {NAME_BYTES_MAX} bytes without commas or \
+             control characters"
+        )));
+    }
+    Ok(entries.to_vec())
+}
+
+fn text(what: &str, new: Option<&str>, old: &str) -> Result<String, ControlError> {
+    let text = new.unwrap_or(old);
+    if text.len() > NAME_BYTES_MAX || text.contains(char::is_control) {
+        return Err(invalid(format!("{what} has at most {NAME_BYTES_MAX} bytes and no control characters")));
+    }
+    Ok(text.to_owned())
+}
+
+/// A mask must leave the bits `owner`, or users could not use what they create.
+fn mask(new: Option<&str>, old: Option<u16>, owner: u16) -> Result<Option<u16>, ControlError> {
+    match new {
+        None => Ok(old),
+        Some("") => Ok(None),
+        Some(text) => match u16::from_str_radix(text, 8) {
+            Ok(mask) if (owner..=0o777).contains(&mask) => Ok(Some(mask)),
+            _ => Err(invalid(format!("{text:?} is no mask: give an octal number from {owner:04o} to 0777"))),
+        },
+    }
+}
+
+/// Fails unless the users and groups in the read list, write list and forced group of `request` exist. A mistyped name
+/// in a read list would leave its user free to write.
+pub(crate) async fn check_accounts(users: &LocalUsers, request: &SetShare) -> Result<(), ControlError> {
+    for entries in [&request.read_list, &request.write_list] {
+        for entry in entries.as_deref().unwrap_or_default() {
+            match entry.strip_prefix('@') {
+                Some(group) if users.names_administrators(group) => {}
+                Some(group) => check_account(users, group, true).await?,
+                None => check_account(users, entry, false).await?,
+            }
+        }
+    }
+    match request.force_group.as_deref() {
+        None | Some("") => Ok(()),
+        Some(group) => check_account(users, group, true).await,
+    }
+}
+
+async fn check_account(users: &LocalUsers, name: &str, is_group: bool) -> Result<(), ControlError> {
+    let exists = match is_group {
+        true if users.group(name).is_some() || name.parse::<u32>().is_ok_and(|gid| gid != u32::MAX) => {
+            Ok(true)
+        }
+        false if users.get(name).is_some() || name == "guest" => Ok(true),
+        _ if !name.contains(['@', '\\']) => Ok(false),
+        true => users.directory().group(name).await.map(|group| group.is_some()),
+        false => users.directory().user(name).await.map(|user| user.is_some()),
+    };
+    let what = if is_group { "group" } else { "user" };
+    match exists {
+        Ok(true) => Ok(()),
+        Ok(false) => {
+            Err(invalid(format!("there is no {what} {name:?}; one of a directory needs its domain")))
+        }
+        Err(error) => {
+            Err(ControlError::new(ErrorKind::Failed, format!("cannot look up {what} {name:?}: {error}")))
+        }
+    }
+}
+
+impl Extended {
+    fn is_default(&self) -> bool {
+        *self == Extended::default()
+    }
+
+    fn changed_by(&self, request: &SetShare) -> Result<Extended, ControlError> {
+        let veto = list("veto patterns", &request.veto, &self.veto)?;
+        if let Some(bad) = veto.iter().find(|pattern| pattern.contains(['/', '\\'])) {
+            return Err(invalid(format!("{bad:?} is no veto pattern: give names, separated by commas")));
+        }
+        Ok(Extended {
+            comment: text("a comment", request.comment.as_deref(), &self.comment)?,
+            read_list: list("entries in its read list", &request.read_list, &self.read_list)?,
+            write_list: list("entries in its write list", &request.write_list, &self.write_list)?,
+            force_group: text("a group's name", request.force_group.as_deref(), &self.force_group)?,
+            create_mask: mask(request.create_mask.as_deref(), self.create_mask, 0o600)?,
+            directory_mask: mask(request.directory_mask.as_deref(), self.directory_mask, 0o700)?,
+            veto,
+            homes: request.homes.unwrap_or(self.homes),
+            follow_links: request.follow_links.unwrap_or(self.follow_links),
+            bypass_traverse: request.bypass_traverse.unwrap_or(self.bypass_traverse),
+        })
+    }
 }
 
 impl StoredOptions {
@@ -28,23 +147,17 @@ impl StoredOptions {
         *self == StoredOptions::default()
     }
 
+    /// The lowest version of the table that can hold these options.
+    pub(crate) fn table_version(&self) -> u32 {
+        match (self.is_default(), self.extended.is_default()) {
+            (true, _) => 1,
+            (false, true) => 2,
+            (false, false) => 3,
+        }
+    }
+
     /// These options with the changes of `request`.
     pub(crate) fn changed_by(&self, request: &SetShare) -> Result<StoredOptions, ControlError> {
-        let invalid = |message: String| ControlError::new(ErrorKind::Invalid, message);
-        let list = |what: &str, new: &Option<Vec<String>>, old: &[String]| {
-            let entries = new.as_deref().unwrap_or(old);
-            let is_bad = |text: &String| {
-                !(1..=NAME_BYTES_MAX).contains(&text.len())
-                    || text.contains(|c: char| c.is_control() || c == ',')
-            };
-            if entries.len() > ENTRIES_MAX || entries.iter().any(is_bad) {
-                return Err(invalid(format!(
-                    "a share has at most {ENTRIES_MAX} {what}, each of 1 to {NAME_BYTES_MAX} bytes without commas or \
-                     control characters"
-                )));
-            }
-            Ok(entries.to_vec())
-        };
         let clients = list("clients", &request.clients, &self.clients)?;
         if let Some(bad) = clients.iter().find(|rule| rule.parse::<ClientRule>().is_err()) {
             return Err(invalid(format!(
@@ -63,11 +176,13 @@ impl StoredOptions {
             guest: request.guest.unwrap_or(self.guest),
             time_machine: request.time_machine.unwrap_or(self.time_machine),
             continuously_available: request.continuously_available.unwrap_or(self.continuously_available),
+            extended: self.extended.changed_by(request)?,
         })
     }
 
     /// `None` if a client rule cannot be read: leaving it out could admit everybody.
     pub(crate) fn in_force(&self) -> Option<ShareOptions> {
+        let extended = self.extended.clone();
         Some(ShareOptions {
             users: self.users.clone(),
             groups: self.groups.clone(),
@@ -78,6 +193,16 @@ impl StoredOptions {
             guest: self.guest,
             time_machine: self.time_machine,
             continuously_available: self.continuously_available,
+            comment: extended.comment,
+            read_list: extended.read_list,
+            write_list: extended.write_list,
+            force_group: extended.force_group,
+            create_mask: extended.create_mask,
+            directory_mask: extended.directory_mask,
+            veto: extended.veto,
+            homes: extended.homes,
+            follow_links: extended.follow_links,
+            bypass_traverse: extended.bypass_traverse,
         })
     }
 }

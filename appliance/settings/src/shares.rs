@@ -1,11 +1,12 @@
 //! SMB shares: validation, storage in the data directory, and the table that the SMB server reads.
 
-use crate::share_options::StoredOptions;
+use crate::share_options::{StoredOptions, check_accounts};
 use crate::table::{Format, Table, TableError};
 use crate::{DEFAULT_FILESYSTEM, table_file};
 use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, SetShare, ShareReport};
 use control::documents::Documents;
+use identity::LocalUsers;
 use serde::{Deserialize, Serialize};
 use serve::{Share, Shares};
 use std::path::Path;
@@ -28,7 +29,7 @@ struct Row {
     filesystem: String,
     path: String,
     read_only: bool,
-    /// Only in version 2 of the table.
+    /// From version 2 of the table on.
     #[serde(default, skip_serializing_if = "StoredOptions::is_default")]
     options: StoredOptions,
 }
@@ -52,14 +53,14 @@ impl Row {
     }
 }
 
-/// The table stays at version 1, which earlier releases read, until a share has options.
+/// The table has the lowest version that can hold its options, so that earlier releases read it.
 fn format() -> Format<Row> {
     Format {
         encode: |name, rows| {
-            let version = if rows.iter().all(|row| row.options.is_default()) { 1 } else { 2 };
+            let version = rows.iter().map(|row| row.options.table_version()).max().unwrap_or(1);
             table_file::encode_as(name, version, rows)
         },
-        decode: |name, text| table_file::decode_up_to(name, 2, text),
+        decode: |name, text| table_file::decode_up_to(name, 3, text),
         ..table_file::format(NAME)
     }
 }
@@ -107,8 +108,19 @@ impl ShareStore {
     }
 
     /// Adds or changes a share. Its root must be a directory in `files`.
-    pub async fn set(&self, files: &dyn Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
+    pub async fn set(
+        &self,
+        files: &dyn Vfs,
+        users: &LocalUsers,
+        has_format_8: bool,
+        request: SetShare,
+    ) -> Result<ShareReport, ControlError> {
         check_name(&request.name)?;
+        if StoredOptions::default().changed_by(&request)?.table_version() == 3 && !has_format_8 {
+            let message = "these share options need format 8: run `plexus upgrade finish` first";
+            return Err(ControlError::new(ErrorKind::Conflict, message.to_owned()));
+        }
+        check_accounts(users, &request).await?;
         loop {
             if let Some(report) = self.try_set(files, request.clone()).await? {
                 return Ok(report);
@@ -296,6 +308,22 @@ mod tests {
             options: serve::ShareOptions::default(),
         };
         assert_eq!(ShareStore::open(data.path()).unwrap().table.list(), [docs]);
+    }
+
+    #[test]
+    fn version_3_is_frozen() {
+        let request = SetShare { create_mask: Some("660".into()), homes: Some(true), ..SetShare::default() };
+        let rows =
+            [Row { options: StoredOptions::default().changed_by(&request).unwrap(), ..Row::initial() }];
+        let text = (format().encode)(NAME, &rows).unwrap();
+        let frozen = concat!(
+            r#""continuously_available":false,"extended":{"comment":"","read_list":[],"write_list":[],"#,
+            r#""force_group":"","create_mask":432,"directory_mask":null,"veto":[],"homes":true,"#,
+            r#""follow_links":false,"bypass_traverse":false}}}]"#,
+            "\n"
+        );
+        assert!(text.starts_with("plexus-shares 3 ") && text.ends_with(frozen), "{text}");
+        assert!((format().decode)(NAME, &text).unwrap() == rows);
     }
 
     #[test]

@@ -40,6 +40,26 @@ pub struct ShareOptions {
     pub time_machine: bool,
     /// Whether clients get persistent handles, which survive the loss of their server.
     pub continuously_available: bool,
+    /// The description that clients show beside the name.
+    pub comment: String,
+    /// The users and `@groups` that may only read.
+    pub read_list: Vec<String>,
+    /// The users and `@groups` that may write despite `read_only` and `read_list`.
+    pub write_list: Vec<String>,
+    /// The primary group of all users in this share, by name or id; empty for their own.
+    pub force_group: String,
+    /// The permission bits that new files get of 0666.
+    pub create_mask: Option<u16>,
+    /// The permission bits of new directories.
+    pub directory_mask: Option<u16>,
+    /// Patterns of names that are neither listed, opened nor created.
+    pub veto: Vec<String>,
+    /// Whether each user gets a directory of their own below the path.
+    pub homes: bool,
+    /// Whether the server follows symbolic links that stay inside the share.
+    pub follow_links: bool,
+    /// Whether users may pass through directories with a Windows ACL without the right to traverse them.
+    pub bypass_traverse: bool,
 }
 
 /// The current shares, shared with the SMB server and updated in place.
