@@ -1,4 +1,4 @@
-//! Who may log on as the guest, and who may connect to a share.
+//! Who may log on as the guest, who may connect to a share, and on what terms.
 //!
 //! The guest is the user name `guest` with an empty password, and exists only while a share admits guests. An unknown
 //! user or a wrong password never becomes the guest. The logon is ordinary NTLMv2, so the session can sign and encrypt,
@@ -9,13 +9,23 @@
 
 use crate::config::SmbConfig;
 use identity::LocalUser;
-use serve::{Share, ShareOptions};
+use serve::Share;
+use smb_wire::{SmbResult, Status};
 use std::net::IpAddr;
 use types::Cred;
+use types::limits::GROUPS_MAX;
 
 pub(crate) const GUEST: &str = "guest";
 /// `nobody` and `nogroup`.
 const GUEST_ID: u32 = 65_534;
+
+pub(crate) fn admits_address(share: &Share, address: IpAddr) -> bool {
+    share.options.clients.is_empty() || share.options.clients.iter().any(|rule| rule.admits(address))
+}
+
+fn is_qualified(name: &str) -> bool {
+    name.contains(['@', '\\'])
+}
 
 impl SmbConfig {
     /// The user that can log on under this name. A real user named `guest` takes the guest's place.
@@ -31,55 +41,151 @@ impl SmbConfig {
         })
     }
 
-    /// Whether a logged-on user may use a share from this address.
-    pub(crate) async fn admits(&self, share: &Share, user: &str, cred: &Cred, address: IpAddr) -> bool {
-        let options = &share.options;
-        if !options.clients.is_empty() && !options.clients.iter().any(|rule| rule.admits(address)) {
-            return false;
-        }
-        if user == GUEST && self.users.get(GUEST).is_none() {
-            return options.guest;
-        }
-        // No local name has this character.
-        if user.contains('@') {
-            return Box::pin(self.admits_directory_user(options, user, cred)).await;
-        }
-        let gid =
-            |group: &String| group.parse().ok().or_else(|| self.users.group(group).map(|group| group.gid));
-        let is_member = |group| gid(group).is_some_and(|gid| cred.in_group(gid));
-        (options.users.is_empty() && options.groups.is_empty())
-            || options.users.iter().any(|allowed| allowed.eq_ignore_ascii_case(user))
-            || options.groups.iter().any(is_member)
+    fn is_directory_user(&self, user: &str) -> bool {
+        user.contains('@') && self.users.get(user).is_none()
     }
 
-    async fn admits_directory_user(&self, options: &ShareOptions, user: &str, cred: &Cred) -> bool {
-        let directory = self.users.directory();
-        let Some(domain) = directory.domain() else { return false };
-        let is_qualified = |name: &&String| name.contains(['@', '\\']);
-        let short = |name: &str| domain.unqualify(name).map(str::to_lowercase);
-        if short(user).is_some()
-            && options.users.iter().filter(is_qualified).any(|name| short(name) == short(user))
-        {
-            return true;
+    /// A share as it holds for a logged-on user, from an address that it admits. Fails with `ACCESS_DENIED`, or with
+    /// `RETRY` if the answer depends on a directory that cannot be asked.
+    pub(crate) async fn view_of(&self, definition: &Share, user: &str, cred: &Cred) -> SmbResult<Share> {
+        if !self.admits(definition, user, cred).await? {
+            return Err(Status::ACCESS_DENIED);
         }
-        for name in options.groups.iter().filter(is_qualified) {
-            if directory
-                .group(name)
-                .await
-                .is_ok_and(|group| group.is_some_and(|group| cred.in_group(group.gid)))
-            {
-                return true;
+        let (options, mut share) = (&definition.options, definition.clone());
+        share.read_only = (definition.read_only || self.is_listed(&options.read_list, user, cred).await?)
+            && !self.is_listed(&options.write_list, user, cred).await?;
+        if options.homes {
+            if user.starts_with('.') || user.contains('/') {
+                return Err(Status::ACCESS_DENIED);
+            }
+            let name = if self.is_directory_user(user) { user.to_lowercase() } else { user.to_owned() };
+            share.path = format!("{}/{name}", definition.path.trim_end_matches('/'));
+        }
+        Ok(share)
+    }
+
+    async fn admits(&self, share: &Share, user: &str, cred: &Cred) -> SmbResult<bool> {
+        let options = &share.options;
+        if user == GUEST && self.users.get(GUEST).is_none() {
+            return Ok(options.guest && !options.homes);
+        }
+        let is_local = !self.is_directory_user(user);
+        if (is_local && options.users.is_empty() && options.groups.is_empty())
+            || options.users.iter().any(|name| self.names_user(name, user))
+        {
+            return Ok(true);
+        }
+        let mut groups: Vec<&str> = options.groups.iter().map(String::as_str).collect();
+        groups.retain(|group| is_local || self.local_gid(group).is_none());
+        self.is_in_any(&groups, user, cred).await
+    }
+
+    /// Whether a list of users and `@groups` includes the user.
+    async fn is_listed(&self, list: &[String], user: &str, cred: &Cred) -> SmbResult<bool> {
+        let groups: Vec<&str> = list.iter().filter_map(|entry| entry.strip_prefix('@')).collect();
+        let is_named = list.iter().any(|entry| !entry.starts_with('@') && self.names_user(entry, user));
+        Ok(is_named || self.is_in_any(&groups, user, cred).await?)
+    }
+
+    fn names_user(&self, name: &str, user: &str) -> bool {
+        if !self.is_directory_user(user) {
+            return identity::same_name(name, user);
+        }
+        let Some(domain) = self.users.directory().domain() else { return false };
+        is_qualified(name) && domain.key_name(user).is_some_and(|key| domain.key_name(name) == Some(key))
+    }
+
+    /// One membership is enough, even if other groups cannot be looked up.
+    async fn is_in_any(&self, groups: &[&str], user: &str, cred: &Cred) -> SmbResult<bool> {
+        let mut answer = Ok(false);
+        for group in groups {
+            match Box::pin(self.is_member(group, user, cred)).await {
+                Ok(true) => return Ok(true),
+                Ok(false) => {}
+                Err(status) => answer = Err(status),
             }
         }
-        false
+        answer
     }
 
-    /// The names of the shares that a user sees when it browses the server.
-    pub(crate) async fn listed_shares(&self, user: &str, cred: &Cred, address: IpAddr) -> Vec<String> {
+    async fn is_member(&self, group: &str, user: &str, cred: &Cred) -> SmbResult<bool> {
+        if self.users.names_administrators(group) {
+            return Ok(self.users.is_administrator(cred).await);
+        }
+        let gid = if self.is_directory_user(user) { self.gid(group).await? } else { self.local_gid(group) };
+        Ok(gid.is_some_and(|gid| cred.in_group(gid)))
+    }
+
+    fn local_gid(&self, group: &str) -> Option<u32> {
+        group.parse().ok().or_else(|| self.users.group(group).map(|group| group.gid))
+    }
+
+    async fn gid(&self, group: &str) -> SmbResult<Option<u32>> {
+        let local = self.local_gid(group);
+        if local.is_some() || !is_qualified(group) {
+            return Ok(local);
+        }
+        Ok(self.users.directory().group(group).await.map_err(|_| Status::RETRY)?.map(|group| group.gid))
+    }
+
+    /// The ids with which a user acts in a share: a forced group becomes the primary one.
+    pub(crate) async fn cred_in(&self, share: &Share, mut cred: Cred) -> SmbResult<Cred> {
+        if share.options.force_group.is_empty() {
+            return Ok(cred);
+        }
+        let forced = Box::pin(self.gid(&share.options.force_group)).await?.ok_or(Status::ACCESS_DENIED)?;
+        let own = std::mem::replace(&mut cred.gid, forced);
+        if !cred.in_group(own) {
+            cred.groups = cred.groups.iter().copied().filter(|gid| *gid != forced).chain([own]).collect();
+        }
+        // Leaving a group out would lift the entries that deny it access.
+        if cred.groups.len() > GROUPS_MAX { Err(Status::ACCESS_DENIED) } else { Ok(cred) }
+    }
+
+    /// The name of a user's home share: the user's, without the domain.
+    fn home_name<'a>(&self, user: &'a str) -> &'a str {
+        user.rsplit_once('@').filter(|_| self.is_directory_user(user)).map_or(user, |(name, _)| name)
+    }
+
+    /// The share of this name, or for the user's own name the first share of home directories that admits the user.
+    pub(crate) async fn find_share(
+        &self,
+        name: &str,
+        user: &str,
+        cred: &Cred,
+        address: IpAddr,
+    ) -> SmbResult<Share> {
+        if let Some(share) = self.shares.get(name) {
+            return Ok(share);
+        }
+        if identity::same_name(name, self.home_name(user)) || identity::same_name(name, user) {
+            for share in self.shares.list() {
+                if share.options.homes
+                    && admits_address(&share, address)
+                    && self.admits(&share, user, cred).await?
+                {
+                    return Ok(share);
+                }
+            }
+        }
+        Err(Status::BAD_NETWORK_NAME)
+    }
+
+    /// The shares that admit a user, including hidden ones. The home share has the user's name.
+    pub(crate) async fn listed_shares(&self, user: &str, cred: &Cred, address: IpAddr) -> Vec<Share> {
+        let mut home_name = Some(self.home_name(user)).filter(|name| self.shares.get(name).is_none());
         let mut listed = Vec::new();
-        for share in self.shares.list() {
-            if !share.options.hidden && self.admits(&share, user, cred, address).await {
-                listed.push(share.name);
+        for definition in self.shares.list() {
+            if admits_address(&definition, address)
+                && let Ok(mut share) = self.view_of(&definition, user, cred).await
+            {
+                if share.options.homes
+                    && let Some(name) = home_name.take()
+                {
+                    listed.push(Share { name: name.to_owned(), ..share.clone() });
+                    share.options.hidden = true;
+                }
+                listed.push(share);
             }
         }
         listed

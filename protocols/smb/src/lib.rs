@@ -38,6 +38,7 @@ mod refused_writes;
 mod security;
 mod server;
 mod session;
+mod share_changes;
 mod status;
 mod transport;
 mod tree;

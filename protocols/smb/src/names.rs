@@ -1,14 +1,32 @@
 //! Names as clients spell them and as they are stored.
 //!
 //! Characters that Windows forbids in names travel as private-use code points, in the mapping that macOS and
-//! Linux clients use ("Services for Macintosh"), so that files named through other protocols can be reached.
+//! Linux clients use ("Services for Macintosh"), so that files named through other protocols can be reached. So does a
+//! final space or period, and so do bytes that are not UTF-8.
+//!
+//! Stored names can hold those code points too, so one spelling has several [`readings`]. A name that its usual
+//! spelling does not lead to is listed by its [`exact`] one.
 
+use icu_normalizer::{ComposingNormalizer, DecomposingNormalizer};
 use smb_wire::{SmbResult, Status};
 use types::Name;
+pub(crate) use types::upper_case as upper;
 
 /// Control characters map to `PRIVATE_BASE` plus their code, and these to the code points after them.
 const FORBIDDEN: [char; 8] = ['"', '*', ':', '<', '>', '?', '\\', '|'];
 const PRIVATE_BASE: u32 = 0xF000;
+/// What Windows drops from the end of a name, and its spelling there.
+const ENDS: [(char, char); 2] = [(' ', '\u{F028}'), ('.', '\u{F029}')];
+/// A byte is escaped as this plus its value.
+const BYTE_BASE: u32 = 0xEF00;
+
+/// The Unicode forms in which a name is looked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Forms {
+    AsSent,
+    /// Then also composed and decomposed.
+    Any,
+}
 
 fn to_private(c: char) -> Option<char> {
     let index = match FORBIDDEN.iter().position(|forbidden| *forbidden == c) {
@@ -25,36 +43,125 @@ fn from_private(c: char) -> Option<char> {
     }
 }
 
-/// The stored name for one component of a client's path.
-pub(crate) fn stored(component: &str) -> SmbResult<Name> {
-    if component == ".." {
-        return Err(Status::OBJECT_PATH_SYNTAX_BAD);
+fn escape(bytes: &[u8]) -> impl Iterator<Item = char> {
+    bytes.iter().filter_map(|byte| char::from_u32(BYTE_BASE + u32::from(*byte)))
+}
+
+fn escaped_byte(c: char) -> Option<u8> {
+    u8::try_from(u32::from(c).checked_sub(BYTE_BASE)?)
+        .ok()
+        .filter(|byte| matches!(*byte, b' ' | b'.' | 0x80..))
+}
+
+/// Undoes all mappings but that of the last character.
+fn decode(component: &str) -> Option<Name> {
+    let mut bytes = Vec::with_capacity(component.len());
+    for c in component.chars() {
+        match escaped_byte(c) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend_from_slice(from_private(c).unwrap_or(c).encode_utf8(&mut [0; 4]).as_bytes()),
+        }
     }
-    if component.chars().any(|c| to_private(c).is_some()) {
+    Name::new(bytes).ok()
+}
+
+/// Fails for a component that no name is spelled as.
+pub(crate) fn check(component: &str) -> SmbResult<()> {
+    if matches!(component, "" | "." | "..") || component.chars().any(|c| to_private(c).is_some()) {
         return Err(Status::OBJECT_NAME_INVALID);
     }
-    let name: String = component.chars().map(|c| from_private(c).unwrap_or(c)).collect();
-    Name::new(name).map_err(|_| Status::OBJECT_NAME_INVALID)
+    Ok(())
 }
 
-/// macOS and Linux clients send a final space or period as a private-use character. Such names are stored as they
-/// arrive; this is the name that another protocol would have given the file.
-pub(crate) fn with_plain_end(name: &Name) -> Option<Name> {
-    let text = std::str::from_utf8(name.as_bytes()).ok()?;
-    let plain = |(private, plain): (char, char)| Some(format!("{}{plain}", text.strip_suffix(private)?));
-    Name::new([('\u{F028}', ' '), ('\u{F029}', '.')].into_iter().find_map(plain)?).ok()
+/// The name under which one component of a client's path is created.
+pub(crate) fn stored(component: &str) -> SmbResult<Name> {
+    check(component)?;
+    let plain =
+        |(plain, private): (char, char)| decode(&format!("{}{plain}", component.strip_suffix(private)?));
+    ENDS.into_iter().find_map(plain).or_else(|| decode(component)).ok_or(Status::OBJECT_NAME_INVALID)
 }
 
-/// How clients spell a stored name; `None` if no spelling would lead back to it.
-pub(crate) fn spelled(name: &Name) -> Option<String> {
-    let text = std::str::from_utf8(name.as_bytes()).ok()?;
-    text.chars().map(|c| from_private(c).is_none().then(|| to_private(c).unwrap_or(c))).collect()
+/// The stored names that a component can mean, best first.
+pub(crate) fn readings(component: &str, forms: Forms) -> SmbResult<Vec<Name>> {
+    if component.is_ascii() {
+        return Ok(vec![stored(component)?]);
+    }
+    check(component)?;
+    let mut texts = vec![component.to_owned()];
+    if forms == Forms::Any {
+        texts.extend([composed(component), decomposed(component)]);
+    }
+    let mut names = Vec::new();
+    for text in texts {
+        // Earlier releases stored the last character as it arrived, so that reading comes first.
+        for name in [decode(&text), stored(&text).ok(), Name::new(text).ok()].into_iter().flatten() {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    Ok(names)
 }
 
-/// The simple upper case of a character, by which names are compared.
-pub(crate) fn upper(c: char) -> char {
-    let mut upper = c.to_uppercase();
-    if upper.len() == 1 { upper.next().unwrap_or(c) } else { c }
+/// The composed form (NFC).
+pub(crate) fn composed(text: &str) -> String {
+    normalized(text, |run| ComposingNormalizer::new_nfc().normalize(run).into_owned())
+}
+
+fn decomposed(text: &str) -> String {
+    normalized(text, |run| DecomposingNormalizer::new_nfd().normalize(run).into_owned())
+}
+
+/// Like macOS, this keeps the signs and ideographs that Unicode would replace by other characters, such as the ohm sign.
+fn normalized(text: &str, normalize: fn(&str) -> String) -> String {
+    let is_kept = |c: char| matches!(u32::from(c), 0x2000..=0x2FFF | 0xF900..=0xFAFF | 0x2_F800..=0x2_FAFF);
+    let mut result = String::with_capacity(text.len());
+    for run in text.split_inclusive(is_kept) {
+        let (changed, kept) = run.split_at(run.trim_end_matches(is_kept).len());
+        result.push_str(&normalize(changed));
+        result.push_str(kept);
+    }
+    result
+}
+
+/// How clients spell a stored name.
+pub(crate) fn spelled(name: &Name) -> String {
+    let mut text = encode(name, |_| false);
+    if let Some((_, private)) = ENDS.into_iter().find(|(plain, _)| text.ends_with(*plain)) {
+        text.pop();
+        text.push(private);
+    }
+    text
+}
+
+/// Whether `name` is the first reading of `spelled`, so that no other entry can hide it.
+pub(crate) fn is_first_reading(name: &Name, spelled: &str) -> bool {
+    spelled.is_ascii() || decode(spelled).as_ref() == Some(name)
+}
+
+/// A spelling whose first reading is `name`.
+pub(crate) fn exact(name: &Name) -> String {
+    let mut text = encode(name, |c| from_private(c).is_some() || escaped_byte(c).is_some());
+    if text.ends_with([' ', '.']) {
+        let end = text.split_off(text.len() - 1);
+        text.extend(escape(end.as_bytes()));
+    }
+    text
+}
+
+fn encode(name: &Name, is_escaped: fn(char) -> bool) -> String {
+    let mut text = String::with_capacity(name.as_bytes().len());
+    for chunk in name.as_bytes().utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if is_escaped(c) {
+                text.extend(escape(c.encode_utf8(&mut [0; 4]).as_bytes()));
+            } else {
+                text.push(to_private(c).unwrap_or(c));
+            }
+        }
+        text.extend(escape(chunk.invalid()));
+    }
+    text
 }
 
 #[cfg(test)]
@@ -64,10 +171,23 @@ mod tests {
     #[test]
     fn forbidden_characters_make_a_round_trip() {
         let name = Name::new("a:b\\c?\u{1}é").unwrap();
-        assert_eq!(spelled(&name).unwrap(), "a\u{F022}b\u{F026}c\u{F025}\u{F001}é");
-        assert_eq!(stored(&spelled(&name).unwrap()), Ok(name));
-        assert_eq!(spelled(&Name::new("a\u{F022}").unwrap()), None);
-        assert_eq!(spelled(&Name::new(&b"\xff"[..]).unwrap()), None);
+        assert_eq!(spelled(&name), "a\u{F022}b\u{F026}c\u{F025}\u{F001}é");
+        assert_eq!(stored(&spelled(&name)), Ok(name));
+    }
+
+    #[test]
+    fn every_name_has_a_spelling_that_windows_can_send() {
+        let texts = ["", "a", ".", " ", ":", "e\u{301}", "\u{F022}", "\u{F029}", "\u{EFFF}", "\u{EF2E}"];
+        let parts: Vec<&[u8]> = texts.iter().map(|text| text.as_bytes()).chain([&b"\xff"[..]]).collect();
+        let count = parts.len();
+        for n in 0..count.pow(3) {
+            let bytes = [parts[n % count], parts[n / count % count], parts[n / count / count]].concat();
+            let Ok(name) = Name::new(bytes) else { continue };
+            assert_eq!(readings(&exact(&name), Forms::Any).unwrap()[0], name);
+            for text in [spelled(&name), exact(&name)] {
+                assert!(check(&text).is_ok() && !text.ends_with([' ', '.']), "{name}");
+            }
+        }
     }
 
     #[test]

@@ -1,11 +1,24 @@
 //! Patterns of directory queries (MS-FSA 2.1.4.4).
 
-use crate::names::upper;
+use crate::names::{composed, upper};
+use types::Name;
 
 pub(crate) const WILDCARDS: [char; 5] = ['*', '?', '<', '>', '"'];
 
-/// Whether `name` matches, ignoring case. Takes time in proportion to the product of the two lengths.
+/// Whether a stored name matches one of a share's veto patterns.
+pub(crate) fn is_vetoed(patterns: &[String], name: &Name) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, &String::from_utf8_lossy(name.as_bytes())))
+}
+
+/// Whether `name` matches, ignoring case and the Unicode form.
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    let is_ascii = pattern.is_ascii() && name.is_ascii();
+    matches_as_spelled(pattern, name)
+        || (!is_ascii && matches_as_spelled(&composed(pattern), &composed(name)))
+}
+
+/// Takes time in proportion to the product of the two lengths.
+fn matches_as_spelled(pattern: &str, name: &str) -> bool {
     if matches!(pattern, "*" | "*.*") {
         return true;
     }
@@ -22,7 +35,9 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
                     next[at..].fill(true);
                     break;
                 }
-                ('<', _) => next[at..=last_dot.filter(|dot| *dot >= at).unwrap_or(name.len())].fill(true),
+                ('<', _) => {
+                    next[at..=last_dot.filter(|dot| *dot >= at).map_or(name.len(), |dot| dot + 1)].fill(true)
+                }
                 ('>', None | Some('.')) | ('"', None) => next[at] = true,
                 ('?' | '>', Some(_)) | ('"', Some('.')) => next[at + 1] = true,
                 (_, Some(c)) if *c == symbol => next[at + 1] = true,
@@ -51,6 +66,10 @@ mod tests {
             ("<\"", "a.txt", false),
             ("a>>.c", "ab.c", true),
             ("a>>.c", "abcd.c", false),
+            ("<txt", "Fine.txt", true),
+            ("<", "Fine.txt", false),
+            ("ki*", "kır", false),
+            ("É*", "e\u{301}cole", true),
             ("É*", "école", true),
         ] {
             assert_eq!(matches(pattern, name), expected, "{pattern} {name}");

@@ -4,7 +4,7 @@ use crate::attrs::{file_info, getattr, maximal_access};
 use crate::call::{Call, Reply};
 use crate::open::Open;
 use crate::status::status;
-use crate::{apple, names, wildcard};
+use crate::{apple, names, path, wildcard};
 use smb_wire::apple::Attributes;
 use smb_wire::directory::Listing;
 use smb_wire::flags::access;
@@ -12,8 +12,8 @@ use smb_wire::request::QueryDirectory;
 use smb_wire::{SmbResult, Status, reply};
 use std::sync::atomic::Ordering;
 use types::limits::{NAME_BYTES_MAX, READDIR_ENTRIES_MAX};
-use types::{Attr, Cookie, FileId, FileKind, FsError, Name};
-use vfs::{LookupFolded, ReadDir};
+use types::{Attr, Cookie, FileId, FileKind, Name};
+use vfs::ReadDir;
 
 /// About the size of an encoded entry; it decides how many are fetched at a time.
 const ENTRY_BYTES: usize = 100;
@@ -53,10 +53,19 @@ impl Page {
         if self.single_entry && !self.listing.bytes().is_empty() {
             return Ok(false);
         }
-        if !wildcard::matches(pattern, spelled) {
+        let disk = call.tree.disk()?;
+        if !wildcard::matches(pattern, spelled) || name.is_some_and(|name| disk.vetoes(name)) {
             return Ok(true);
         }
-        let hides = call.tree.disk()?.share.options.access_based_enumeration;
+        let mut target = None;
+        if let Some(name) = name
+            && attr.kind == FileKind::Symlink
+            && disk.share.options.follow_links
+        {
+            target = Box::pin(path::shown_in_listing(call, self.dir, name, attr.file)).await?;
+        }
+        let attr = target.as_ref().unwrap_or(attr);
+        let hides = disk.share.options.access_based_enumeration;
         let is_apple =
             call.tree.apple.lists_attributes.load(Ordering::Relaxed) && self.listing.takes_apple_attributes();
         let mut extension = None;
@@ -69,11 +78,22 @@ impl Page {
                 Ok((_, attributes)) => extension = attributes,
             }
         }
-        Ok(self.listing.push_with(
-            spelled,
-            &file_info(attr, call.tree.disk()?.root, name),
-            extension.as_ref(),
-        ))
+        Ok(self.listing.push_with(spelled, &file_info(attr, disk.root, name), extension.as_ref()))
+    }
+}
+
+/// The spelling under which an entry of `dir` can be opened.
+async fn listed_name(call: &Call<'_>, dir: FileId, name: &Name) -> SmbResult<String> {
+    let spelled = names::spelled(name);
+    if names::is_first_reading(name, &spelled) {
+        return Ok(spelled);
+    }
+    match Box::pin(path::find_in(call, dir, &spelled)).await {
+        Ok(Some((found, _))) if found == *name => Ok(spelled),
+        Ok(_) | Err(Status::OBJECT_NAME_INVALID) => Ok(names::exact(name)),
+        // The user may list the directory, but open nothing in it.
+        Err(Status::ACCESS_DENIED) => Ok(spelled),
+        Err(failure) => Err(failure),
     }
 }
 
@@ -150,16 +170,15 @@ async fn fill(call: &Call<'_>, open: &Open, scan: &mut Scan, page: &mut Page, li
                 Position::After(Cookie::START)
             }
             Position::After(_) if !pattern.contains(wildcard::WILDCARDS) => {
-                let Ok(name) = names::stored(pattern) else { break };
-                match call.vfs.lookup_folded(call.ctx, LookupFolded { dir, name }).await {
-                    Ok(found) => {
-                        let spelled = names::spelled(&found.name).unwrap_or_default();
-                        if !page.offer(call, "*", &spelled, &found.attr, Some(&found.name)).await? {
+                match path::find_in(call, dir, pattern).await {
+                    Ok(Some((name, attr))) => {
+                        let spelled = listed_name(call, dir, &name).await?;
+                        if !page.offer(call, "*", &spelled, &attr, Some(&name)).await? {
                             return Ok(());
                         }
                     }
-                    Err(FsError::NotFound) => {}
-                    Err(error) => return Err(status(error)),
+                    Ok(None) | Err(Status::OBJECT_NAME_INVALID) => {}
+                    Err(failure) => return Err(failure),
                 }
                 Position::End
             }
@@ -167,7 +186,8 @@ async fn fill(call: &Call<'_>, open: &Open, scan: &mut Scan, page: &mut Page, li
                 let read = call.vfs.readdir(call.ctx, ReadDir { dir, after, limit, attrs: true });
                 let read = read.await.map_err(status)?;
                 for entry in &read.entries {
-                    if let (Some(spelled), Some(attr)) = (names::spelled(&entry.name), &entry.attr)
+                    let spelled = listed_name(call, dir, &entry.name).await?;
+                    if let Some(attr) = &entry.attr
                         && !page.offer(call, pattern, &spelled, attr, Some(&entry.name)).await?
                     {
                         return Ok(());
@@ -178,6 +198,4 @@ async fn fill(call: &Call<'_>, open: &Open, scan: &mut Scan, page: &mut Page, li
             }
         };
     }
-    scan.next = Position::End;
-    Ok(())
 }

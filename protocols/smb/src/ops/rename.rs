@@ -16,6 +16,9 @@ pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> Smb
     if open.extra.base.is_some() || target.path.starts_with(':') {
         return super::stream::rename(call, open, target).await;
     }
+    if open.kind == FileKind::File && target.path.ends_with('\\') {
+        return Err(Status::OBJECT_NAME_INVALID);
+    }
     let to = destination(call, target).await?;
     let from = current_entry(call, open).await?;
     // Finding the source itself means that only the case changes.
@@ -83,8 +86,8 @@ async fn destination(call: &Call<'_>, target: &Target) -> SmbResult<EntryPath> {
         return Err(Status::ACCESS_DENIED);
     }
     let path = target.path.strip_prefix('\\').unwrap_or(&target.path);
-    match path::resolve(call, path).await {
+    match path::resolve_target(call, path).await {
         Err(Status::STOPPED_ON_SYMLINK) => Err(Status::OBJECT_PATH_NOT_FOUND),
-        entry => entry?.ok_or(Status::OBJECT_NAME_INVALID),
+        entry => entry,
     }
 }

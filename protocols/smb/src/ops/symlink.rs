@@ -1,4 +1,4 @@
-//! Symbolic links. The server never follows one: it tells the client the target, as an error of CREATE or as a reparse
+//! Symbolic links. Unless the share follows them, the server reports the target, as an error of CREATE or as a reparse
 //! point, and the client opens that under its own rights.
 
 use crate::attrs::getattr;
@@ -17,18 +17,14 @@ const HEADER_BYTES: usize = 8;
 
 /// The reply to a CREATE whose path has met a link.
 pub(super) async fn stopped(call: &Call<'_>, whole: &str) -> SmbResult<Reply> {
-    let (mut dir, mut unparsed) = (call.tree.disk()?.root, whole);
-    while !unparsed.is_empty() {
-        let rest = unparsed.strip_prefix('\\').unwrap_or(unparsed);
-        let (component, after) = rest.split_at(rest.find(['\\', ':']).unwrap_or(rest.len()));
-        let Ok(name) = names::stored(component) else { break };
-        let entry = vfs::EntryPath { ancestors: Vec::new(), prefix: String::new(), dir, name };
-        match path::find(call, &entry).await? {
+    let mut dir = call.tree.disk()?.root;
+    for (component, end) in path::components(whole.split(':').next().unwrap_or(whole))? {
+        match path::find_in(call, dir, component).await? {
             Some((_, attr)) if attr.kind == FileKind::Symlink => {
-                let body = symlink::error(&target(call, attr.file).await?, after, call.is_311());
+                let body = symlink::error(&target(call, attr.file).await?, &whole[end..], call.is_311());
                 return Ok(Reply::with_status(Status::STOPPED_ON_SYMLINK, body));
             }
-            Some((_, attr)) if attr.kind == FileKind::Directory => (dir, unparsed) = (attr.file, after),
+            Some((_, attr)) if attr.kind == FileKind::Directory => dir = attr.file,
             _ => break,
         }
     }
@@ -90,7 +86,7 @@ async fn target(call: &Call<'_>, file: FileId) -> SmbResult<String> {
     let target = call.vfs.readlink(call.ctx, ReadLink { file }).await.map_err(status)?.target;
     let component = |bytes: &[u8]| match bytes {
         b"" | b"." | b".." => String::from_utf8(bytes.to_vec()).ok(),
-        _ => names::spelled(&Name::new(bytes.to_vec()).ok()?),
+        _ => Some(names::spelled(&Name::new(bytes.to_vec()).ok()?)),
     };
     let components: Option<Vec<String>> = target.split(|byte| *byte == b'/').map(component).collect();
     Ok(components.ok_or(Status::IO_REPARSE_DATA_INVALID)?.join("\\"))

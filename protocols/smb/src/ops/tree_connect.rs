@@ -1,6 +1,7 @@
 //! TREE_CONNECT (MS-SMB2 3.3.5.7).
 
 use super::Scope;
+use crate::admission::admits_address;
 use crate::attrs::READ_ONLY_ACCESS;
 use crate::call::{Created, Reply};
 use crate::server::Server;
@@ -11,11 +12,12 @@ use smb_wire::flags::access;
 use smb_wire::negotiate::Dialect;
 use smb_wire::reply::{self, ShareType};
 use smb_wire::{SmbResult, Status};
-use types::{Cred, FileId, FileKind, FsError, Name};
-use vfs::{Filesystem, FsResult, Lookup};
+use types::{AclChange, Cred, FileId, FileKind, FsError, Mode, Name, SetAttr};
+use vfs::{Filesystem, FsResult, Lookup, Mkdir};
 
 /// A capability of a share (MS-SMB2 2.2.10).
 const CONTINUOUS_AVAILABILITY: u32 = 0x10;
+const HOME_MODE: Mode = Mode(0o700);
 
 /// `path` is `\\server\share`.
 pub(super) async fn tree_connect(
@@ -30,20 +32,33 @@ pub(super) async fn tree_connect(
     let (tree, body) = if name.eq_ignore_ascii_case("IPC$") {
         (Tree::pipes(&session.user), reply::tree_connect(ShareType::Pipe, 0, 0, access::FILE_ALL))
     } else {
-        let share = server.config.shares.get(name).ok_or(Status::BAD_NETWORK_NAME)?;
+        let unavailable = |status| if status == Status::RETRY { Status::NO_LOGON_SERVERS } else { status };
+        let definition =
+            server.config.find_share(name, &session.user, cred, peer.ip()).await.map_err(unavailable)?;
         let refuse = |reason: &str| {
-            tracing::warn!(%peer, user = session.user, share = share.name, "SMB share refused: {reason}");
-            crate::audit::connect_refused(server.vfs.tenant(), peer, &session.user, &share, reason);
+            tracing::warn!(%peer, user = session.user, share = definition.name, "SMB share refused: {reason}");
+            crate::audit::connect_refused(server.vfs.tenant(), peer, &session.user, &definition, reason);
             Err(Status::ACCESS_DENIED)
         };
-        if !server.config.admits(&share, &session.user, cred, peer.ip()).await {
-            return refuse("it does not admit this user from this address");
-        }
+        let share = match server.config.view_of(&definition, &session.user, cred).await {
+            Ok(share) if admits_address(&share, peer.ip()) => share,
+            Err(Status::RETRY) => return Err(Status::NO_LOGON_SERVERS),
+            _ => return refuse("it does not admit this user from this address"),
+        };
+        let cred = match server.config.cred_in(&share, cred.clone()).await {
+            Err(Status::ACCESS_DENIED) => {
+                return refuse("its forced group does not exist or is one too many");
+            }
+            cred => cred.map_err(unavailable)?,
+        };
         let can_encrypt = scope.connection.negotiated.get().is_some_and(|it| it.suite.cipher.is_some());
         if share.options.require_encryption && !can_encrypt {
             return refuse("it requires encryption and the client offers none");
         }
-        let root = root(server, &share).await.map_err(|error| {
+        let root = Box::pin(root(server, &share, &cred)).await.map_err(|error| {
+            if matches!(error, FsError::Grace | FsError::Delay) {
+                return Status::RETRY;
+            }
             tracing::warn!(share = share.name, path = share.path, %error, "the share's directory cannot be opened");
             Status::BAD_NETWORK_NAME
         })?;
@@ -52,7 +67,8 @@ pub(super) async fn tree_connect(
             share.options.continuously_available && scope.connection.dialect() >= Dialect::Smb300;
         let capabilities = if is_continuous { CONTINUOUS_AVAILABILITY } else { 0 };
         let body = reply::tree_connect(ShareType::Disk, flags(&share), capabilities, rights);
-        (Tree::new(Some(Disk { share, root })), body)
+        let is_encrypted = scope.is_encrypted || share.options.require_encryption;
+        (Tree::new(Some(Disk { share, definition, root, is_encrypted })), body)
     };
     // 0 and all ones are reserved.
     let id = (server.next_id() % u64::from(u32::MAX - 1)) as u32 + 1;
@@ -68,31 +84,43 @@ fn flags(share: &Share) -> u32 {
         | (u32::from(share.options.require_encryption) * ENCRYPT_DATA)
 }
 
-/// Checks a request against the options of its share. The user's groups and, with several channels, the address may
-/// differ from those at TREE_CONNECT.
-pub(super) async fn check_request(
-    scope: &Scope<'_>,
-    session: &Session,
-    cred: &Cred,
-    tree: &Tree,
-) -> SmbResult<()> {
-    let Some(Disk { share, .. }) = &tree.disk else { return Ok(()) };
-    let is_admitted =
-        scope.server.config.admits(share, &session.user, cred, scope.connection.peer.ip()).await;
-    if is_admitted && (scope.is_encrypted || !share.options.require_encryption) {
-        Ok(())
-    } else {
-        Err(Status::ACCESS_DENIED)
+/// Checks a request against the options of its share, and returns the ids that it runs with. With several channels, the
+/// address may differ from that at TREE_CONNECT.
+pub(super) async fn check_request(scope: &Scope<'_>, cred: Cred, tree: &Tree) -> SmbResult<Cred> {
+    let Some(Disk { share, .. }) = &tree.disk else { return Ok(cred) };
+    if !admits_address(share, scope.connection.peer.ip())
+        || (share.options.require_encryption && !scope.is_encrypted)
+    {
+        return Err(Status::ACCESS_DENIED);
     }
+    scope.server.config.cred_in(share, cred).await
 }
 
-/// Users need no rights on the directories above the share.
-async fn root(server: &Server, share: &Share) -> FsResult<FileId> {
+/// Users need no rights on the directories above the share. A missing home directory is created.
+async fn root(server: &Server, share: &Share, user: &Cred) -> FsResult<FileId> {
     let (vfs, ctx) = (&*server.vfs, server.ctx(Cred::root()));
     let mut dir = vfs.filesystem(&ctx, Filesystem { name: share.filesystem.clone() }).await?.root;
-    for component in share.path.split('/').filter(|component| !component.is_empty()) {
-        let name = Name::new(component.to_owned()).map_err(|_| FsError::Invalid)?;
-        let attr = vfs.lookup(&ctx, Lookup { dir, name }).await?.attr;
+    let components: Vec<&str> = share.path.split('/').filter(|component| !component.is_empty()).collect();
+    for (index, component) in components.iter().enumerate() {
+        let is_home = share.options.homes && index + 1 == components.len();
+        let name = Name::new(component.as_bytes().to_vec()).map_err(|_| FsError::Invalid)?;
+        let attr = match vfs.lookup(&ctx, Lookup { dir, name: name.clone() }).await {
+            Err(FsError::NotFound) if is_home => {
+                // It inherits no ACL, which could open it to others.
+                let acl = Some(AclChange { acl: None, mode: HOME_MODE });
+                let set = SetAttr { uid: Some(user.uid), gid: Some(user.gid), acl, ..SetAttr::default() };
+                match vfs.mkdir(&ctx, Mkdir { dir, name, mode: HOME_MODE, set }).await {
+                    // Another connection has been faster.
+                    Err(FsError::Exists) => return Err(FsError::Delay),
+                    made => made?.attr,
+                }
+            }
+            found => found?.attr,
+        };
+        // Another user has made it, or has had the name before.
+        if is_home && attr.uid != user.uid && attr.uid != 0 {
+            return Err(FsError::NotPermitted);
+        }
         if attr.kind != FileKind::Directory {
             return Err(FsError::NotDirectory);
         }
