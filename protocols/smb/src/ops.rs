@@ -106,12 +106,8 @@ async fn on_connection(scope: &Scope<'_>, head: &Header, request: &Request) -> S
         _ => {}
     }
 
-    let tree = session.tree(head.tree_id)?;
-    if tree.is_revoked(&server.config.shares) {
-        session.end_tree(server, head.tree_id).await;
-        return Err(Status::NETWORK_NAME_DELETED);
-    }
-    tree_connect::check_request(scope, session, &cred, &tree).await?;
+    let tree = session.current_tree(server, head.tree_id, &cred).await?;
+    let cred = tree_connect::check_request(scope, cred, &tree).await?;
     let ctx =
         &vfs::Ctx { origin: Some(crate::audit::origin(connection.peer, &session.user)), ..server.ctx(cred) };
     let call = &Call {

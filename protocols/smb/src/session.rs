@@ -99,14 +99,9 @@ impl Session {
 
     /// Ends the session if its user was revoked, and else the trees whose share was.
     pub(crate) async fn end_revoked(&self, server: &Server) {
-        if self.cred(&server.config).await == Err(Status::USER_SESSION_DELETED) {
-            return self.end(server).await;
-        }
-        let trees = self.trees.lock().clone().unwrap_or_default();
-        for (id, tree) in trees {
-            if tree.is_revoked(&server.config.shares) {
-                self.end_tree(server, id).await;
-            }
+        match self.cred(&server.config).await {
+            Err(Status::USER_SESSION_DELETED) => self.end(server).await,
+            cred => self.review_trees(server, cred.as_ref().ok()).await,
         }
     }
 

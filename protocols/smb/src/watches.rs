@@ -30,13 +30,15 @@ pub(crate) struct Subject {
     pub(crate) recursive: bool,
     pub(crate) filter: u32,
     pub(crate) cred: Cred,
+    /// The share's veto patterns.
+    pub(crate) veto: Vec<String>,
     /// The size of the request's buffer. With 0 the client only ever hears that something has changed.
     pub(crate) buffer_bytes: usize,
 }
 
 pub(crate) struct Watch {
     id: u64,
-    subject: Subject,
+    pub(crate) subject: Subject,
     /// The core has had this watch, so it may have missed events if it is added again.
     was_added: AtomicBool,
     pub(crate) state: Mutex<Pending>,
@@ -82,10 +84,10 @@ impl Watch {
                 WatchChange::Deleted => state.is_deleted = true,
                 WatchChange::Overflow => state.overflowed = true,
                 WatchChange::Entry { action, path } => {
-                    // Names that have no spelling are not listed either.
-                    let Some(path) = path.iter().map(names::spelled).collect::<Option<Vec<_>>>() else {
+                    if path.iter().any(|name| crate::wildcard::is_vetoed(&self.subject.veto, name)) {
                         continue;
-                    };
+                    }
+                    let path: Vec<String> = path.iter().map(names::spelled).collect();
                     let entry = (action_code(*action), path.join("\\"));
                     if state.last.as_ref() != Some(&entry) {
                         let bytes_max = self.subject.buffer_bytes.min(BUFFER_BYTES_MAX);

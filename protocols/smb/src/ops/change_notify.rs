@@ -39,12 +39,14 @@ pub(super) async fn change_notify(call: &Call<'_>, open: &Open, request: &Change
     let _permits = permits.map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     // Events would name files that access-based enumeration hides.
     let hides_names = call.tree.disk()?.share.options.access_based_enumeration;
+    let veto = &call.tree.disk()?.share.options.veto;
     let watch = open.extra.watch.get_or_init(|| {
         call.server.new_watch(Subject {
             dir: open.file,
             recursive: request.recursive,
             filter: request.filter,
             cred: call.ctx.cred.clone(),
+            veto: veto.clone(),
             buffer_bytes: if hides_names { 0 } else { request.output_max },
         })
     });
@@ -58,9 +60,15 @@ pub(super) async fn change_notify(call: &Call<'_>, open: &Open, request: &Change
     }
     loop {
         let (changed, released) = (watch.changed.notified(), open.released.notified());
+        // The share may have begun to hide names since the watch began.
+        let hides_more =
+            call.server.config.shares.get(&call.tree.disk()?.share.name).is_none_or(|now| {
+                now.options.access_based_enumeration || now.options.veto != watch.subject.veto
+            });
+        let output_max = if hides_more { 0 } else { request.output_max };
         let report = {
             let mut state = watch.state.lock();
-            if state.requests.front() == Some(&turn.id) { state.take(request.output_max) } else { None }
+            if state.requests.front() == Some(&turn.id) { state.take(output_max) } else { None }
         };
         if let Some((status, changes)) = report.transpose()? {
             return Ok(Reply::with_status(status, reply::query(changes.bytes())));

@@ -37,7 +37,8 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let entry = path::resolve_from(call, root, &request.path).await?;
+    let (request, entry) = path::resolve_create(call, root, request, stream.is_some()).await?;
+    let request: &Create = &request;
     let parent = entry.as_ref().map(|entry| entry.dir);
     let mut extra = crate::extra::Extra::default();
     let Opened { core, entry, access, action } = match (entry, stream) {
@@ -173,6 +174,7 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
         (false, true) => (FileKind::File, Mode(FILE_MODE.0 & !0o222)),
         (false, false) => (FileKind::File, FILE_MODE),
     };
+    let mode = call.tree.disk()?.creation_mode(directory, mode);
     let secured = match &request.contexts.security {
         Some(bytes) => Box::pin(security::first_attributes(call, bytes, kind)).await?,
         None => SetAttr::default(),

@@ -52,7 +52,10 @@ pub(super) async fn reconnect(
     if let Err(error) = open.apply(call.vfs, HandleOp::Query).await {
         return Err(Some(status(error)).filter(|status| *status == Status::RETRY).unwrap_or(UNKNOWN));
     }
-    if wishes.lease.is_some() && !is_named(&open, &request.path) {
+    if wishes.lease.is_some()
+        && !is_named(&open, &request.path)
+        && !Box::pin(path::leads_to(call, request, open.of_file().entry())).await?
+    {
         return Err(Status::INVALID_PARAMETER);
     }
     attach(call, &open, origin).await?;

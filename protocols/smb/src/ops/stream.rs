@@ -142,7 +142,8 @@ async fn create_file(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Sm
     }
     create::grant(request, access::FILE_ALL)?;
     let set = types::SetAttr { mode_before_umask: Some(types::Mode(0o777)), ..Default::default() };
-    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode: create::FILE_MODE, set };
+    let mode = call.tree.disk()?.creation_mode(false, create::FILE_MODE);
+    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode, set };
     let created = match open_without_access(call, Rights::NONE, target).await {
         Err(Status::OBJECT_NAME_COLLISION) => return Err(Status::RETRY),
         created => created?,
@@ -208,6 +209,10 @@ fn entry_of(file: FileId, name: Name) -> EntryPath {
 pub(crate) async fn list(call: &Call<'_>, file: FileId, only: Option<&Name>) -> SmbResult<Vec<NamedStream>> {
     match call.vfs.list_streams(call.ctx, ListStreams { file, only: only.cloned() }).await {
         Err(FsError::NotSupported) => Ok(Vec::new()),
+        // A file cannot have two streams such as `kır` and `kir`, and neither must replace the other.
+        Ok(found) if only.zip(found.first()).is_some_and(|(name, it)| !name.eq_ignore_case(&it.name)) => {
+            Err(Status::OBJECT_NAME_COLLISION)
+        }
         listed => listed.map_err(status),
     }
 }
