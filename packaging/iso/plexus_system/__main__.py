@@ -4,7 +4,7 @@ import argparse
 import sys
 from pathlib import Path
 
-from . import answers, install, network_service, screen, slots, trial
+from . import announcement, answers, install, network_service, screen, slots, trial
 from .commands import Refusal, printable
 
 
@@ -21,6 +21,7 @@ def main() -> int:
     commands.add_parser("screen", help="show the local screen")
     commands.add_parser("network-service", help="answer one request of the daemon (started by systemd)")
     commands.add_parser("network-trial", help="apply a network change and undo it in time (started by systemd)")
+    commands.add_parser("announce", help="announce the Time Machine shares (started by systemd)")
     arguments = parser.parse_args()
     try:
         match arguments.command:
@@ -38,6 +39,8 @@ def main() -> int:
                 raise Refusal("the installer runs only on a machine booted from the ISO")
             case "install":
                 install.main()
+            case "announce":
+                announcement.main()
             case "screen":
                 screen.main()
             case "network-service":
