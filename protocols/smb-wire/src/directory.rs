@@ -24,8 +24,18 @@ pub struct Listing {
 
 impl Listing {
     pub fn new(class: u8, output_max: usize) -> SmbResult<Listing> {
-        if !matches!(class, DIRECTORY | FULL | BOTH | NAMES | ID_BOTH | ID_FULL | ID_EXTENDED) {
-            return Err(Status::INVALID_INFO_CLASS);
+        let fixed_bytes = match class {
+            NAMES => 12,
+            DIRECTORY => 64,
+            FULL => 68,
+            ID_FULL => 80,
+            ID_EXTENDED => 88,
+            BOTH => 94,
+            ID_BOTH => 104,
+            _ => return Err(Status::INVALID_INFO_CLASS),
+        };
+        if output_max < fixed_bytes {
+            return Err(Status::INFO_LENGTH_MISMATCH);
         }
         Ok(Listing { class, output_max, bytes: Vec::new(), last: 0 })
     }
