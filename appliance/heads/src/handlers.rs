@@ -252,7 +252,8 @@ impl HeadsHandler for Heads {
     }
 
     async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
-        self.shares.set(&*self.files, request).await
+        self.users.refresh();
+        self.shares.set(&*self.files, &self.users.table, (self.cluster_version)(), request).await
     }
 
     async fn share_remove(&self, name: String) -> Result<(), ControlError> {

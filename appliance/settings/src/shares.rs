@@ -112,11 +112,13 @@ impl ShareStore {
         &self,
         files: &dyn Vfs,
         users: &LocalUsers,
-        has_format_8: bool,
+        cluster_version: u32,
         request: SetShare,
     ) -> Result<ShareReport, ControlError> {
         check_name(&request.name)?;
-        if StoredOptions::default().changed_by(&request)?.table_version() == 3 && !has_format_8 {
+        if StoredOptions::default().changed_by(&request)?.table_version() == 3
+            && cluster_version < namespace::VERSION_7
+        {
             let message = "these share options need format 8: run `plexus upgrade finish` first";
             return Err(ControlError::new(ErrorKind::Conflict, message.to_owned()));
         }
