@@ -30,6 +30,22 @@ const OPTIONS = [
   ["access_based_enumeration", "Hide files that the user cannot read", ""],
   ["time_machine", "Offer it for Time Machine", ""],
   ["continuously_available", "Continuously available", "Open files survive the loss of a node."],
+  ["homes", "Home shares", "Each user gets a private directory below this one."],
+  ["follow_links", "Follow symbolic links inside the share", ""],
+  ["bypass_traverse", "Bypass traverse checks", "Only for directories with a Windows ACL."],
+] as const;
+
+const LISTS = [
+  ["read_list", "Read list", "These users and @groups may only read."],
+  ["write_list", "Write list", "These may write even if the share is read-only."],
+  ["veto", "Vetoed names", "Such as *.exe, Thumbs.db"],
+] as const;
+
+const TEXTS = [
+  ["comment", "Comment", "Clients show it beside the name."],
+  ["force_group", "Forced group", "All users get the rights of this group."],
+  ["create_mask", "Mask of new files", "0644 by default."],
+  ["directory_mask", "Mask of new directories", "0755 by default."],
 ] as const;
 
 function ShareFields({ share }: { share?: Share }) {
@@ -73,6 +89,12 @@ function ShareFields({ share }: { share?: Share }) {
             placeholder="Any"
             defaultValue={share?.clients?.join(", ")}
           />
+          {LISTS.map(([name, label, hint]) => (
+            <Input key={name} name={name} label={label} hint={hint} optional defaultValue={share?.[name]?.join(", ")} />
+          ))}
+          {TEXTS.map(([name, label, hint]) => (
+            <Input key={name} name={name} label={label} hint={hint} optional defaultValue={share?.[name]} />
+          ))}
           <div className="stack tight">
             {OPTIONS.map(([name, label, hint]) => (
               <Check key={name} name={name} label={label} hint={hint} defaultChecked={share?.[name]} />
@@ -93,7 +115,9 @@ async function save(values: Values) {
   };
   const allowed = { users: values.names("users"), groups: values.names("groups"), clients: values.list("clients") };
   const options = Object.fromEntries(OPTIONS.map(([name]) => [name, values.flag(name)]));
-  await call(api.PUT("/v1/shares", { body: { ...body, ...allowed, ...options } }));
+  const lists = Object.fromEntries(LISTS.map(([name]) => [name, values.names(name)]));
+  const texts = Object.fromEntries(TEXTS.map(([name]) => [name, values.text(name)]));
+  await call(api.PUT("/v1/shares", { body: { ...body, ...allowed, ...options, ...lists, ...texts } }));
   return `Saved share ${body.name}`;
 }
 
@@ -172,7 +196,7 @@ export function Shares() {
                   />
                   <Action label={`Edit share ${share.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
                     <ShareFields share={share} />
-                    <Notice>Saving disconnects the clients of this share.</Notice>
+                    <Notice>Saving disconnects the clients that lose access.</Notice>
                   </Action>
                   <Remove
                     verb="Remove"
