@@ -40,6 +40,7 @@ mod refused_writes;
 mod security;
 mod server;
 mod session;
+mod share_changes;
 mod status;
 mod times;
 mod transport;
