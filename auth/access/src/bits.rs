@@ -33,6 +33,8 @@ pub(crate) struct Classes<'a> {
     pub(crate) entries: Vec<&'a Ace>,
     pub(crate) kind: FileKind,
     pub(crate) masked: bool,
+    /// The rights that the bits leave out.
+    pub(crate) hidden: u32,
     /// The owner and group, if entries that name them count as `OWNER@` and `GROUP@`.
     pub(crate) owners: Option<(u32, u32)>,
 }
@@ -62,7 +64,7 @@ impl Classes<'_> {
                 denied |= ace.mask;
             }
         }
-        bits_of_rights(allowed, self.kind)
+        bits_of_rights(allowed & !self.hidden, self.kind)
     }
 
     /// The named users and groups, each once.

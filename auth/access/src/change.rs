@@ -11,7 +11,8 @@ const BOTH_INHERIT: u8 = Ace::FILE_INHERIT | Ace::DIRECTORY_INHERIT;
 
 pub(crate) fn effective_classes<'a>(acl: &'a Acl, object: &Object<'_>) -> Classes<'a> {
     let owners = (!acl.masked).then_some((object.uid, object.gid));
-    Classes { entries: acl.effective().collect(), kind: object.kind, masked: acl.masked, owners }
+    let hidden = if acl.masked || acl.control & Acl::NO_EXECUTE_BITS == 0 { 0 } else { right::EXECUTE };
+    Classes { entries: acl.effective().collect(), kind: object.kind, masked: acl.masked, hidden, owners }
 }
 
 /// The mode of an inode: its own, or with the permission bits that follow from an unmasked ACL.
@@ -48,7 +49,8 @@ pub fn acl_after_chmod(object: &Object<'_>, mode: Mode) -> Option<AclChange> {
     let old = object.unmasked_acl().filter(|_| (object.mode.0 ^ mode.0) & 0o777 != 0)?;
     let classes = effective_classes(old, object);
     let is_named = |ace| matches!(classes.class(ace), Matches::User(_) | Matches::Group(_) | Matches::Nobody);
-    let mut acl = Acl { masked: true, control: old.control & !Acl::NULL, ..old.clone() };
+    let mut acl =
+        Acl { masked: true, control: old.control & !(Acl::NULL | Acl::NO_EXECUTE_BITS), ..old.clone() };
     if !old.effective().any(is_named) {
         withdraw_effective(&mut acl.entries, |_| true);
     }
@@ -89,7 +91,7 @@ pub fn inherit_acl(parent: &Acl, child: &Object<'_>, asked: Mode) -> Option<AclC
 }
 
 /// The flags of an inherited entry (MS-DTYP 2.5.3.4.4); `None` if it is not inherited.
-fn inherited_flags(flags: u8, is_directory: bool) -> Option<u8> {
+pub(crate) fn inherited_flags(flags: u8, is_directory: bool) -> Option<u8> {
     let has = |flag: u8| flags & flag != 0;
     match (is_directory, has(Ace::DIRECTORY_INHERIT), has(Ace::NO_PROPAGATE)) {
         (false, ..) => has(Ace::FILE_INHERIT).then_some(0),

@@ -103,7 +103,7 @@ impl Matches {
         }
     }
 
-    fn includes(self, cred: &Cred, object: &Object<'_>) -> bool {
+    pub(crate) fn includes(self, cred: &Cred, object: &Object<'_>) -> bool {
         match self {
             Matches::Owner => cred.uid == object.uid,
             Matches::OwningGroup => cred.in_group(object.gid),

@@ -14,7 +14,7 @@ pub fn entries(object: &Object<'_>) -> Vec<Ace> {
     let none = mode_only();
     let acl = object.acl.unwrap_or(&none);
     if !acl.masked && acl.default_mode.is_none() {
-        return acl.entries.clone();
+        return acl.entries.iter().filter(|ace| ace.flags != Ace::OF_SACL).cloned().collect();
     }
     let effective = acl.effective().map(|ace| Ace { flags: ace.flags & Ace::INHERITED, ..ace.clone() });
     let mut list: Vec<Ace> = effective.collect();
@@ -62,7 +62,7 @@ fn apply_mask(entries: &[Ace], Mode(mode): Mode, kind: FileKind, flags: u8) -> V
 
 /// Leaves a deny entry only the rights that a later entry would give and no earlier one has given, so that
 /// ordinary modes show no deny entries.
-fn trim_denials(mut list: Vec<Ace>) -> Vec<Ace> {
+pub(crate) fn trim_denials(mut list: Vec<Ace>) -> Vec<Ace> {
     let allowed = |entries: &[Ace], chosen: &dyn Fn(&Ace) -> bool| {
         entries.iter().filter(|ace| ace.allow && chosen(ace)).fold(0, |all, ace| all | ace.mask)
     };
@@ -85,7 +85,7 @@ fn trim_denials(mut list: Vec<Ace>) -> Vec<Ace> {
 pub fn set_entries(object: &Object<'_>, list: Vec<Ace>, control: u8) -> Option<AclChange> {
     let old = object.acl.cloned().unwrap_or_else(mode_only);
     if list == entries(object) {
-        let acl = Acl { control, ..old.clone() };
+        let acl = Acl { control: control | old.control & Acl::NO_EXECUTE_BITS, ..old.clone() };
         return (acl != old).then(|| AclChange { acl: stored(acl), mode: object.mode });
     }
     let mut acl = Acl { entries: list, masked: false, default_mode: None, control, ..old };

@@ -8,12 +8,18 @@ mod decision;
 mod entries;
 mod narrow;
 mod posix;
+mod privileges;
+mod windows_rules;
+mod windows_view;
 
 pub use change::{acl_after_chmod, derived_mode, inherit_acl};
 pub use decision::{Object, Reason, explain, granted, may_delete, rights};
 pub use entries::{entries, set_entries};
 pub use narrow::narrow_posix_acl;
 pub use posix::{PosixAcl, PosixKind, is_posix, posix_acl, set_posix_acl};
+pub use privileges::{administrator_rights, is_audited, may_bypass_traverse};
+pub use windows_rules::{inherit_permissions, with_mode_entry, with_sacl};
+pub use windows_view::{keep_creators_access, mode_shown_by, windows_entries};
 
 use types::{AccessMask, Cred, FileKind, Flags, Mode};
 

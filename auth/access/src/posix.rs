@@ -3,7 +3,7 @@
 //! A POSIX ACL is stored without loss. Any other ACL is shown as a POSIX ACL that grants at least as much, and
 //! a change to that view replaces only the entries of the users and groups that it changes.
 
-use crate::bits::{ALWAYS, Classes, group_limit, rights_of_bits};
+use crate::bits::{ALWAYS, Classes, bits_of_rights, group_limit, rights_of_bits};
 use crate::change::{effective_classes, mode_only, stored, withdraw_effective};
 use crate::decision::{Matches, Object};
 use crate::entries::DEFAULT_FLAGS;
@@ -99,7 +99,7 @@ impl PosixKind {
             return (effective_classes(acl, object), acl.masked.then_some(object.mode));
         }
         let (entries, masked) = (acl.inheritable().collect(), acl.default_mode.is_some());
-        (Classes { entries, kind: object.kind, masked, owners: None }, acl.default_mode)
+        (Classes { entries, kind: object.kind, masked, hidden: 0, owners: None }, acl.default_mode)
     }
 
     fn withdraw(self, entries: &mut Vec<Ace>, chosen: impl Fn(&Ace) -> bool) {
@@ -159,6 +159,10 @@ pub fn set_posix_acl(object: &Object<'_>, kind: PosixKind, new: Option<&PosixAcl
             let (classes, old_mask) = kind.classes(old, object);
             let is_changed = |ace: &Ace| view.bits(classes.class(ace)) != new.bits(classes.class(ace));
             kind.withdraw(&mut acl.entries, is_changed);
+            // The entry for the bits of others must not give a group what the new ACL withholds.
+            let least = new.groups.values().fold(new.group, |least, bits| least & bits);
+            let is_wider = |ace: &Ace| bits_of_rights(ace.mask, object.kind) & !least != 0;
+            kind.withdraw(&mut acl.entries, |ace| ace.flags == Ace::OF_MODE && is_wider(ace));
             let added = new.entries(flags).into_iter().filter(is_changed);
             let (users, groups): (Vec<_>, Vec<_>) = added.partition(|ace| matches!(ace.who, Who::User(_)));
             acl.entries = users.into_iter().chain(acl.entries).chain(groups).collect();
@@ -176,5 +180,8 @@ pub fn set_posix_acl(object: &Object<'_>, kind: PosixKind, new: Option<&PosixAcl
         return Some(AclChange { acl: stored(acl), mode: object.mode });
     }
     acl.masked = mask.is_some();
+    if acl.masked {
+        acl.control &= !Acl::NO_EXECUTE_BITS;
+    }
     Some(AclChange { acl: stored(acl), mode: new.map_or(object.mode, PosixAcl::mode) })
 }

@@ -1,7 +1,7 @@
 //! Access control lists. The `access` crate interprets them (`docs/internals/permissions.md`).
 
 use crate::limits::ACL_BYTES_MAX;
-use crate::{Mode, Sid};
+use crate::{Mode, Sacl, Sid};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -80,8 +80,12 @@ impl Ace {
     pub const INHERIT_ONLY: u8 = 0x8;
     /// It was inherited.
     pub const INHERITED: u8 = 0x10;
-    /// All flags.
+    /// All flags that clients see.
     pub const FLAGS: u8 = 0x1f;
+    /// The flags of an entry that holds a part of the [`Sacl`].
+    pub const OF_SACL: u8 = 0x20 | Ace::INHERIT_ONLY;
+    /// The flags of the entry that chmod keeps for the bits of others.
+    pub const OF_MODE: u8 = 0x40;
 
     /// An allow entry without flags.
     #[must_use]
@@ -141,6 +145,8 @@ impl Acl {
     pub const DEFAULTED: u8 = 0x4;
     /// It was set as a NULL DACL, and has one entry that allows everything.
     pub const NULL: u8 = 0x8;
+    /// The derived mode has no execute bits, because the file's creator asked for none.
+    pub const NO_EXECUTE_BITS: u8 = 0x10;
 
     /// The entries that apply to the inode itself.
     pub fn effective(&self) -> impl Iterator<Item = &Ace> + Clone {
@@ -161,16 +167,28 @@ impl Acl {
     /// Whether it is small enough to be stored.
     #[must_use]
     pub fn fits(&self) -> bool {
-        self.bytes() <= ACL_BYTES_MAX
+        let bytes_of =
+            |flags: u8| self.entries.iter().filter(|ace| ace.flags == flags).map(Ace::bytes).sum::<usize>();
+        let sacl = bytes_of(Ace::OF_SACL);
+        sacl <= Sacl::BYTES_MAX && self.bytes() - sacl - bytes_of(Ace::OF_MODE) <= ACL_BYTES_MAX
+    }
+
+    /// Whether it has flags that need cluster version 7.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        self.control >= Acl::NO_EXECUTE_BITS || self.entries.iter().any(|ace| ace.flags > Ace::FLAGS)
     }
 
     /// Whether all flags are known and all SIDs well-formed.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let is_valid =
-            |ace: &Ace| ace.flags & !Ace::FLAGS == 0 && !matches!(&ace.who, Who::Sid(sid) if !sid.is_valid());
+        let is_valid = |ace: &Ace| {
+            matches!(ace.flags, 0..=Ace::FLAGS | Ace::OF_SACL | Ace::OF_MODE)
+                && !matches!(&ace.who, Who::Sid(sid) if !sid.is_valid())
+        };
         self.entries.iter().all(is_valid)
-            && self.control <= 0xf
+            && self.entries.iter().filter(|ace| ace.flags == Ace::OF_MODE).count() <= 1
+            && self.control <= 0x1f
             && self.default_mode.is_none_or(|mode| mode.0 <= 0o777)
             && self.foreign_owner.iter().chain(&self.foreign_group).all(Sid::is_valid)
     }

@@ -114,6 +114,12 @@ pub struct SetAttr {
 }
 
 impl SetAttr {
+    /// The ACL that it sets, if that is more than a mode.
+    #[must_use]
+    pub fn new_acl(&self) -> Option<&Acl> {
+        self.acl.as_ref()?.acl.as_deref()
+    }
+
     /// Whether it has fields that need cluster version 2.
     #[must_use]
     pub fn is_extended(&self) -> bool {

@@ -5,6 +5,7 @@
 mod examples;
 mod model;
 mod properties;
+mod windows;
 
 use access::{Object, derived_mode};
 use std::sync::Arc;

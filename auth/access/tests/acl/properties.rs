@@ -10,17 +10,17 @@ use types::{Ace, Cred, FileKind, Mode, Sid, Who, right};
 const BITS: [(u16, u32); 3] = [(4, right::READ_DATA), (2, right::WRITE_DATA), (1, right::EXECUTE)];
 
 /// Every user with every set of groups.
-fn callers() -> impl Iterator<Item = Cred> {
+pub(crate) fn callers() -> impl Iterator<Item = Cred> {
     let groups = |set: u32| (0..3).filter(|at| set >> at & 1 == 1).map(|at| GROUP + at).collect();
     let users = [OWNER, 2, 3, 4, 65_534].into_iter();
     users.flat_map(move |uid| (0..8).map(move |set| Cred { uid, gid: 19, groups: groups(set) }))
 }
 
-fn mask() -> impl Strategy<Value = u32> {
+pub(crate) fn mask() -> impl Strategy<Value = u32> {
     (any::<u32>(), any::<u32>()).prop_map(|(one, other)| one & (other | 0x27) & right::ALL)
 }
 
-fn list() -> impl Strategy<Value = Vec<Ace>> {
+pub(crate) fn list() -> impl Strategy<Value = Vec<Ace>> {
     let mut who = vec![Who::Owner, Who::OwningGroup, Who::Everyone];
     who.extend((0..3).flat_map(|at| [Who::User(OWNER + at), Who::Group(GROUP + at)]));
     who.extend(["S-1-5-11", "S-1-3-4", "S-1-5-21-1-2-3-500"].map(|sid| Who::Sid(Sid::parse(sid).unwrap())));
@@ -46,7 +46,7 @@ enum Edit {
 }
 
 /// An inode after edits through all views.
-fn inode() -> impl Strategy<Value = Inode> {
+pub(crate) fn inode() -> impl Strategy<Value = Inode> {
     let kinds = select(vec![PosixKind::Access, PosixKind::Default]);
     let edit = prop_oneof![
         list().prop_map(Edit::Entries),
