@@ -71,6 +71,7 @@ pub(crate) async fn explain(
         RightReport { right: name.to_owned(), allowed, reason }
     };
     let entries = attr.acl.iter().flat_map(|acl| acl.entries.iter().enumerate());
+    let entries = entries.filter(|(_, ace)| ace.flags != types::Ace::OF_SACL);
     Ok(AccessReport {
         uid: cred.uid,
         groups: std::iter::once(cred.gid).chain(cred.groups.iter().copied()).collect(),

@@ -71,8 +71,17 @@ impl Frontend {
             // No directory has inheritable entries yet.
             create.set.mode_before_umask = None;
         }
-        let command =
-            Command { request, appends, keeps_parents, ..Command::new(self.clock.now(), cred, fs, action) };
+        let windows_rules = self.cluster_version() >= namespace::VERSION_7;
+        if !windows_rules && action.has_extended_acl() {
+            return Err(FsError::NotSupported);
+        }
+        let command = Command {
+            request,
+            appends,
+            keeps_parents,
+            windows_rules,
+            ..Command::new(self.clock.now(), cred, fs, action)
+        };
         match command.action.names() {
             [None, _] => self.submit(&command, again).await,
             _ => Box::pin(self.routed(command, again)).await,

@@ -37,6 +37,10 @@ pub struct Command {
     /// Whether the cluster is at version 2. The command is then logged in version 4, and records primary parents.
     #[serde(skip)]
     pub keeps_parents: bool,
+    /// Whether the cluster is at version 7. The command is then logged in version 7, keeps system ACLs, and follows
+    /// the newer rules for inheritance and chmod.
+    #[serde(skip)]
+    pub windows_rules: bool,
 }
 
 impl Command {
@@ -52,6 +56,7 @@ impl Command {
             appends: Vec::new(),
             places: Default::default(),
             keeps_parents: false,
+            windows_rules: false,
         }
     }
 }

@@ -235,6 +235,8 @@ pub(crate) struct Work<'a> {
     pub(crate) cred: Cred,
     /// See [`crate::Command::keeps_parents`].
     pub(crate) keeps_parents: bool,
+    /// See [`crate::Command::windows_rules`].
+    pub(crate) windows_rules: bool,
     pub(crate) accounts: Accounts,
     pub(crate) preserver: &'a crate::snapshots::Preserver,
 }

@@ -162,7 +162,12 @@ impl Machine for Namespace {
         stored::decode_command(command).map(|command| {
             let least = if command.keeps_parents { crate::VERSION_2 } else { crate::VERSION_1 };
             let is_recorded = !command.appends.is_empty() && changes_range(&command.action);
-            command.action.required_version().max(if is_recorded { crate::VERSION_6 } else { least })
+            let least = if is_recorded { crate::VERSION_6 } else { least };
+            command.action.required_version().max(if command.windows_rules {
+                crate::VERSION_7
+            } else {
+                least
+            })
         })
     }
 
@@ -200,7 +205,7 @@ impl Machine for Namespace {
         let below: &dyn OrderedMap = map;
         let mut overlay = Overlay::new(below, &mut changes);
         let home = command.home();
-        let Command { now, cred, fs, action, appends, places, keeps_parents, .. } = command;
+        let Command { now, cred, fs, action, appends, places, keeps_parents, windows_rules, .. } = command;
         if appends.len() > APPENDS_PER_COMMAND
             || !(appends.is_empty() || matches!(action, Action::Commit { .. }) || changes_range(&action))
         {
@@ -220,6 +225,7 @@ impl Machine for Namespace {
             now,
             cred,
             keeps_parents,
+            windows_rules,
             accounts: Accounts::default(),
             preserver,
         };

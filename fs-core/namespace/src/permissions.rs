@@ -58,7 +58,7 @@ pub(crate) fn check(cred: &Cred, inode: &Inode, set: &SetAttr) -> Step<()> {
     if inode.kind == FileKind::Symlink && set.acl.is_some() {
         return Err(FsError::NotSupported.into());
     }
-    let acl = set.acl.as_ref().and_then(|change| change.acl.as_deref());
+    let acl = set.new_acl();
     if acl.is_some_and(|acl| !acl.is_valid())
         || set.flags.is_some_and(|change| change.mask.without(Flags::SETTABLE).0 != 0)
     {
@@ -120,16 +120,17 @@ pub(crate) fn assign(cred: &Cred, inode: &mut Inode, set: &SetAttr) {
     extension.project = set.project.unwrap_or(extension.project);
 }
 
-/// Gives a new inode the project and the inheritable entries of its directory.
-pub(crate) fn inherit(dir: &Inode, inode: &mut Inode, mode_before_umask: Mode) {
-    inode.extension.project = dir.extension.project;
-    let acl = dir.extension.acl.as_deref();
-    if let Some(change) = acl.and_then(|acl| access::inherit_acl(acl, &inode.object(), mode_before_umask)) {
-        inode.set_acl(change);
-    }
-}
-
 impl Work<'_> {
+    /// Gives a new inode the project and the inheritable entries of its directory.
+    pub(crate) fn inherit_from(&self, dir: &Inode, inode: &mut Inode, mode_before_umask: Mode) {
+        inode.extension.project = dir.extension.project;
+        let Some(acl) = dir.extension.acl.as_deref() else { return };
+        let inherit = if self.windows_rules { access::inherit_permissions } else { access::inherit_acl };
+        if let Some(change) = inherit(acl, &inode.object(), mode_before_umask) {
+            inode.set_acl(change);
+        }
+    }
+
     /// The inode has got a name in `dir`.
     pub(crate) fn enter(&self, inode: &mut Inode, dir: InodeId) {
         if self.keeps_parents && inode.kind != FileKind::Directory {

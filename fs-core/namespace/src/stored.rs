@@ -24,6 +24,8 @@ const OUTCOME_VERSION: u8 = 1;
 /// The versions that add the fields in [`permissions`].
 const EXTENDED_COMMAND_VERSION: u8 = 4;
 const EXTENDED_OUTCOME_VERSION: u8 = 2;
+/// The layout of version 4, with [`Command::windows_rules`]. It has the number of its cluster version.
+const WINDOWS_COMMAND_VERSION: u8 = 7;
 
 /// A value, or why the bytes are not one.
 type Decoded<T> = Result<T, String>;
@@ -34,10 +36,18 @@ trait Stored: Sized {
     fn read(input: &mut &[u8]) -> Decoded<Self>;
 }
 
+fn command_version(is_extended: bool, windows_rules: bool) -> u8 {
+    match (is_extended, windows_rules) {
+        (_, true) => WINDOWS_COMMAND_VERSION,
+        (true, false) => EXTENDED_COMMAND_VERSION,
+        (false, false) => COMMAND_VERSION,
+    }
+}
+
 pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
-    let Command { now, cred, request, fs, action, appends, places, keeps_parents } = command;
-    let is_extended = *keeps_parents || action.is_extended();
-    let mut out = vec![if is_extended { EXTENDED_COMMAND_VERSION } else { COMMAND_VERSION }];
+    let Command { now, cred, request, fs, action, appends, places, keeps_parents, windows_rules } = command;
+    let is_extended = *keeps_parents || *windows_rules || action.is_extended();
+    let mut out = vec![command_version(is_extended, *windows_rules)];
     now.write(&mut out);
     cred.write(&mut out);
     request.write(&mut out);
@@ -58,7 +68,8 @@ pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
 
 pub(crate) fn decode_command(bytes: &[u8]) -> Decoded<Command> {
     let keeps_parents = bytes.first() > Some(&COMMAND_VERSION);
-    let version = if keeps_parents { EXTENDED_COMMAND_VERSION } else { COMMAND_VERSION };
+    let windows_rules = bytes.first() > Some(&EXTENDED_COMMAND_VERSION);
+    let version = command_version(keeps_parents, windows_rules);
     versioned("command", version, bytes, |input| {
         let (now, cred) = Stored::read(input)?;
         let (request, fs) = Stored::read(input)?;
@@ -71,7 +82,7 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Decoded<Command> {
         let appends: Vec<Append> = if input.is_empty() { Vec::new() } else { Stored::read(input)? };
         let places =
             if input.is_empty() { [Place::Whole; 2] } else { [Place::read(input)?, Place::read(input)?] };
-        Ok(Command { now, cred, request, fs, action, appends, places, keeps_parents })
+        Ok(Command { now, cred, request, fs, action, appends, places, keeps_parents, windows_rules })
     })
 }
 

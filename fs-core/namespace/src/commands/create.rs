@@ -4,7 +4,6 @@ use crate::command::{Create, Exists, NodeSpec};
 use crate::commands::setattr;
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::{DirChange, Reply};
-use crate::permissions;
 use crate::records::{Body, Directory, Entry, File, Inode};
 use crate::split::Place;
 use types::limits::SYMLINK_BYTES_MAX;
@@ -49,7 +48,7 @@ pub(crate) fn create_numbered(
     if let Body::File(file) = &mut inode.body {
         file.verifier = create.verifier;
     }
-    permissions::inherit(&dir, &mut inode, create.set.mode_before_umask.unwrap_or(mode));
+    work.inherit_from(&dir, &mut inode, create.set.mode_before_umask.unwrap_or(mode));
     work.enter(&mut inode, create.dir);
     first_attributes(work, &mut inode, &create.set)?;
     let change = work.add_entry(holder, &mut dir, Entry { name: create.name, ino, kind })?;
@@ -139,6 +138,5 @@ fn first_attributes(work: &Work<'_>, inode: &mut Inode, set: &SetAttr) -> Step<(
     let set = SetAttr { mode, ..set.clone() };
     setattr::check(&work.cred, inode, &set, false)?;
     inode.size = set.size.unwrap_or(inode.size);
-    setattr::assign(&work.cred, inode, &set, work.now);
-    Ok(())
+    setattr::apply(work, inode, &set)
 }

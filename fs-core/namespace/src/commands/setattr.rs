@@ -9,7 +9,7 @@ use crate::permissions::{self, acl_gives, may_write_acl};
 use crate::records::{Inode, Intent};
 use types::limits::FILE_BYTES_MAX;
 use types::{
-    AccessMask, ByteRange, Cred, FileKind, Flags, FsError, InodeId, Mode, SetAttr, SetTime, Time, right,
+    AccessMask, Acl, ByteRange, Cred, FileKind, Flags, FsError, InodeId, Mode, SetAttr, SetTime, Time, right,
 };
 
 /// Applies all of `set` or nothing.
@@ -53,7 +53,7 @@ pub(crate) fn setattr(
         if set.size.is_some() || set.uid.is_some() || set.gid.is_some() {
             work.forget_capability(ino, &mut inode)?;
         }
-        assign(&work.cred, &mut inode, set, work.now);
+        apply(work, &mut inode, set)?;
         inode.touch(work.now);
         work.tell_parts(ino, &mut inode, set.mtime.is_some())?;
         if set.size.is_some() {
@@ -137,9 +137,25 @@ pub(crate) fn check(cred: &Cred, inode: &Inode, set: &SetAttr, may_write: bool) 
     permissions::check(cred, inode, set)
 }
 
+/// Like [`assign`], with the rules of the command's version. Only the superuser changes a system ACL.
+pub(crate) fn apply(work: &Work<'_>, inode: &mut Inode, set: &SetAttr) -> Step<()> {
+    if !work.windows_rules && set.new_acl().is_some_and(Acl::is_extended) {
+        return Err(FsError::Invalid.into());
+    }
+    let (mode, acl) = (inode.mode, inode.extension.acl.clone());
+    assign(&work.cred, inode, set, work.now);
+    if work.windows_rules && set.acl.is_some() {
+        let given = set.new_acl().and_then(Acl::sacl).filter(|_| work.cred.uid == 0);
+        inode.extension.acl = access::with_sacl(set.new_acl(), given.or_else(|| acl?.sacl()));
+    } else if work.windows_rules && set.mode.is_some() && (mode.0 ^ inode.mode.0) & 0o777 != 0 {
+        inode.extension.acl = access::with_mode_entry(&inode.object());
+    }
+    Ok(())
+}
+
 /// Makes the changes of `set` that [`check`] has allowed, and what follows from them; the size itself is
 /// the caller's.
-pub(crate) fn assign(cred: &Cred, inode: &mut Inode, set: &SetAttr, now: Time) {
+fn assign(cred: &Cred, inode: &mut Inode, set: &SetAttr, now: Time) {
     if set.size.is_some() {
         inode.mode = access::kill_privileges(cred, inode.kind, inode.mode, inode.gid, false);
         inode.mtime = now;

@@ -3,7 +3,6 @@
 use crate::inodes::{Step, Work, allow};
 use crate::keys;
 use crate::outcome::{DirChange, Reply};
-use crate::permissions;
 use crate::records::{Body, File, Inode, Orphan};
 use bytes::Bytes;
 use types::{AccessMask, FileKind, InodeId, Mode};
@@ -30,11 +29,7 @@ impl Work<'_> {
         let body = Body::File(File { inline: Some(content), ..File::default() });
         let mut inode = self.new_inode(FileKind::File, mode, (self.cred.uid, gid), body);
         // There is no umask here: a file that is not private takes what the directory's ACL gives.
-        permissions::inherit(
-            dir,
-            &mut inode,
-            Mode(if mode.0 & 0o077 == 0 { mode.0 } else { mode.0 | 0o666 }),
-        );
+        self.inherit_from(dir, &mut inode, Mode(if mode.0 & 0o077 == 0 { mode.0 } else { mode.0 | 0o666 }));
         inode
     }
 }

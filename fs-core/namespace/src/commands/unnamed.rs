@@ -3,7 +3,6 @@
 use crate::inodes::{Step, Work, allow};
 use crate::keys;
 use crate::outcome::{DirChange, Reply};
-use crate::permissions;
 use crate::records::{Body, File, Inode, Record};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,7 +31,7 @@ pub(crate) fn create(work: &mut Work<'_>, near: InodeId, modes: (Mode, Mode), ui
     let ino = work.new_inode_id(near.slot())?;
     let body = Body::File(File { inline: Some(Bytes::new()), ..File::default() });
     let mut inode = Inode { links: 0, ..work.new_inode(FileKind::File, mode, (uid, gid), body) };
-    permissions::inherit(&dir, &mut inode, modes.1);
+    work.inherit_from(&dir, &mut inode, modes.1);
     work.put_inode(ino, &inode);
     work.put(&keys::orphan(work.file(ino)), &Linkable { since: work.now });
     let attr = work.read().attr(ino, &inode)?;

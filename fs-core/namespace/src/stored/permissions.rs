@@ -10,6 +10,12 @@ use std::sync::Arc;
 use types::{Ace, Acl, AclChange, Attr, FlagChange, Flags, SetAttr, Sid, Who};
 
 impl Action {
+    /// Whether it sets an ACL that needs cluster version 7.
+    #[must_use]
+    pub fn has_extended_acl(&self) -> bool {
+        set_of(self).and_then(SetAttr::new_acl).is_some_and(Acl::is_extended)
+    }
+
     /// Whether it has fields or values that only a command of version 4 can carry.
     pub(crate) fn is_extended(&self) -> bool {
         set_of(self).is_some_and(SetAttr::is_extended)

@@ -147,3 +147,35 @@ fn the_bytes_of_format_3_are_frozen() {
     assert_eq!(hex::encode(root.encode()), format!("06{}020009010227{of_acl}", hex::encode(&old[1..])));
     assert!(Inode::decode(&[&[6], &old[1..], &[0, 0, 0, 1, 99, 0]].concat()).is_err());
 }
+
+#[test]
+fn only_the_superuser_changes_a_system_acl_whose_bytes_are_frozen() {
+    let logged = |uid: u32, action: Action| {
+        Command { cred: Cred::user(uid, uid), windows_rules: true, ..command(action) }.encode().unwrap()
+    };
+    let run = |map: &mut MemoryMap, uid: u32, action: Action| {
+        reply_of(&Namespace.apply(map, &logged(uid, action)).unwrap()).unwrap()
+    };
+    let entry = types::SystemAce { is_label: false, flags: 0x41, mask: 1, who: Who::User(7) };
+    let sacl = types::Sacl { control: 2, entries: vec![entry] };
+    let change = |sacl: &types::Sacl| {
+        let allow = Ace { flags: 1, ..Ace::allow(Who::User(5), right::ALL) };
+        set(InodeId::ROOT, acl([vec![allow], sacl.packed()].concat()))
+    };
+    let of_acl = "04 0101ff837c0305 00280202 00284102 0028010307 0000000000";
+    let expected = format!("07 0000 000000 00 01 0801 00000000000000 0000 00 00 0101{of_acl}00 00");
+    assert_eq!(hex::encode(logged(0, change(&sacl))), expected.replace(' ', ""));
+    assert_eq!(Namespace.required_version(&logged(0, change(&sacl))), Ok(7));
+
+    let mut map = filesystem();
+    let stored = |map: &MemoryMap, ino: InodeId| inode(map, ino).extension.acl.unwrap().sacl();
+    assert_eq!(run_as(&mut map, 0, change(&sacl)), Err(FsError::Invalid.into()));
+    run(&mut map, 0, change(&sacl)).unwrap();
+    run(&mut map, 5, change(&types::Sacl::default())).unwrap();
+    assert_eq!(stored(&map, InodeId::ROOT), Some(sacl));
+    let file = made(run(&mut map, 5, create(name("f"), NodeSpec::File)));
+    run(&mut map, 0, set(file, acl(Vec::new()))).unwrap();
+    assert_eq!(stored(&map, file).unwrap().entries[0].flags, 0x40);
+    run(&mut map, 0, change(&types::Sacl::default())).unwrap();
+    assert_eq!(stored(&map, InodeId::ROOT), None);
+}
