@@ -63,7 +63,7 @@ pub(crate) struct Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         let is_news = |record: &&Record| {
-            self.event.effect != Effect::None || matches!(record.outcome, Outcome::Refused(_))
+            self.event.effect != Effect::None || !matches!(record.outcome, Outcome::Unknown(_))
         };
         if let Some(record) = self.record.as_ref().filter(is_news) {
             self.log.record(&self.filesystem, record);
@@ -140,7 +140,14 @@ impl Audit<'_> {
             }
         }
         let error = reply.err();
-        let Some(outcome) = outcome(event, record.origin.protocol, error) else { return };
+        let mut outcome = outcome(event, record.origin.protocol, error);
+        if let (None, 1.., Some(file), Some(cred)) = (error, event.reads, record.file, &record.cred)
+            && let Ok(inode) = self.core.inode(file).await
+            && access::is_audited(cred, &inode.object(), event.reads)
+        {
+            (outcome, event.is_repeated) = (Some(Outcome::Done), true);
+        }
+        let Some(outcome) = outcome else { return };
         let uid = record.cred.as_ref().map_or(0, |cred| cred.uid);
         if let Subject::File(file) = event.subject {
             // NFSv3 repeats this for the owner, who may read and write whatever the mode says.

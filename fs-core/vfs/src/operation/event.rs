@@ -50,6 +50,8 @@ pub struct Event {
     pub details: Option<String>,
     /// What it does if it succeeds.
     pub effect: Effect,
+    /// The rights to read that it uses. An audit entry for one of them has its success recorded.
+    pub reads: u32,
     /// Clients send many of these for one change.
     pub is_repeated: bool,
     /// It accesses data without an open.
@@ -74,6 +76,7 @@ impl Event {
             target,
             details,
             effect,
+            reads: 0,
             is_repeated,
             is_stateless,
             is_opening,
@@ -87,6 +90,10 @@ impl Event {
 
     pub(crate) fn to(self, target: Subject) -> Event {
         Event { target: Some(target), ..self }
+    }
+
+    pub(crate) fn reading(self, reads: u32) -> Event {
+        Event { reads, ..self }
     }
 
     pub(crate) fn opening(self) -> Event {

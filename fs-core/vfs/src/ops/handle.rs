@@ -185,7 +185,8 @@ impl OpenHandle {
                 Some(Event::change(operation, Subject::Entry(entry.dir, entry.name)))
             }
             HandleTarget::Existing { entry, .. } => {
-                entry.map(|entry| Event::read("open", Subject::Entry(entry.dir, entry.name)))
+                let reads = if self.handle.mode.access.read { types::right::READ_DATA } else { 0 };
+                entry.map(|entry| Event::read("open", Subject::Entry(entry.dir, entry.name)).reading(reads))
             }
             HandleTarget::Reclaim { .. } | HandleTarget::Resume { .. } => None,
         }

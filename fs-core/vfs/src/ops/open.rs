@@ -166,6 +166,7 @@ impl Open {
 
     fn into_event(self) -> Event {
         let (truncates, creates) = (self.size().is_some(), self.create.is_some());
+        let reads = if self.access.read { types::right::READ_DATA } else { 0 };
         let subject = match self.target {
             OpenTarget::File(file) => Subject::File(file),
             OpenTarget::Entry { dir, name } => Subject::Entry(dir, name),
@@ -173,7 +174,7 @@ impl Open {
         match (truncates, creates) {
             (true, _) => Event::change("truncate", subject),
             (false, true) => Event { effect: Effect::MayCreate, ..Event::change("create", subject) },
-            (false, false) => Event::read("open", subject),
+            (false, false) => Event::read("open", subject).reading(reads),
         }
     }
 }

@@ -36,7 +36,7 @@ operation! {
     route: Route::File(it.file),
     effects: Effects::NONE,
     holders: Holders::None,
-    event: Some(Event::read("read", Subject::File(it.file)).io(it.open.is_none())),
+    event: Some(Event::read("read", Subject::File(it.file)).reading(types::right::READ_DATA).io(it.open.is_none())),
     heads_only: false,
     token: TokenRule::Any(Names::open_file(&mut it.file, &mut it.open)),
 }

@@ -54,7 +54,7 @@ operation! {
     route: Route::File(it.dir),
     effects: Effects::NONE,
     holders: Holders::None,
-    event: Some(Event::read("list", Subject::File(it.dir))),
+    event: Some(Event::read("list", Subject::File(it.dir)).reading(types::right::READ_DATA)),
     heads_only: false,
     token: TokenRule::Any(Names::dir(&mut it.dir)),
 }

@@ -86,7 +86,7 @@ operation! {
     route: Route::File(it.file),
     effects: Effects::NONE,
     holders: Holders::None,
-    event: Some(Event::read("getxattr", Subject::File(it.file)).with(it.name)),
+    event: Some(Event::read("getxattr", Subject::File(it.file)).reading(types::right::READ_XATTRS).with(it.name)),
     heads_only: false,
     token: TokenRule::Any(Names::file(&mut it.file)),
 }
