@@ -7,7 +7,8 @@ use crate::object::{LOOKS, is_object};
 use crate::records::{ObjectRecord, decode, encode, name, of_object};
 use crate::walk::{Found, Walk};
 use s3s::{S3ErrorCode, S3Result};
-use types::{Attr, FileId, FileKind, FsError, Name};
+use types::{Attr, Cred, FileId, FileKind, FsError, Mode, Name};
+use vfs::{Ctx, LookupParent};
 
 /// The last directory of a path below `top`. Makes the missing ones, and marks them as made for keys.
 pub(crate) async fn make_dirs(files: &Files, top: FileId, names: &[Name]) -> S3Result<FileId> {
@@ -42,7 +43,8 @@ pub(crate) async fn make_dirs(files: &Files, top: FileId, names: &[Name]) -> S3R
 }
 
 /// After a delete, removes the empty directories at the end of a path that were made for keys. A directory that another
-/// protocol has made stays, and is marked so that it does not turn up as a new key.
+/// protocol has made stays, and is marked so that it does not turn up as a new key. So does one whose permissions would
+/// be lost.
 pub(crate) async fn prune_made(files: &Files, top: FileId, names: &[Name]) -> S3Result<()> {
     let mut way = vec![top];
     for name in names {
@@ -60,12 +62,29 @@ pub(crate) async fn prune_made(files: &Files, top: FileId, names: &[Name]) -> S3
             break;
         };
         if decode(&record.value) != Some(ObjectRecord::made())
+            || (kept.attr.acl.is_none() && DIR_MODE.0 & !kept.attr.mode.0 != 0)
+            || has_own_acl(files, &kept.attr).await
             || files.rmdir(way[at - 1], &names[at - 1]).await.is_err()
         {
             break;
         }
     }
     Ok(())
+}
+
+/// Whether a directory has another ACL than it would inherit if it were made again. True if that is not known.
+async fn has_own_acl(files: &Files, dir: &Attr) -> bool {
+    if dir.acl.is_none() {
+        return false;
+    }
+    let root = Ctx::new(Cred::root());
+    let parent = match files.vfs.lookup_parent(&root, LookupParent { dir: dir.file }).await {
+        Ok(parent) => parent.attr,
+        Err(error) => return error != FsError::Stale,
+    };
+    let new = access::Object { acl: None, mode: DIR_MODE, ..access::Object::from(dir) };
+    let inherited = parent.acl.and_then(|acl| access::inherit_permissions(&acl, &new, Mode(0o777)));
+    inherited.is_none_or(|it| it.acl != dir.acl || (it.mode.0 ^ dir.mode.0) & 0o777 != 0)
 }
 
 fn is_key(found: &Found) -> bool {
@@ -91,13 +110,18 @@ pub(crate) async fn holds_key(files: &Files, dir: &Attr) -> S3Result<bool> {
 }
 
 /// Removes the directory `dir`, which is `name` in `parent`, if it is no key and holds only directories that are none.
-pub(crate) async fn remove_keyless(
-    files: &Files,
-    parent: FileId,
-    name: &Name,
-    dir: FileId,
-) -> S3Result<bool> {
-    if files.object_of(dir).await?.is_some() || !remove_keyless_below(files, dir).await? {
+/// A directory with its own ACL prevents that.
+pub(crate) async fn remove_keyless(files: &Files, parent: FileId, name: &Name, dir: &Attr) -> S3Result<bool> {
+    if files.object_of(dir.file).await?.is_some() || has_own_acl(files, dir).await {
+        return Ok(false);
+    }
+    let mut walk = Walk::new(files.clone(), dir.file, None, b"", 100);
+    while let Some(found) = walk.next().await? {
+        if !found.is_directory() || has_own_acl(files, &found.entry.attr).await {
+            return Ok(false);
+        }
+    }
+    if !remove_keyless_below(files, dir.file).await? {
         return Ok(false);
     }
     remove_if_empty(files, parent, name).await

@@ -12,7 +12,7 @@ use crate::files::{FILE_MODE, Files, Held};
 use crate::head::Head;
 use crate::object::Object;
 use s3s::S3Result;
-use types::{AclChange, Attr, Cred, FileId, FileKind, Flags, FsError, Mode, SetAttr, right};
+use types::{Acl, AclChange, Attr, Cred, FileId, FileKind, Flags, FsError, Mode, SetAttr, right};
 use vfs::{FsResult, GetAttr, PutSource, SetAttrOf};
 
 /// A file that is ready to get its name.
@@ -32,8 +32,16 @@ async fn attributes(files: &Files, file: FileId) -> FsResult<Attr> {
 fn inherited(dir: &Attr, (uid, gid): (u32, u32), mode: Mode) -> AclChange {
     let file = access::Object { uid, gid, mode, kind: FileKind::File, flags: Flags(0), acl: None };
     let asked = if mode.0 & 0o077 == 0 { mode } else { Mode(0o666) };
-    let inherited = dir.acl.as_ref().and_then(|acl| access::inherit_acl(acl, &file, asked));
+    let inherited = dir.acl.as_ref().and_then(|acl| access::inherit_permissions(acl, &file, asked));
     inherited.unwrap_or(AclChange { acl: None, mode })
+}
+
+/// Before cluster version 7, a file without execute bits cannot keep the right to execute it.
+fn without_execute(set: &SetAttr) -> Option<SetAttr> {
+    let mut acl = set.new_acl().filter(|acl| acl.control & Acl::NO_EXECUTE_BITS != 0)?.clone();
+    acl.control &= !Acl::NO_EXECUTE_BITS;
+    acl.entries.iter_mut().filter(|ace| ace.allow).for_each(|ace| ace.mask &= !right::EXECUTE);
+    Some(SetAttr { acl: Some(AclChange { acl: Some(acl.into()), mode: set.mode? }), ..set.clone() })
 }
 
 fn is_write_protected(user: &Cred, old: &Attr) -> bool {
@@ -103,10 +111,13 @@ impl Head {
                 project,
                 ..SetAttr::default()
             };
-            root.vfs
-                .setattr(&root.ctx, SetAttrOf { file, open: None, set, if_ctime: None })
-                .await
-                .map_err(from_staged)?;
+            let change = |set| SetAttrOf { file, open: None, set, if_ctime: None };
+            let older = without_execute(&set);
+            match (root.vfs.setattr(&root.ctx, change(set)).await, older) {
+                (Err(FsError::NotSupported), Some(older)) => root.vfs.setattr(&root.ctx, change(older)).await,
+                (result, _) => result,
+            }
+            .map_err(from_staged)?;
         }
         let needs_root = uid != user.uid && user.uid != 0;
         Ok(Some(Prepared { source: PutSource::Staged(file), needs_root, _staged: staged }))

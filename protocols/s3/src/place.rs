@@ -82,7 +82,7 @@ impl Head {
             self.guard_way(bucket, &path.dirs, retention).await?;
             let there = match files.find(dir, file).await? {
                 Some(attr) if attr.kind == FileKind::Directory => {
-                    if !remove_keyless(files, dir, file, attr.file).await? {
+                    if !remove_keyless(files, dir, file, &attr).await? {
                         return Err(name_conflict());
                     }
                     continue;
@@ -288,9 +288,7 @@ impl Head {
         }
         let Some(name) = &path.file else { return Ok(()) };
         let is_free = match files.find(dir, name).await? {
-            Some(attr) if attr.kind == FileKind::Directory => {
-                remove_keyless(files, dir, name, attr.file).await?
-            }
+            Some(attr) if attr.kind == FileKind::Directory => remove_keyless(files, dir, name, &attr).await?,
             Some(_) => false,
             None => true,
         };
