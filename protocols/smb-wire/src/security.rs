@@ -10,8 +10,10 @@ pub mod part {
     pub const GROUP: u32 = 0x2;
     pub const DACL: u32 = 0x4;
     pub const SACL: u32 = 0x8;
-    /// Integrity labels, resource attributes and central access policies, which are entries of the SACL.
-    pub const IN_SACL: u32 = 0x70;
+    pub const LABEL: u32 = 0x10;
+    /// Resource attributes and central access policies, which are entries of the SACL.
+    pub const POLICIES: u32 = 0x60;
+    /// Stands for all parts.
     pub const BACKUP: u32 = 0x1_0000;
 }
 
@@ -19,9 +21,12 @@ pub mod control {
     pub const DACL_PRESENT: u16 = 0x4;
     pub const DACL_DEFAULTED: u16 = 0x8;
     pub const SACL_PRESENT: u16 = 0x10;
+    pub const SACL_DEFAULTED: u16 = 0x20;
     pub const DACL_AUTO_INHERIT_REQ: u16 = 0x100;
     pub const DACL_AUTO_INHERITED: u16 = 0x400;
+    pub const SACL_AUTO_INHERITED: u16 = 0x800;
     pub const DACL_PROTECTED: u16 = 0x1000;
+    pub const SACL_PROTECTED: u16 = 0x2000;
     pub const SELF_RELATIVE: u16 = 0x8000;
 }
 
@@ -30,6 +35,20 @@ const ACL_HEADER_BYTES: usize = 8;
 const ACE_HEADER_BYTES: usize = 8;
 const ACCESS_ALLOWED: u8 = 0;
 const ACCESS_DENIED: u8 = 1;
+const SYSTEM_AUDIT: u8 = 2;
+const MANDATORY_LABEL: u8 = 0x11;
+
+/// The type, flags, mask and SID of an entry.
+type RawAce = (u8, u8, u32, Sid);
+
+/// An audit entry or an integrity label.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SystemAce {
+    pub is_label: bool,
+    pub flags: u8,
+    pub mask: u32,
+    pub sid: Sid,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ace {
@@ -47,12 +66,13 @@ pub struct Descriptor {
     pub group: Option<Sid>,
     /// With `DACL_PRESENT`, `None` is the NULL DACL, which allows everything.
     pub dacl: Option<Vec<Ace>>,
-    /// Whether a decoded descriptor has a SACL with entries.
-    pub has_sacl: bool,
+    pub sacl: Option<Vec<SystemAce>>,
+    /// Whether a decoded SACL has entries of other types, which `sacl` leaves out.
+    pub has_policies: bool,
 }
 
 impl Descriptor {
-    /// Object and conditional entries are refused with `NOT_SUPPORTED`.
+    /// Object and conditional entries of the DACL are refused with `NOT_SUPPORTED`.
     pub fn decode(bytes: &[u8]) -> SmbResult<Descriptor> {
         let whole = Fields(bytes);
         let (_header, control) = (whole.array::<HEADER_BYTES>(0)?, whole.u16(2)?);
@@ -65,23 +85,46 @@ impl Descriptor {
             offset => whole.rest(offset).map(Some),
         };
         let list = |at: usize, present: u16| if control & present == 0 { Ok(None) } else { part(at) };
-        let sacl_entries = list(12, control::SACL_PRESENT)?.map(|sacl| Fields(sacl).u16(4)).transpose()?;
+        let sacl = list(12, control::SACL_PRESENT)?
+            .map(|it| entries(it, [SYSTEM_AUDIT, MANDATORY_LABEL]))
+            .transpose()?;
+        let dacl = list(16, control::DACL_PRESENT)?
+            .map(|it| entries(it, [ACCESS_ALLOWED, ACCESS_DENIED]))
+            .transpose()?;
+        if matches!(dacl, Some((_, true))) {
+            return Err(Status::NOT_SUPPORTED);
+        }
+        let ace = |(kind, flags, mask, sid): RawAce| Ace { allow: kind == ACCESS_ALLOWED, flags, mask, sid };
+        let system = |(kind, flags, mask, sid): RawAce| SystemAce {
+            is_label: kind == MANDATORY_LABEL,
+            flags,
+            mask,
+            sid,
+        };
         Ok(Descriptor {
             control: control & !control::SELF_RELATIVE,
             owner: part(4)?.map(sid).transpose()?,
             group: part(8)?.map(sid).transpose()?,
-            dacl: list(16, control::DACL_PRESENT)?.map(entries).transpose()?,
-            has_sacl: sacl_entries.is_some_and(|count| count > 0),
+            dacl: dacl.map(|(list, _)| list.into_iter().map(ace).collect()),
+            has_policies: matches!(sacl, Some((_, true))),
+            sacl: sacl.map(|(list, _)| list.into_iter().map(system).collect()),
         })
     }
 
-    /// Fails if the DACL is larger than the 64 KiB that its header can state.
+    /// Fails if an ACL is larger than the 64 KiB that its header can state.
     pub fn encode(&self) -> SmbResult<Vec<u8>> {
         let (owner, group) = (self.owner.as_ref().map(sid_bytes), self.group.as_ref().map(sid_bytes));
-        let dacl = self.dacl.as_deref().map(acl_bytes).transpose()?;
+        let ace = |it: &Ace| {
+            (if it.allow { ACCESS_ALLOWED } else { ACCESS_DENIED }, it.flags, it.mask, it.sid.clone())
+        };
+        let system = |it: &SystemAce| {
+            (if it.is_label { MANDATORY_LABEL } else { SYSTEM_AUDIT }, it.flags, it.mask, it.sid.clone())
+        };
+        let dacl = self.dacl.as_deref().map(|list| acl_bytes(list, ace)).transpose()?;
+        let sacl = self.sacl.as_deref().map(|list| acl_bytes(list, system)).transpose()?;
         let mut out = Writer::new().u8(1).u8(0).u16(self.control | control::SELF_RELATIVE);
         let mut body = Vec::new();
-        for part in [owner, group, None, dacl] {
+        for part in [owner, group, sacl, dacl] {
             out = out.size32(if part.is_some() { HEADER_BYTES + body.len() } else { 0 });
             body.extend(part.unwrap_or_default());
         }
@@ -93,7 +136,8 @@ fn sid(mut bytes: &[u8]) -> SmbResult<Sid> {
     Sid::read(&mut bytes).ok_or(Status::INVALID_SID)
 }
 
-fn entries(bytes: &[u8]) -> SmbResult<Vec<Ace>> {
+/// The entries of the `known` types, and whether there are others.
+fn entries(bytes: &[u8], known: [u8; 2]) -> SmbResult<(Vec<RawAce>, bool)> {
     let acl = Fields(Fields(bytes).slice(0, Fields(bytes).size16(2)?)?);
     if !(2..=4).contains(&acl.u8(0)?) {
         return Err(Status::INVALID_ACL);
@@ -101,20 +145,14 @@ fn entries(bytes: &[u8]) -> SmbResult<Vec<Ace>> {
     let (mut entries, mut at) = (Vec::new(), ACL_HEADER_BYTES);
     for _ in 0..acl.u16(4)? {
         let ace = Fields(acl.slice(at, acl.size16(at + 2)?)?);
-        let allow = match ace.u8(0)? {
-            ACCESS_ALLOWED => true,
-            ACCESS_DENIED => false,
-            _ => return Err(Status::NOT_SUPPORTED),
-        };
-        entries.push(Ace {
-            allow,
-            flags: ace.u8(1)?,
-            mask: ace.u32(4)?,
-            sid: sid(ace.rest(ACE_HEADER_BYTES)?)?,
-        });
+        let (kind, flags, mask) = (ace.u8(0)?, ace.u8(1)?, ace.u32(4)?);
+        if known.contains(&kind) {
+            entries.push((kind, flags, mask, sid(ace.rest(ACE_HEADER_BYTES)?)?));
+        }
         at += ace.0.len();
     }
-    Ok(entries)
+    let has_others = entries.len() < acl.size16(4)?;
+    Ok((entries, has_others))
 }
 
 fn sid_bytes(sid: &Sid) -> Vec<u8> {
@@ -123,10 +161,10 @@ fn sid_bytes(sid: &Sid) -> Vec<u8> {
     bytes
 }
 
-fn acl_bytes(entries: &[Ace]) -> SmbResult<Vec<u8>> {
-    let body = entries.iter().fold(Writer::new(), |out, ace| {
-        let (kind, sid) = (if ace.allow { ACCESS_ALLOWED } else { ACCESS_DENIED }, sid_bytes(&ace.sid));
-        out.u8(kind).u8(ace.flags).size16(ACE_HEADER_BYTES + sid.len()).u32(ace.mask).bytes(&sid)
+fn acl_bytes<T>(entries: &[T], raw: impl Fn(&T) -> RawAce) -> SmbResult<Vec<u8>> {
+    let body = entries.iter().map(raw).fold(Writer::new(), |out, (kind, flags, mask, sid)| {
+        let sid = sid_bytes(&sid);
+        out.u8(kind).u8(flags).size16(ACE_HEADER_BYTES + sid.len()).u32(mask).bytes(&sid)
     });
     let size = u16::try_from(ACL_HEADER_BYTES + body.0.len()).map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     Ok(Writer::new().u16(2).u16(size).size16(entries.len()).u16(0).bytes(&body.0).0)
@@ -145,7 +183,10 @@ mod tests {
     fn a_descriptor_survives_encoding_and_damage_is_refused_or_decoded() {
         let ace = |allow| Ace { allow, flags: 3, mask: 0x1f_01ff, sid: Sid::new(5, &[21, 1, 2, 3, 1000]) };
         let (owner, dacl) = (Some(Sid::new(1, &[0])), Some(vec![ace(false), ace(true)]));
-        let descriptor = Descriptor { control: control::DACL_PRESENT, owner, dacl, ..Descriptor::default() };
+        let system = |is_label| SystemAce { is_label, flags: 0xc3, mask: 1, sid: Sid::new(16, &[4096]) };
+        let (control, sacl) =
+            (control::DACL_PRESENT | control::SACL_PRESENT, Some(vec![system(false), system(true)]));
+        let descriptor = Descriptor { control, sacl, owner, dacl, ..Descriptor::default() };
         let bytes = descriptor.encode().unwrap();
         assert_eq!(Descriptor::decode(&bytes), Ok(descriptor));
         for at in 0..bytes.len() {

@@ -1,8 +1,11 @@
 //! Security descriptors as a view of the ACL (MS-SMB2 3.3.5.20.3, 3.3.5.21.3, 3.3.5.9).
 
+mod sacl;
+
 use crate::attrs::getattr;
 use crate::call::{Call, Reply};
 use crate::open::Open;
+use crate::privileges::{self, ADMINISTRATORS_GID, is_administrator};
 use crate::status::status;
 use access::Object;
 use identity::Mapper;
@@ -22,16 +25,31 @@ const CONTROL: [(u8, u16); 3] = [
     (Acl::DEFAULTED, control::DACL_DEFAULTED),
 ];
 
+fn administrators() -> Sid {
+    Sid::new(5, &[32, 544])
+}
+
+/// The principal of an entry for `sid`.
+fn principal(mapper: &Mapper, sid: &Sid) -> Who {
+    if *sid == administrators() { Who::Group(ADMINISTRATORS_GID) } else { mapper.who(sid) }
+}
+
+fn sid_of(mapper: &Mapper, who: &Who) -> Sid {
+    if *who == Who::Group(ADMINISTRATORS_GID) { administrators() } else { mapper.sid(who) }
+}
+
 /// The mapper that knows the directory's users and groups in an inode's descriptor and in a new one.
 async fn resolve(call: &Call<'_>, old: Option<&Object<'_>>, new: Option<&Descriptor>) -> SmbResult<Mapper> {
     let mut mapper = call.server.mapper.clone();
     if let Some(old) = old {
         let named = old.acl.iter().flat_map(|acl| &acl.entries).map(|ace| ace.who.clone());
+        let named = named.filter(|who| *who != Who::Group(ADMINISTRATORS_GID));
         let principals = named.chain([Who::User(old.uid), Who::Group(old.gid)]).collect();
         Box::pin(mapper.resolve_ids(principals)).await;
     }
     if let Some(new) = new {
         let named = new.dacl.iter().flatten().map(|ace| &ace.sid);
+        let named = named.chain(new.sacl.iter().flatten().map(|ace| &ace.sid));
         let sids = named.chain(&new.owner).chain(&new.group).cloned().collect();
         Box::pin(mapper.resolve_sids(sids)).await.map_err(|_| Status::NO_LOGON_SERVERS)?;
     }
@@ -55,16 +73,17 @@ fn describe(mapper: &Mapper, object: &Object<'_>, parts: u32) -> Descriptor {
         descriptor.control = set.fold(control::DACL_PRESENT, |all, (_, bit)| all | bit);
         descriptor.dacl = (flags & Acl::NULL == 0).then(|| dacl(mapper, object));
     }
+    sacl::describe(mapper, object, parts, &mut descriptor);
     descriptor
 }
 
 /// `OWNER@` and `GROUP@` become the actual owner and group where they apply, and the creator where inherited.
 fn dacl(mapper: &Mapper, object: &Object<'_>) -> Vec<security::Ace> {
     let mut dacl = Vec::new();
-    for ace in access::entries(object) {
+    for ace in access::windows_entries(object) {
         let Ace { allow, flags, mask, .. } = ace;
         let mut add =
-            |who: &Who, flags| dacl.push(security::Ace { allow, flags, mask, sid: mapper.sid(who) });
+            |who: &Who, flags| dacl.push(security::Ace { allow, flags, mask, sid: sid_of(mapper, who) });
         let actual = match ace.who {
             Who::Owner => Who::User(object.uid),
             Who::OwningGroup => Who::Group(object.gid),
@@ -85,7 +104,7 @@ fn dacl(mapper: &Mapper, object: &Object<'_>) -> Vec<security::Ace> {
 
 fn entry(mapper: &Mapper, wire: &security::Ace) -> Ace {
     let (flags, mask) = (wire.flags & Ace::FLAGS, expand_generic(wire.mask));
-    let ace = Ace { allow: wire.allow, flags, mask, who: mapper.who(&wire.sid) };
+    let ace = Ace { allow: wire.allow, flags, mask, who: principal(mapper, &wire.sid) };
     // CREATOR OWNER and CREATOR GROUP match nobody until they are inherited.
     match [Who::Owner, Who::OwningGroup].into_iter().find(|who| mapper.sid(who) == wire.sid) {
         Some(who) if ace.is_inheritable() => Ace { flags: flags | Ace::INHERIT_ONLY, who, ..ace },
@@ -110,17 +129,13 @@ fn set_dacl(mapper: &Mapper, object: &Object<'_>, new: &Descriptor) -> Option<Ac
     if shown.dacl == new.dacl {
         return access::set_entries(object, access::entries(object), flags);
     }
-    let list: Vec<Ace> = dacl.iter().map(|wire| entry(mapper, wire)).collect();
+    let mut list: Vec<Ace> = dacl.iter().map(|wire| entry(mapper, wire)).collect();
     // The descriptor of a plain mode, copied from another file, becomes that mode.
-    let generalise = |ace: &Ace| match ace.who {
-        Who::User(uid) if uid == object.uid => Ace { who: Who::Owner, ..ace.clone() },
-        Who::Group(gid) if gid == object.gid => Ace { who: Who::OwningGroup, ..ace.clone() },
-        _ => ace.clone(),
-    };
-    let as_mode = access::set_entries(object, list.iter().map(generalise).collect(), flags);
-    let is_mode =
-        |change: &AclChange| change.acl.as_ref().is_none_or(|acl| acl.masked && acl.entries.is_empty());
-    as_mode.filter(is_mode).or_else(|| access::set_entries(object, list, flags))
+    match access::mode_shown_by(object, &list) {
+        Some(mode) => list = access::entries(&Object { mode, acl: None, ..*object }),
+        None => access::keep_creators_access(object, &mut list),
+    }
+    access::set_entries(object, list, flags)
 }
 
 /// The attributes that give an inode the `parts` of `new`. An owner or group that maps to no id is kept beside
@@ -139,10 +154,14 @@ fn change(
         SmbResult::Ok(sid.map(|sid| (mapper.who(&sid), sid)))
     };
     match asked(part::OWNER, &new.owner, Status::INVALID_OWNER)? {
-        Some((Who::User(uid), _)) if cred.uid != 0 && ![old.uid, cred.uid].contains(&uid) => {
+        Some((Who::User(uid), _)) if !is_administrator(cred) && ![old.uid, cred.uid].contains(&uid) => {
             return Err(Status::INVALID_OWNER);
         }
         Some((Who::User(uid), _)) => (object.uid, acl.foreign_owner) = (uid, None),
+        // The former owner must not keep the right to change the ACL.
+        Some((_, sid)) if sid == administrators() && privileges::is_member(cred) => {
+            (object.uid, acl.foreign_owner) = (0, Some(sid));
+        }
         Some((_, sid)) => acl.foreign_owner = Some(sid),
         None => {}
     }
@@ -157,24 +176,38 @@ fn change(
     if parts & part::DACL != 0 {
         set.acl = set_dacl(mapper, &Object { acl: Some(&acl), ..object }, new);
     }
-    if set.acl.is_none() && acl != before {
+    if set.acl.is_none() && (acl != before || (set.uid.is_some() && acl.foreign_owner.is_some())) {
         let is_plain = acl == Acl { masked: true, ..Acl::default() };
         set.acl = Some(AclChange { acl: (!is_plain).then(|| Arc::new(acl)), mode: old.mode });
     }
-    let fits = set.acl.as_ref().and_then(|change| change.acl.as_ref()).is_none_or(|acl| acl.fits());
+    let fits = set.new_acl().is_none_or(Acl::fits);
     if fits { Ok(set) } else { Err(Status::INSUFFICIENT_RESOURCES) }
+}
+
+/// The parts that the descriptor of a create context has.
+fn present_parts(new: &Descriptor) -> u32 {
+    let parts = [
+        (new.owner.is_some(), part::OWNER),
+        (new.group.is_some(), part::GROUP),
+        (new.control & control::DACL_PRESENT != 0, part::DACL),
+        (new.has_policies, part::SACL),
+    ];
+    let parts = parts.into_iter().filter(|(has, _)| *has).fold(0, |all, (_, part)| all | part);
+    new.sacl.iter().flatten().fold(parts, |all, ace| all | sacl::part_of(ace.is_label))
 }
 
 /// The attributes that the descriptor of a create context gives to a new inode.
 pub(crate) async fn first_attributes(call: &Call<'_>, bytes: &[u8], kind: FileKind) -> SmbResult<SetAttr> {
     let (new, cred) = (Descriptor::decode(bytes)?, &call.ctx.cred);
-    if new.has_sacl {
+    let mut parts = present_parts(&new);
+    if parts & part::SACL != 0 && !is_administrator(cred) {
         return Err(Status::PRIVILEGE_NOT_HELD);
     }
-    let has_dacl = new.control & control::DACL_PRESENT != 0;
-    let parts =
-        [(new.owner.is_some(), part::OWNER), (new.group.is_some(), part::GROUP), (has_dacl, part::DACL)];
-    let parts = parts.into_iter().filter(|(has, _)| *has).fold(0, |all, (_, part)| all | part);
+    // `finish_create` sets the others.
+    if privileges::is_member(cred) {
+        parts &= part::DACL;
+    }
+    let has_dacl = parts & part::DACL != 0;
     // The directory may decide the group.
     let object = Object { uid: cred.uid, gid: u32::MAX, mode: Mode(0), kind, flags: Flags(0), acl: None };
     let set = change(&resolve(call, None, Some(&new)).await?, cred, &object, &new, parts)?;
@@ -182,46 +215,79 @@ pub(crate) async fn first_attributes(call: &Call<'_>, bytes: &[u8], kind: FileKi
     Ok(SetAttr { acl, ..set })
 }
 
+/// Gives a new inode the parts of its create context's descriptor that need a privilege.
+pub(crate) async fn finish_create(call: &Call<'_>, open: &Open, bytes: &[u8]) -> SmbResult<()> {
+    let new = Descriptor::decode(bytes)?;
+    let left = if privileges::is_member(&call.ctx.cred) { u32::MAX } else { part::SACL | part::LABEL };
+    match present_parts(&new) & left {
+        0 => Ok(()),
+        parts => store(call, open, &new, parts).await,
+    }
+}
+
+/// The parts that a request names. Fails unless the open has the right that `needs` lists for each.
+fn permitted_parts(open: &Open, asked: u32, needs: &[(u32, u32)]) -> SmbResult<u32> {
+    let all = part::OWNER | part::GROUP | part::DACL | part::SACL | part::LABEL;
+    let parts = if asked & part::BACKUP == 0 { asked } else { all };
+    needs.iter().filter(|(some, _)| parts & some != 0).try_for_each(|(_, right)| open.require(*right))?;
+    Ok(parts)
+}
+
 pub(crate) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<Reply> {
-    if request.additional & (part::SACL | part::BACKUP) != 0 {
-        open.require(SYSTEM_SECURITY)?;
-    }
-    if request.additional != 0 {
-        open.require(right::READ_ACL)?;
-    }
+    let needs = [(part::SACL, SYSTEM_SECURITY), (!part::SACL, right::READ_ACL)];
+    let parts = permitted_parts(open, request.additional, &needs)?;
     let attr = getattr(call, open.file).await?;
     let object = Object::from(&attr);
-    let bytes = describe(&resolve(call, Some(&object), None).await?, &object, request.additional).encode()?;
+    let bytes = describe(&resolve(call, Some(&object), None).await?, &object, parts).encode()?;
     if bytes.len() > request.output_max {
         return Ok(Reply::with_status(Status::BUFFER_TOO_SMALL, security::too_small(bytes.len())));
     }
     Ok(Reply::ok(reply::query(&bytes)))
 }
 
-pub(crate) async fn set(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
-    let (new, parts) = (Descriptor::decode(&request.input)?, request.additional);
-    for (some, right) in [
-        (part::OWNER | part::GROUP, right::WRITE_OWNER),
-        (part::DACL, right::WRITE_ACL),
-        (part::SACL | part::BACKUP, SYSTEM_SECURITY),
-    ] {
-        if parts & some != 0 {
-            open.require(right)?;
-        }
-    }
-    if parts & part::IN_SACL != 0 && new.has_sacl {
-        return Err(Status::NOT_SUPPORTED);
-    }
+/// Gives the open's inode the `parts` of `new`.
+async fn store(call: &Call<'_>, open: &Open, new: &Descriptor, parts: u32) -> SmbResult<()> {
     let attr = getattr(call, open.file).await?;
     let object = Object::from(&attr);
-    let set = change(&resolve(call, Some(&object), Some(&new)).await?, &call.ctx.cred, &object, &new, parts)?;
+    let mapper = resolve(call, Some(&object), Some(new)).await?;
+    let mut set = change(&mapper, &call.ctx.cred, &object, new, parts)?;
+    let (mut system, mut ctx) = (sacl::change(&mapper, &object, new, parts)?, call.ctx.clone());
+    if is_administrator(&ctx.cred) {
+        ctx = privileges::superuser(&ctx);
+        if let Some(system) = system.take() {
+            set = sacl::add(set, &object, &system);
+        }
+    }
+    let mut now = attr.clone();
     if set != SetAttr::default() {
         let changed =
-            call.vfs.setattr(call.ctx, SetAttrOf { file: open.file, open: None, set, if_ctime: None });
-        changed
-            .await
-            .map_err(|error| if error == FsError::Invalid { Status::INVALID_ACL } else { status(error) })?;
+            call.vfs.setattr(&ctx, SetAttrOf { file: open.file, open: None, set, if_ctime: None }).await;
+        now = changed
+            .map_err(|error| if error == FsError::Invalid { Status::INVALID_ACL } else { status(error) })?
+            .attr;
     }
+    // The core takes a user's label only from the superuser.
+    let object = Object::from(&now);
+    if system.is_some()
+        && let Some(system) = sacl::change(&mapper, &object, new, parts)?
+    {
+        privileges::change_as_superuser(call, &now, sacl::add(SetAttr::default(), &object, &system)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn set(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
+    let new = Descriptor::decode(&request.input)?;
+    let needs = [
+        (part::OWNER | part::GROUP | part::LABEL, right::WRITE_OWNER),
+        (part::DACL, right::WRITE_ACL),
+        (part::SACL, SYSTEM_SECURITY),
+    ];
+    let parts = permitted_parts(open, request.additional, &needs)?;
+    if parts & part::SACL != 0 && (call.tree.disk()?.share.read_only || !is_administrator(&call.ctx.cred)) {
+        return Err(Status::ACCESS_DENIED);
+    }
+    store(call, open, &new, parts).await?;
     Ok(Reply::ok(reply::set_info()))
 }
 

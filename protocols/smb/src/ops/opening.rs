@@ -7,8 +7,8 @@ use crate::continuity::{Origin, Survival};
 use crate::durable::{self, CreateId, DEFAULT_TIMEOUT, Durables, TIMEOUT_MAX};
 use crate::leases::{Lease, oplock_caching};
 use crate::open::Open;
-use crate::persistent;
 use crate::status::handle_status;
+use crate::{persistent, privileges};
 use parking_lot::Mutex;
 use smb_wire::continuity::{Granted, LeaseContext, Wishes, level, set_oplock_level};
 use smb_wire::flags::{access, capability, header, option};
@@ -62,6 +62,7 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
     if let Some(wanted) = wishes.reconnect {
         return reconnect::reconnect(call, request, &wishes, wanted).await;
     }
+    privileges::check_desired_access(&call.ctx.cred, request)?;
     let mut _reservation = None;
     if let Some(durable) = wishes.durable_v2.filter(|durable| durable.create_guid != 0) {
         let id = (call.connection.client_guid(), durable.create_guid);
@@ -142,7 +143,7 @@ pub(super) async fn open_handle(
     let existing = if let HandleTarget::Existing { file, .. } = &target { Some(*file) } else { None };
     let ctx = Ctx { impatient: existing.is_some(), ..call.ctx.clone() };
     let Some(Opening { wishes, has_waited, progress }) = call.opening else {
-        return call.vfs.open_handle(&ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status);
+        return privileges::open_handle(call, &ctx, OpenHandle { handle, target, cache }).await;
     };
     let client = call.connection.client_guid();
     if let (Some(file), Some(instance), Some(_)) = (existing, wishes.app_instance, wishes.durable_v2) {
@@ -180,7 +181,7 @@ pub(super) async fn open_handle(
         order = Some(lease.order.clone().read_owned().await);
     }
     let opening = OpenHandle { handle: handle.clone(), target, cache };
-    let reply = call.vfs.open_handle(&ctx, opening).await.map_err(handle_status)?;
+    let reply = privileges::open_handle(call, &ctx, opening).await?;
     *progress.lock() =
         Progress { handle: Some(handle), lease: lease.zip(reply.cache), order, oplock_level: 0 };
     Ok(reply)

@@ -67,7 +67,7 @@ fn ntlm_messages() -> [Vec<u8>; 2] {
 pub(super) fn descriptor(input: &[u8]) {
     if let Ok(decoded) = Descriptor::decode(input) {
         let again = decoded.encode().and_then(|bytes| Descriptor::decode(&bytes));
-        assert_eq!(again, Ok(Descriptor { has_sacl: false, ..decoded }));
+        assert_eq!(again, Ok(Descriptor { has_policies: false, ..decoded }));
     }
 }
 
