@@ -105,6 +105,7 @@ pub mod option {
     pub const NON_DIRECTORY: u32 = 0x40;
     pub const DELETE_ON_CLOSE: u32 = 0x1000;
     pub const OPEN_BY_FILE_ID: u32 = 0x2000;
+    pub const BACKUP_INTENT: u32 = 0x4000;
     pub const RESERVE_OPFILTER: u32 = 0x10_0000;
     pub const OPEN_REPARSE_POINT: u32 = 0x20_0000;
     pub const RESERVED: u32 = 0xFF00_0000;

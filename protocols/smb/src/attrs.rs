@@ -43,7 +43,7 @@ pub(crate) fn file_info(attr: &Attr, root: FileId, name: Option<&Name>) -> FileI
 pub(crate) async fn maximal_access(call: &Call<'_>, attr: &Attr, parent: Option<FileId>) -> SmbResult<u32> {
     let (cred, object) = (&call.ctx.cred, Object::from(attr));
     // Whoever can look a name up sees its attributes.
-    let mut rights = ::access::rights(cred, &object) | access::READ_ATTRIBUTES | access::SYNCHRONIZE;
+    let mut rights = crate::privileges::rights(cred, &object) | access::READ_ATTRIBUTES | access::SYNCHRONIZE;
     if object.unmasked_acl().is_none() {
         // Windows programs need no execute bit, and ask for all rights when they mean to write a file.
         if rights & access::READ_DATA != 0 {

@@ -34,6 +34,7 @@ mod ops;
 mod pass_through;
 mod path;
 mod persistent;
+mod privileges;
 mod refused_writes;
 mod security;
 mod server;

@@ -85,7 +85,7 @@ async fn on_connection(scope: &Scope<'_>, head: &Header, request: &Request) -> S
     if cred == Err(Status::USER_SESSION_DELETED) {
         session.end(server).await;
     }
-    let cred = cred?;
+    let cred = crate::privileges::with_membership(&server.config, cred?).await;
     if session.is_expired() && !releases(request) {
         return Err(Status::NETWORK_SESSION_EXPIRED);
     }
@@ -114,6 +114,8 @@ async fn on_connection(scope: &Scope<'_>, head: &Header, request: &Request) -> S
     tree_connect::check_request(scope, session, &cred, &tree).await?;
     let ctx =
         &vfs::Ctx { origin: Some(crate::audit::origin(connection.peer, &session.user)), ..server.ctx(cred) };
+    let backup = crate::privileges::for_backup(ctx, &tree, request);
+    let ctx = backup.as_ref().unwrap_or(ctx);
     let call = &Call {
         server,
         vfs: &*server.vfs,
@@ -181,6 +183,9 @@ async fn on_handle(call: &Call<'_>, id: HandleId, request: &HandleRequest) -> Sm
             Box::pin(change_notify::change_notify(call, open, request)).await
         }
         HandleRequest::SetInfo(request) => {
+            if Box::pin(crate::privileges::clear_read_only(call, open.of_file(), request)).await? {
+                return Ok(Reply::ok(reply::set_info()));
+            }
             let reply = Box::pin(set_info::set_info(call, open, request)).await?;
             Box::pin(crate::persistent::record(call.server, open)).await.map(|()| reply)
         }

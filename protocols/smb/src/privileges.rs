@@ -27,7 +27,8 @@ pub(crate) const ADMINISTRATORS_GID: u32 = 4_294_966_544;
 pub(crate) async fn with_membership(config: &SmbConfig, mut cred: Cred) -> Cred {
     let gid = config.users.is_administrator(&cred).await.then_some(ADMINISTRATORS_GID);
     if gid.is_some() != is_member(&cred) {
-        cred.groups = cred.groups.iter().copied().filter(|gid| *gid != ADMINISTRATORS_GID).chain(gid).collect();
+        cred.groups =
+            cred.groups.iter().copied().filter(|gid| *gid != ADMINISTRATORS_GID).chain(gid).collect();
     }
     cred
 }
@@ -98,7 +99,9 @@ fn may_clear_read_only(attr: &Attr, maximal: u32) -> bool {
 /// Clears the read-only attribute of another user's file, if `request` asks for that and the caller may delete the
 /// file. Returns whether that completes the request.
 pub(crate) async fn clear_read_only(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<bool> {
-    let (info_type::FILE, Ok(FileChange::Basic(basic))) = (request.info_type, FileChange::decode(request.class, &request.input)) else {
+    let (info_type::FILE, Ok(FileChange::Basic(basic))) =
+        (request.info_type, FileChange::decode(request.class, &request.input))
+    else {
         return Ok(false);
     };
     let times = [basic.creation, basic.last_access, basic.last_write, basic.change];
@@ -117,7 +120,8 @@ pub(crate) async fn clear_read_only(call: &Call<'_>, open: &Open, request: &SetI
     {
         return Ok(false);
     }
-    let set = crate::dos::change(&call.ctx.cred, &attr, crate::dos::attributes(&attr, None) & !attribute::READONLY);
+    let set =
+        crate::dos::change(&call.ctx.cred, &attr, crate::dos::attributes(&attr, None) & !attribute::READONLY);
     change_as_superuser(call, &attr, set).await.map(|()| !may_set_all)
 }
 
@@ -141,7 +145,8 @@ async fn passable(call: &Call<'_>, dir: FileId, needed: u32) -> Option<Attr> {
     let (cred, object) = (&call.ctx.cred, Object::from(&attr));
     let is_allowed = (needed | right::EXECUTE) & !access::rights(cred, &object) == 0;
     // The list of snapshots has no ACL of its own.
-    let passes = dir.fs.listed().is_none() && (is_allowed || access::may_bypass_traverse(cred, &object, needed));
+    let passes =
+        dir.fs.listed().is_none() && (is_allowed || access::may_bypass_traverse(cred, &object, needed));
     passes.then_some(attr)
 }
 
@@ -155,7 +160,12 @@ pub(crate) async fn traversing(call: &Call<'_>, dir: FileId) -> Option<Ctx> {
 }
 
 /// The context in which to repeat a refused rename of `file` from the directory `from`, if any. Links get none.
-pub(crate) async fn naming(call: &Call<'_>, file: FileId, from: Option<FileId>, to: &EntryPath) -> Option<Ctx> {
+pub(crate) async fn naming(
+    call: &Call<'_>,
+    file: FileId,
+    from: Option<FileId>,
+    to: &EntryPath,
+) -> Option<Ctx> {
     let source = passable(call, from?, 0).await?;
     let moved = getattr(call, file).await.ok()?;
     let is_directory = moved.kind == FileKind::Directory;
@@ -174,7 +184,11 @@ pub(crate) async fn naming(call: &Call<'_>, file: FileId, from: Option<FileId>, 
 }
 
 /// Opens a handle in the core. An inode that is created with a privilege still belongs to the user.
-pub(crate) async fn open_handle(call: &Call<'_>, ctx: &Ctx, mut request: OpenHandle) -> SmbResult<OpenHandleReply> {
+pub(crate) async fn open_handle(
+    call: &Call<'_>,
+    ctx: &Ctx,
+    mut request: OpenHandle,
+) -> SmbResult<OpenHandleReply> {
     let (cred, mut privileged) = (&ctx.cred, None);
     if let HandleTarget::New { entry, directory, set, .. } = &mut request.target {
         if cred.uid == 0 && is_member(cred) {

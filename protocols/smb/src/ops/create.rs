@@ -113,8 +113,6 @@ fn validate(request: &Create) -> SmbResult<()> {
         || (has(option::DELETE_ON_CLOSE) && !may_delete)
     {
         Err(Status::ACCESS_DENIED)
-    } else if request.desired_access & access::SYSTEM_SECURITY != 0 {
-        Err(Status::PRIVILEGE_NOT_HELD)
     } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
         Err(refusal)
     } else {
@@ -133,10 +131,11 @@ pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
     if request.options & option::DELETE_ON_CLOSE != 0 {
         needed |= access::DELETE;
     }
-    if needed & !maximal != 0 {
+    // `privileges::check_desired_access` has decided on the right to audit entries.
+    if needed & !(maximal | access::SYSTEM_SECURITY) != 0 {
         return Err(Status::ACCESS_DENIED);
     }
-    Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { maximal })
+    Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { needed | maximal })
 }
 
 /// Fails with `RETRY` if other clients keep creating or removing the name.
@@ -246,7 +245,7 @@ async fn check_existing(
     let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
     // Clients ask to read a link in order to get its target.
     let no_data = if is_link { access::ANY_READ } else { 0 };
-    let access = grant(request, maximal | no_data)? & !no_data;
+    let access = grant(&crate::privileges::moderate(request, attr, maximal), maximal | no_data)? & !no_data;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
     }

@@ -19,6 +19,11 @@ pub(super) async fn finish(
     attr: &Attr,
 ) -> SmbResult<FileInfo> {
     let steps = async {
+        if let (CreateAction::Created, None, Some(bytes)) =
+            (action, &open.extra.base, &request.contexts.security)
+        {
+            Box::pin(crate::security::finish_create(call, open, bytes)).await?;
+        }
         if action != CreateAction::Opened && open.extra.base.is_none() {
             if action != CreateAction::Created {
                 stream::remove_all(call, open.file).await?;

@@ -102,7 +102,7 @@ async fn open_file(call: &Call<'_>, request: &Create, entry: Option<EntryPath>) 
     if maximal & access::ANY_WRITE != 0 && is_protected(call, &attr).await? {
         maximal &= !(access::ANY_WRITE | access::DELETE);
     }
-    let access = create::grant(request, maximal)?;
+    let access = create::grant(&crate::privileges::moderate(request, &attr, maximal), maximal)?;
     let has_data_access = access & (access::ANY_READ | access::ANY_WRITE | access::DELETE) != 0;
     let deny =
         Rights { delete: has_data_access && request.share_access & sharing::DELETE == 0, ..Rights::NONE };
@@ -160,7 +160,7 @@ async fn open_without_access(
     let mode = HandleMode { access: Rights::NONE, deny };
     let handle = Handle { id: call.server.next_id(), mode, delete_on_close: None };
     let cache = vfs::CacheRequest { intent: vfs::OpenIntent::Attributes, ..Default::default() };
-    call.vfs.open_handle(call.ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status)
+    crate::privileges::open_handle(call, call.ctx, OpenHandle { handle, target, cache }).await
 }
 
 async fn open_stream(
