@@ -22,10 +22,15 @@ use vfs::{Ctx, EntryPath, HandleTarget, OpenHandle, OpenHandleReply, SetAttrOf};
 
 /// The group id under which entries for `BUILTIN\Administrators` are stored.
 pub(crate) const ADMINISTRATORS_GID: u32 = 4_294_966_544;
+const NO_GROUP: u32 = 65_534;
 
 /// The user's credentials, with [`ADMINISTRATORS_GID`] among the groups if and only if the user is a member.
 pub(crate) async fn with_membership(config: &SmbConfig, mut cred: Cred) -> Cred {
     let gid = config.users.is_administrator(&cred).await.then_some(ADMINISTRATORS_GID);
+    // A share's forced group would move the primary group among the others.
+    if cred.gid == ADMINISTRATORS_GID {
+        cred.gid = NO_GROUP;
+    }
     if gid.is_some() != is_member(&cred) {
         cred.groups =
             cred.groups.iter().copied().filter(|gid| *gid != ADMINISTRATORS_GID).chain(gid).collect();
@@ -91,9 +96,13 @@ pub(crate) fn moderate<'a>(request: &'a Create, attr: &Attr, maximal: u32) -> Co
     }
 }
 
-/// Windows deletes a read-only file only after clearing the attribute, and POSIX lets the directory decide.
+/// Windows deletes a read-only file only after clearing the attribute, and POSIX lets the directory decide. A file
+/// with several names is excepted, as anybody could link it into a directory of their own.
 fn may_clear_read_only(attr: &Attr, maximal: u32) -> bool {
-    is_read_only(attr) && Object::from(attr).unmasked_acl().is_none() && maximal & right::DELETE != 0
+    is_read_only(attr)
+        && attr.links == 1
+        && Object::from(attr).unmasked_acl().is_none()
+        && maximal & right::DELETE != 0
 }
 
 /// Clears the read-only attribute of another user's file, if `request` asks for that and the caller may delete the
