@@ -32,7 +32,7 @@ pub(crate) async fn run(desk: &Desk<'_>) {
         desk.file(stored).await;
         refused("another letter", find(desk, other).await, FsError::NotFound);
     }
-    assert_eq!(must("in another case", find(desk, "KıR").await).0, name("kır").to_string());
+    assert_eq!(must("in another case", find(desk, "KıR").await).0, name::<types::Name>("kır").to_string());
 
     refused("in a file", find(&desk.at(lower), "x").await, FsError::NotDirectory);
     let private = desk.at(must("mkdir", desk.mkdir("private", 0o700).await).file);
