@@ -26,6 +26,21 @@ impl Heads {
         (!ip.is_unspecified() && !ip.is_loopback()).then(|| vec![ip.to_string()])
     }
 
+    /// Checks the directory's names that a share is to admit. Those that it has already are not looked up, so that
+    /// access can be taken away during an outage.
+    async fn check_admitted(&self, request: &admin::SetShare) -> Result<(), ControlError> {
+        let (mut users, mut groups) =
+            (request.users.clone().unwrap_or_default(), request.groups.clone().unwrap_or_default());
+        users.retain(|name| self.users.table.get(name).is_none());
+        groups.retain(|name| self.users.table.group(name).is_none());
+        self.shares.refresh();
+        if let Some(old) = self.shares.table.get(&request.name) {
+            users.retain(|name| !old.options.users.contains(name));
+            groups.retain(|name| !old.options.groups.contains(name));
+        }
+        self.users.directory.check_names(&users, &groups).await
+    }
+
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
     pub async fn delete_filesystem(
         &self,
@@ -292,6 +307,7 @@ impl HeadsHandler for Heads {
 
     async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
         self.users.refresh();
+        self.check_admitted(&request).await?;
         self.shares.set(&*self.files, &self.users.table, (self.cluster_version)(), request).await
     }
 

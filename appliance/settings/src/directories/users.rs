@@ -15,12 +15,12 @@ impl DirectoryStore {
         Ok(self.directory.domain().ok_or_else(not_joined)?.qualify(name))
     }
 
-    /// Fails if a name that includes the joined domain is none of its users or groups. Other names are not checked.
+    /// Fails if a name that includes the joined or a trusted domain is unknown there. Other names are not checked.
     #[env::boxed]
     pub async fn check_names(&self, users: &[String], groups: &[String]) -> Result<(), ControlError> {
         self.refresh();
         let Some(domain) = self.directory.domain() else { return Ok(()) };
-        let is_ours = |name: &str| domain.unqualify(name).is_some_and(|bare| bare != name);
+        let is_ours = |name: &str| name.contains(['@', '\\']) && domain.key_name(name).is_some();
         let missing = |what: String| {
             Err(ControlError::new(ErrorKind::NotFound, format!("the directory has no {what}")))
         };
