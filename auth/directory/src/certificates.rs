@@ -114,7 +114,8 @@ impl NamedCertificates {
         let (signed, signature): (&[u8], &[u8]) =
             (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
         self.named.iter().filter_map(|der| parse(der).ok()).any(|issuer| {
-            issuer.subject().as_raw() == certificate.issuer().as_raw()
+            (issuer.is_ca() || issuer.subject().as_raw() == issuer.issuer().as_raw())
+                && issuer.subject().as_raw() == certificate.issuer().as_raw()
                 && has_signed(&issuer, self.algorithms.all, signed, signature)
         })
     }

@@ -15,6 +15,7 @@ use time::{Duration, OffsetDateTime, PrimitiveDateTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+pub(crate) const FOREIGN_USER: &str = "the user is of another domain, which needs --transport tls";
 const PORT: u16 = 88;
 const REPLY_BYTES_MAX: u32 = 1 << 20;
 const VERSION: u32 = 5;
@@ -112,7 +113,7 @@ fn refusal(code: u32) -> Error {
         12 => "the domain's policy forbids this logon",
         14 => "the account has no AES key; set its password again",
         23 => "the password has expired or must be changed",
-        68 => "the user is of another domain",
+        68 => FOREIGN_USER,
         _ => return Error::Unreachable(format!("the KDC answers with Kerberos error {code}")),
     };
     Error::Credentials(why.to_owned())
@@ -359,6 +360,13 @@ impl Initiator {
         };
         Some((protection?, part.number(3).unwrap_or(0).into()))
     }
+}
+
+/// Reads `bytes` as each of the replies that are not authenticated.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    let mut kdc = Kdc::new(std::net::Ipv4Addr::LOCALHOST.into(), "corp.test");
+    let _ = (error_code(bytes), kdc.preauthenticate(bytes, "password", "salt"), crate::ping::decode(bytes));
 }
 
 #[cfg(test)]

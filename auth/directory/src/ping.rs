@@ -24,6 +24,7 @@ const LABELS_MAX: usize = 128;
 #[derive(Clone, Debug)]
 pub(crate) struct Controller {
     pub(crate) domain: String,
+    pub(crate) short_domain: String,
     pub(crate) host: String,
     pub(crate) is_writable: bool,
     /// Whether it serves the client's site.
@@ -55,11 +56,12 @@ fn name(message: &[u8], next: &mut usize) -> Option<String> {
 }
 
 /// Decodes a NETLOGON_SAM_LOGON_RESPONSE_EX (MS-ADTS 6.3.1.9).
-fn decode(message: &[u8]) -> Option<Controller> {
+pub(crate) fn decode(message: &[u8]) -> Option<Controller> {
     let (flags, mut at) = (u32::from_le_bytes(*message.get(4..)?.first_chunk()?), NAMES_OFFSET);
     let names: Vec<String> = (0..8).map(|_| name(message, &mut at)).collect::<Option<_>>()?;
-    let [_forest, domain, host, .., client_site] = <[String; 8]>::try_from(names).ok()?;
+    let [_forest, domain, host, short_domain, .., client_site] = <[String; 8]>::try_from(names).ok()?;
     Some(Controller {
+        short_domain,
         domain,
         host,
         client_site,
@@ -89,7 +91,7 @@ mod tests {
     fn sambas_answer_is_read_and_a_loop_of_names_ends() {
         let captured = "FwAAAL0RAACCvVTwCGYEQqOIUM7aJDsCBGNvcnAEdGVzdADAGAJkY8AYBENPUlAAAkRDAAAXRGVmYXVsdC1GaXJzdC1TaXRlLU5hbWUAwDUFAAAA/////w==";
         let mut message = base64_simd::STANDARD.decode_to_vec(captured).unwrap();
-        let Controller { domain, host, client_site, is_writable, is_closest } = decode(&message).unwrap();
+        let Controller { domain, host, client_site, is_writable, is_closest, .. } = decode(&message).unwrap();
         assert_eq!([domain, host, client_site], ["corp.test", "dc.corp.test", "default-first-site-name"]);
         assert!(is_writable && is_closest);
         assert!((0..message.len() - 8).all(|end| decode(&message[..end]).is_none()));

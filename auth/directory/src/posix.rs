@@ -23,8 +23,8 @@ async fn originals(
     attributes: &[&str],
 ) -> Result<Vec<Entry>, Error> {
     let mut entries = connection.search(base, filter, attributes).await?;
-    let trees = [format!("cn=compat,{base}"), format!("cn=provisioning,{base}")];
-    let is_original = |entry: &Entry| !trees.iter().any(|tree| is_below(&entry.dn, tree));
+    entries.retain(|entry| !is_below(&entry.dn, &format!("cn=accounts,cn=provisioning,{base}")));
+    let is_original = |entry: &Entry| !is_below(&entry.dn, &format!("cn=compat,{base}"));
     if entries.iter().any(is_original) {
         entries.retain(is_original);
     }

@@ -22,6 +22,7 @@ pub fn decode(bytes: &[u8]) {
     }
     let _ = (Question::Name(String::new()).reply(bytes), Question::Sid(Sid::new(5, &[])).reply(bytes));
     rpc::tcp_port(bytes);
+    crate::kdc::fuzz(bytes);
     if let Ok(Ok(validation)) = logon::reply(bytes) {
         let token = validation.token();
         assert!([token.user, token.primary_group].into_iter().chain(token.groups).all(Sid::is_valid));

@@ -2,7 +2,7 @@
 
 use super::{CONNECT_TIMEOUT, LDAP_PORT, Server, Servers, is_dns_name};
 use crate::connection::Connection;
-use crate::kdc::{Kdc, Ticket};
+use crate::kdc::{FOREIGN_USER, Kdc, Ticket};
 use crate::ping::{Controller, ping};
 use crate::transport::{self, Stream};
 use crate::{Account, Error, Machine, Secret, sasl};
@@ -132,7 +132,12 @@ impl Servers {
                 "Kerberos needs NAME or NAME@DOMAIN, not a distinguished name".to_owned(),
             ));
         }
-        let name = name.split_once('\\').map_or(name, |(_, name)| name);
+        let (domain, name) = name.split_once('\\').unwrap_or((self.site.domain.as_str(), name));
+        let is_short_name =
+            peer.controller.as_ref().is_some_and(|it| it.short_domain.eq_ignore_ascii_case(domain));
+        if !is_short_name && !self.site.domain.eq_ignore_ascii_case(domain) {
+            return Err(Error::Credentials(FOREIGN_USER.to_owned()));
+        }
         let mut granted = Err(Error::Credentials("the name or the password is empty".to_owned()));
         for password in passwords {
             if matches!(granted, Err(Error::Credentials(_))) && !name.is_empty() && !password.0.is_empty() {
