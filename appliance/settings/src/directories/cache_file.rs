@@ -82,7 +82,7 @@ mod tests {
     fn version_1_and_the_policy_are_frozen() {
         let row = concat!(
             r#"{"scope":{"domain":"corp.test","sid":{"authority":5,"parts":[21,1,2,3]},"base":"dc=corp","servers":[],"#,
-            r#""mapping":"sssd","policy":{"trusts":[{"name":"other.test","short_name":"OTHER","domain_sid":[4,5,6],"#,
+            r#""referrals":false,"mapping":"sssd","policy":{"trusts":[{"name":"other.test","short_name":"OTHER","domain_sid":[4,5,6],"#,
             r#""mapping":"sssd","same_forest":false,"enabled":true}],"sid_history":true,"lowest_gid":500}},"#,
             r#""users":[{"key":{"Name":"ann"},"asked":9,"record":{"name":"Ann","uid":5001,"gid":513,"groups":[513],"#,
             r#""sid":null,"enabled":true,"dn":"uid=ann","unique_id":"7f"}},"#,

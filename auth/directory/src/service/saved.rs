@@ -15,6 +15,7 @@ struct Scope {
     sid: Option<Sid>,
     base: String,
     servers: Vec<String>,
+    referrals: bool,
     mapping: Mapping,
     policy: Policy,
 }
@@ -36,6 +37,7 @@ impl Service {
             sid: self.0.domain.sid.clone(),
             base: self.0.base.clone(),
             servers: membership.site.servers.clone(),
+            referrals: membership.site.referrals,
             mapping: membership.mapping,
             policy: self.0.policy.clone(),
         }
