@@ -116,6 +116,7 @@ class Member(test_directory.Domain):
         }
         assert_answers(self, daemon, "CORP\\ann", expected)
         self.assert_logs_on(daemon, "CORP\\carl", share="default")
+        self.assertEqual(self.smb(daemon, "HOME\\stranger"), "LOGON_FAILURE")
 
         self.share(daemon, "domain users@corp.test")
         self.set_attribute("many", "userWorkstations", "WS01")
@@ -129,10 +130,13 @@ class Member(test_directory.Domain):
     def test_administrators_come_from_the_directory_and_a_name_means_one_user(self):
         daemon = self.joined()
         self.share(daemon, "administrators")
+        gids = ",".join(map(str, test_directory.gids(daemon, "ann")))
+        daemon.plexus("user", "create", "carl", "--uid", 8, "--gid", 8, "--groups", gids, "--password-stdin", stdin=PASSWORD)
         for added, removed in [("CORP\\staff", "Staff@corp.test"), ("ann@corp.test", "corp\\ANN")]:
             daemon.plexus("group", "add-member", "administrators", added)
             self.assert_logs_on(daemon, "CORP\\ann")
-            self.assertEqual(self.smb(daemon, "CORP\\Administrator"), "ACCESS_DENIED")
+            for other in ["CORP\\Administrator", "carl"]:
+                self.assertEqual(self.smb(daemon, other), "ACCESS_DENIED")
             daemon.plexus("group", "remove-member", "administrators", removed)
             self.assertEqual(self.smb(daemon, "CORP\\ann"), "ACCESS_DENIED")
         for unknown in ["staff", "nothing@corp.test"]:

@@ -167,6 +167,7 @@ impl Compound {
         let Some(session) = session else { return Ok(()) };
         let is_311 = connection.negotiated.get().is_some_and(|it| it.suite.dialect == Dialect::Smb311);
         let problem = match &self.encrypted_by {
+            Some(_) if session.is_nameless => "its session has no key",
             Some(key_owner) if key_owner.id == session.id => return Ok(()),
             Some(_) => "it is encrypted with the key of another session",
             None if session.is_nameless => return Ok(()),

@@ -47,11 +47,20 @@ impl SmbConfig {
             Err(error) => error,
         };
         // A client that is given no domain may take it from the challenge, also for a local user.
-        if has_local && matches!(directory.user(user).await, Ok(None)) {
+        if has_local && matches!(directory.user(&format!("{sent_domain}\\{user}")).await, Ok(None)) {
             return Ok(None);
         }
         let why = format!("NTLM of domain user {user:?} at {workstation:?}: {error}");
+        let is_ours = names_domain || (sent_domain.is_empty() && domain.key_name(user).is_some());
         Err(match error {
+            // A workgroup or a mistyped domain is no outage: the client must ask for other credentials.
+            LogonError::Restricted(status, _) if Status(status) == Status::NO_LOGON_SERVERS => {
+                if is_ours {
+                    Failure::Unavailable(why)
+                } else {
+                    Failure::Refused(why)
+                }
+            }
             LogonError::Refused(_) => Failure::Refused(why),
             LogonError::Restricted(status, _) => Failure::Restricted(Status(status), why),
             LogonError::Unavailable(_) => Failure::Unavailable(why),

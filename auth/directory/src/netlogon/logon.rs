@@ -20,14 +20,14 @@ const REFUSALS: [(u32, &str); 4] = [
     (0xc000_006d, "wrong name or password"),
 ];
 /// The statuses that say nothing about the user.
-const OUTAGES: [(u32, &str); 4] = [
-    (0xc000_005e, "no controller of the domain that the client names can be reached"),
+const OUTAGES: [(u32, &str); 3] = [
     (0xc000_018c, "the trust with the user's domain has failed"),
     (0xc000_018d, "the trust between this server and its domain has failed"),
     (0xc000_0192, "the Netlogon service is not running"),
 ];
 /// The statuses that the client gets as they are, so that it can show the reason.
-const RESTRICTIONS: [(u32, &str); 12] = [
+const RESTRICTIONS: [(u32, &str); 13] = [
+    (0xc000_005e, "no controller of the domain that the client names can be reached"),
     (0xc000_006e, "the account is restricted"),
     (0xc000_006f, "outside the account's logon hours"),
     (0xc000_0070, "the account may not log on at this computer"),

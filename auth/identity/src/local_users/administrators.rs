@@ -66,7 +66,11 @@ impl LocalUsers {
             members.directory.iter().filter(matches).cloned().collect()
         };
         for member in &matching {
-            if Box::pin(self.still_has_id(member)).await {
+            // A local user's group may happen to have the id of one in the directory.
+            let local = self.user_name(cred.uid).and_then(|name| self.get(&name));
+            let is_local_group = member.is_group
+                && local.is_some_and(|it| it.gid == member.id || it.groups.contains(&member.id));
+            if !is_local_group && Box::pin(self.still_has_id(member)).await {
                 return true;
             }
         }
@@ -74,7 +78,7 @@ impl LocalUsers {
     }
 
     /// An id passes to another account if the directory reuses it, or after a join with another domain or mapping.
-    /// During an outage the stored id counts.
+    /// During an outage the directory's cache decides.
     async fn still_has_id(&self, member: &DirectoryMember) -> bool {
         let Some(domain) = self.directory.domain().filter(|it| it.name == member.joined) else {
             return false;
@@ -93,6 +97,6 @@ impl LocalUsers {
                 .await
                 .map(|it| it.is_some_and(|it| is_same(&it.name, &it.sid)))
         };
-        found.unwrap_or(true)
+        found.unwrap_or(false)
     }
 }
