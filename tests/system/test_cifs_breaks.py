@@ -6,7 +6,15 @@ import signal
 import subprocess
 import time
 
-from harness import GUEST, PASSWORD, TIMEOUT_SECONDS, Case, Daemon, isolate_network, long_run
+from harness import (
+    GUEST,
+    PASSWORD,
+    TIMEOUT_SECONDS,
+    Case,
+    Daemon,
+    isolate_network,
+    long_run,
+)
 from test_owner_sessions import SHARE_ALL, Smb
 
 READ, OPEN, CREATE, DIRECTORY = 0x8000_0000, 1, 2, 1

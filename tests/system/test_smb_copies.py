@@ -7,6 +7,7 @@ import struct
 import subprocess
 import uuid
 
+from harness import PASSWORD, TIMEOUT_SECONDS, Case, requires, wait_for
 from smbprotocol.change_notify import SMB2ChangeNotifyRequest
 from smbprotocol.connection import Connection
 from smbprotocol.create_contexts import SMB2CreateContextRequest
@@ -15,8 +16,6 @@ from smbprotocol.ioctl import SMB2IOCTLRequest
 from smbprotocol.open import Open, SMB2QueryInfoRequest, SMB2SetInfoRequest
 from smbprotocol.session import Session
 from smbprotocol.tree import TreeConnect
-
-from harness import PASSWORD, TIMEOUT_SECONDS, Case, requires, wait_for
 
 READ, WRITE, DELETE = 0x8000_0000, 0x4000_0000, 0x1_0000
 DIRECTORY, DELETE_ON_CLOSE, REPARSE_POINT = 0x1, 0x1000, 0x20_0000
