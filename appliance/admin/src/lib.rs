@@ -19,6 +19,7 @@ mod cluster;
 mod control;
 mod declare;
 mod directory;
+mod directory_policy;
 mod disks;
 mod encryption;
 mod endpoint;
@@ -37,6 +38,7 @@ mod operation;
 mod outage;
 mod permissions;
 mod quotas;
+mod ready;
 #[cfg(test)]
 mod reference_tests;
 mod report;
@@ -63,6 +65,7 @@ pub use cluster::*;
 pub use control::*;
 pub use declare::{Answer, Control, GroupCall, Parameter};
 pub use directory::*;
+pub use directory_policy::*;
 pub use disks::{
     AddDisk, DiskReport, DiskState, Disks, ReplaceDisk, Setup, SetupReport, SetupState, SmartState,
 };
@@ -81,6 +84,7 @@ pub use operation::{Download, Operation};
 pub use outage::*;
 pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
 pub use quotas::*;
+pub use ready::ready_route;
 pub use report::*;
 pub use server::{AdminError, AdminListeners};
 pub use shares::*;

@@ -20,6 +20,12 @@ impl Heads {
         self.buckets.refresh();
     }
 
+    /// The address of the file protocols, if they listen on only one that other machines can reach.
+    fn listening_addresses(&self) -> Option<Vec<String>> {
+        let ip = self.smb.unwrap_or(self.nfs).ip();
+        (!ip.is_unspecified() && !ip.is_loopback()).then(|| vec![ip.to_string()])
+    }
+
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
     pub async fn delete_filesystem(
         &self,
@@ -148,6 +154,7 @@ impl HeadsHandler for Heads {
     }
 
     async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+        settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.keys.delete_orphans(&self.users, &request.name).await?;
         self.users.create(request).await
     }
@@ -168,7 +175,15 @@ impl HeadsHandler for Heads {
         &self,
         request: admin::JoinDirectory,
     ) -> Result<admin::DirectoryStatus, ControlError> {
-        self.users.directory.join(request).await
+        let addresses = request.addresses.or_else(|| self.listening_addresses());
+        self.users.directory.join(admin::JoinDirectory { addresses, ..request }).await
+    }
+
+    async fn directory_register(
+        &self,
+        request: admin::DnsRegistration,
+    ) -> Result<admin::DnsRegistration, ControlError> {
+        self.users.directory.register(request.addresses.or_else(|| self.listening_addresses())).await
     }
 
     async fn directory_leave(
@@ -201,6 +216,28 @@ impl HeadsHandler for Heads {
         self.users.directory.remove_role(group).await
     }
 
+    async fn directory_policy(&self) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.policy()
+    }
+
+    async fn directory_policy_set(
+        &self,
+        request: admin::SetDirectoryPolicy,
+    ) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.set_policy(request).await
+    }
+
+    async fn directory_trust_add(
+        &self,
+        request: admin::AddTrust,
+    ) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.add_trust(request).await
+    }
+
+    async fn directory_trust_remove(&self, domain: String) -> Result<admin::DirectoryPolicy, ControlError> {
+        self.users.directory.remove_trust(domain).await
+    }
+
     async fn explain_user(
         &self,
         name: String,
@@ -223,10 +260,11 @@ impl HeadsHandler for Heads {
     }
 
     async fn groups(&self) -> Result<admin::Groups, ControlError> {
-        Ok(admin::Groups { groups: self.users.groups() })
+        Ok(admin::Groups { groups: self.users.groups(), administrators: self.users.administrators() })
     }
 
     async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
+        settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.users.create_group(request).await
     }
 
@@ -235,6 +273,7 @@ impl HeadsHandler for Heads {
     }
 
     async fn group_add_member(&self, name: String, user: String) -> Result<(), ControlError> {
+        self.users.check_group_version(&name, (self.cluster_version)())?;
         self.users.set_member(&name, user, true).await
     }
 
@@ -252,7 +291,8 @@ impl HeadsHandler for Heads {
     }
 
     async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
-        self.shares.set(&*self.files, request).await
+        self.users.refresh();
+        self.shares.set(&*self.files, &self.users.table, (self.cluster_version)(), request).await
     }
 
     async fn share_remove(&self, name: String) -> Result<(), ControlError> {

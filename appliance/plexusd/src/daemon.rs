@@ -46,7 +46,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let listeners = Listeners::bind(&config).await?;
     let cluster = data_dir.cluster();
     let settings = Settings::read(&config, cluster, random.clone())?;
-    let object_stores = settings::object_stores::ObjectStoreTable::open(&config.data)?;
+    let object_stores = settings::object_stores::ObjectStoreTable::open(&config.data, cluster)?;
     if config.upgrade_automatic {
         data_dir.mark_upgraded()?;
     }
@@ -80,6 +80,10 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
         addresses,
         clock,
         random: random.clone(),
+        cluster_version: Arc::new({
+            let files = core.files.clone();
+            move || files.cluster_version()
+        }),
         tags_nfs_paths: Arc::new(|| true),
     };
     data_dir.mark_complete()?;

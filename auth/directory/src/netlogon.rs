@@ -6,6 +6,7 @@
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod logon;
+pub(crate) mod lsa;
 mod rpc;
 mod seal;
 
@@ -13,12 +14,12 @@ use crate::connection::Connection;
 use crate::{Error, Machine, Secret};
 use dcerpc::ndr::{Reader, Writer};
 use env::Random;
-use identity::NtlmResponse;
+use identity::{LogonError, NtlmResponse};
 use logon::Validation;
 use rpc::Association;
 use seal::Sealer;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,19 +58,19 @@ impl Netlogon {
 
     /// Sets up a channel to the domain controller of this LDAP connection.
     pub(crate) async fn test(&self, server: &Connection, machine: &Machine) -> Result<(), Error> {
-        in_time(server, self.open(server, machine)).await.map(drop)
+        in_time(server, self.open(server, machine, rpc::NETLOGON)).await.map(drop)
     }
 
-    /// [`Error::Credentials`] if the domain controller refuses the user.
+    /// The domain controller's verdict on the user. The outer error means that this controller has failed.
     pub(crate) async fn logon(
         &self,
         server: &Connection,
         machine: &Machine,
         response: NtlmResponse<'_>,
-    ) -> Result<Validation, Error> {
-        let request = logon::request(&server.host, &machine.name, response);
-        let request =
-            request.ok_or_else(|| Error::Credentials("the NTLM response is too large".to_owned()))?;
+    ) -> Result<Result<Validation, LogonError>, Error> {
+        let Some(request) = logon::request(&server.host, &machine.name, response) else {
+            return Ok(Err(LogonError::Refused("the NTLM response is too large".to_owned())));
+        };
         let call = async {
             let mut kept = self.channel.lock().await;
             let mut failure = malformed();
@@ -77,7 +78,7 @@ impl Netlogon {
                 // It is put back only after a whole exchange, so a cancelled call leaves no half-read reply.
                 let mut channel = match kept.take() {
                     Some((address, channel)) if address == server.address => channel,
-                    _ => self.open(server, machine).await?,
+                    _ => self.open(server, machine, rpc::NETLOGON).await?,
                 };
                 match channel.call(SAM_LOGON_EX, &request).await.and_then(|reply| logon::reply(&reply)) {
                     Ok(verdict) => {
@@ -89,16 +90,26 @@ impl Netlogon {
             }
             Err(failure)
         };
-        in_time(server, call).await?.map_err(Error::Credentials)
+        in_time(server, call).await
     }
 
-    async fn open(&self, server: &Connection, machine: &Machine) -> io::Result<Association> {
-        let address = SocketAddr::new(server.address, rpc::netlogon_port(server.address).await?);
-        let mut plain = Association::netlogon(address, None).await?;
+    async fn open(
+        &self,
+        server: &Connection,
+        machine: &Machine,
+        interface: rpc::Syntax,
+    ) -> io::Result<Association> {
+        let address = rpc::endpoint(server.address, rpc::NETLOGON).await?;
+        let target = if interface == rpc::NETLOGON {
+            address
+        } else {
+            rpc::endpoint(server.address, interface).await?
+        };
+        let mut plain = Association::bind(address, rpc::NETLOGON, None).await?;
         for password in machine.likely_passwords() {
             if let Some(key) = self.authenticate(&mut plain, &server.host, &machine.name, password).await? {
                 let sealer = Sealer::new(key, self.random.clone(), &machine.short_domain, &machine.name);
-                return Association::netlogon(address, Some(sealer)).await;
+                return Association::bind(target, interface, Some(sealer)).await;
             }
         }
         Err(io::Error::other("the machine account's password is refused"))

@@ -71,8 +71,17 @@ impl Frontend {
             // No directory has inheritable entries yet.
             create.set.mode_before_umask = None;
         }
-        let command =
-            Command { request, appends, keeps_parents, ..Command::new(self.clock.now(), cred, fs, action) };
+        let windows_rules = self.cluster_version() >= namespace::VERSION_7;
+        if !windows_rules && action.has_extended_acl() {
+            return Err(FsError::NotSupported);
+        }
+        let command = Command {
+            request,
+            appends,
+            keeps_parents,
+            windows_rules,
+            ..Command::new(self.clock.now(), cred, fs, action)
+        };
         match command.action.names() {
             [None, _] => self.submit(&command, again).await,
             _ => Box::pin(self.routed(command, again)).await,
@@ -125,7 +134,7 @@ impl Frontend {
             FsError::Io
         })?;
         if matches!(outcome, Err(Failure::Fs(FsError::Io))) {
-            report_inconsistency(command);
+            report_inconsistency(self, command);
         }
         self.peers().note_changed_slots(&accounts);
         if notes.is_empty() || Box::pin(self.quotas().enter_notes(command.fs, &notes)).await.is_ok() {
@@ -230,14 +239,16 @@ impl Frontend {
     }
 }
 
-/// Logs a command that its shard has refused because the records that it read contradict each other.
-fn report_inconsistency(command: &Command) {
+/// Reports a command that its shard has refused because the records that it read contradict each other.
+fn report_inconsistency(frontend: &Frontend, command: &Command) {
     let files = match command.action {
         Action::Remove { seen: ino, .. } | Action::Drain { ino } | Action::DropOrphan { ino } => {
             vec![FileId { fs: command.fs, ino }]
         }
         _ => drained_by(&command.action, command.fs),
     };
+    // The root stands for a command that names no file.
+    frontend.maintenance().note_inconsistent(files.last().copied().unwrap_or(FileId::root(command.fs)));
     let inodes: Vec<u64> = files.iter().map(|file| file.ino.0).collect();
     let (fs, slot) = (command.fs.0, command.home().0);
     tracing::error!(fs, slot, ?inodes, "change refused: the metadata are inconsistent; run `plexus fsck`");

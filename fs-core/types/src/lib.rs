@@ -4,6 +4,7 @@
 
 mod acl;
 mod attr;
+mod case;
 mod cred;
 mod delegation;
 mod error;
@@ -15,12 +16,14 @@ mod name;
 mod range;
 mod request;
 mod retention;
+mod sacl;
 mod sid;
 mod snapshot;
 mod time;
 
 pub use acl::{Ace, Acl, AclChange, Who, right};
 pub use attr::{Attr, Device, FileKind, Mode, SetAttr, SetTime};
+pub use case::upper_case;
 pub use cred::{AccessMask, Cred};
 pub use delegation::{Delegation, DelegationId};
 pub use error::FsError;
@@ -31,6 +34,7 @@ pub use name::{Name, NameError, XattrName};
 pub use range::ByteRange;
 pub use request::RequestId;
 pub use retention::{Guard, Retention};
+pub use sacl::{Sacl, SystemAce};
 pub use sid::Sid;
 pub use snapshot::SNAPSHOTS_NAME;
 pub use time::Time;

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod admission;
 mod apple;
 mod attrs;
@@ -35,10 +36,12 @@ mod ops;
 mod pass_through;
 mod path;
 mod persistent;
+mod privileges;
 mod refused_writes;
 mod security;
 mod server;
 mod session;
+mod share_changes;
 mod status;
 mod times;
 mod transport;

@@ -37,7 +37,8 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let entry = path::resolve_from(call, root, &request.path).await?;
+    let (request, entry) = path::resolve_create(call, root, request, stream.is_some()).await?;
+    let request: &Create = &request;
     let parent = entry.as_ref().map(|entry| entry.dir);
     let mut extra = crate::extra::Extra::default();
     let Opened { core, entry, access, action } = match (entry, stream) {
@@ -115,8 +116,6 @@ fn validate(request: &Create) -> SmbResult<()> {
         || (has(option::DELETE_ON_CLOSE) && !may_delete)
     {
         Err(Status::ACCESS_DENIED)
-    } else if request.desired_access & access::SYSTEM_SECURITY != 0 {
-        Err(Status::PRIVILEGE_NOT_HELD)
     } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
         Err(refusal)
     } else {
@@ -135,10 +134,11 @@ pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
     if request.options & option::DELETE_ON_CLOSE != 0 {
         needed |= access::DELETE;
     }
-    if needed & !maximal != 0 {
+    // `privileges::check_desired_access` has decided on the right to audit entries.
+    if needed & !(maximal | access::SYSTEM_SECURITY) != 0 {
         return Err(Status::ACCESS_DENIED);
     }
-    Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { maximal })
+    Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { needed | maximal })
 }
 
 /// Fails with `RETRY` if other clients keep creating or removing the name.
@@ -175,6 +175,7 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
         (false, true) => (FileKind::File, Mode(FILE_MODE.0 & !0o222)),
         (false, false) => (FileKind::File, FILE_MODE),
     };
+    let mode = call.tree.disk()?.creation_mode(directory, mode);
     let secured = match &request.contexts.security {
         Some(bytes) => Box::pin(security::first_attributes(call, bytes, kind)).await?,
         None => SetAttr::default(),
@@ -254,7 +255,7 @@ async fn check_existing(
         true => access::ANY_READ,
         false => 0,
     };
-    let access = grant(request, maximal | no_data)? & !no_data;
+    let access = grant(&crate::privileges::moderate(request, attr, maximal), maximal | no_data)? & !no_data;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
     }

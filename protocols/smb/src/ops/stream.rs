@@ -105,7 +105,7 @@ async fn open_file(call: &Call<'_>, request: &Create, entry: Option<EntryPath>) 
     if maximal & access::ANY_WRITE != 0 && is_protected(call, &attr).await? {
         maximal &= !(access::ANY_WRITE | access::DELETE);
     }
-    let access = create::grant(request, maximal)?;
+    let access = create::grant(&crate::privileges::moderate(request, &attr, maximal), maximal)?;
     let has_data_access = access & (access::ANY_READ | access::ANY_WRITE | access::DELETE) != 0;
     let deny =
         Rights { delete: has_data_access && request.share_access & sharing::DELETE == 0, ..Rights::NONE };
@@ -145,7 +145,8 @@ async fn create_file(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Sm
     }
     create::grant(request, access::FILE_ALL)?;
     let set = types::SetAttr { mode_before_umask: Some(types::Mode(0o777)), ..Default::default() };
-    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode: create::FILE_MODE, set };
+    let mode = call.tree.disk()?.creation_mode(false, create::FILE_MODE);
+    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode, set };
     let created = match open_without_access(call, Rights::NONE, target).await {
         Err(Status::OBJECT_NAME_COLLISION) => return Err(Status::RETRY),
         created => created?,
@@ -163,7 +164,7 @@ async fn open_without_access(
     let mode = HandleMode { access: Rights::NONE, deny };
     let handle = Handle { id: call.server.next_id(), mode, delete_on_close: None };
     let cache = vfs::CacheRequest { intent: vfs::OpenIntent::Attributes, ..Default::default() };
-    call.vfs.open_handle(call.ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status)
+    crate::privileges::open_handle(call, call.ctx, OpenHandle { handle, target, cache }).await
 }
 
 async fn open_stream(
@@ -211,6 +212,10 @@ fn entry_of(file: FileId, name: Name) -> EntryPath {
 pub(crate) async fn list(call: &Call<'_>, file: FileId, only: Option<&Name>) -> SmbResult<Vec<NamedStream>> {
     match call.vfs.list_streams(call.ctx, ListStreams { file, only: only.cloned() }).await {
         Err(FsError::NotSupported) => Ok(Vec::new()),
+        // A file cannot have two streams such as `kır` and `kir`, and neither must replace the other.
+        Ok(found) if only.zip(found.first()).is_some_and(|(name, it)| !name.eq_ignore_case(&it.name)) => {
+            Err(Status::OBJECT_NAME_COLLISION)
+        }
         listed => listed.map_err(status),
     }
 }
