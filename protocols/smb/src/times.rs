@@ -152,18 +152,18 @@ pub(crate) async fn flush(server: &Server, open: &Open) -> SmbResult<()> {
 /// Stores the correction of the open's file, whichever open has made it.
 pub(crate) async fn flush_file(server: &Server, open: &Open) -> SmbResult<()> {
     let file = open.of_file().file;
-    let Some(correction) = server.time_corrections.lock().remove(&file) else { return Ok(()) };
-    match store(server, &open.ctx, file, correction).await {
-        Ok(()) | Err(FsError::Stale) => Ok(()),
-        Err(error) => {
-            let mut state = open.state.lock();
-            if !state.closed {
-                state.times.has_corrected = true;
-                server.time_corrections.lock().entry(file).or_insert(correction);
-            }
-            Err(status(error))
-        }
+    let Some(correction) = server.time_corrections.lock().get(&file).copied() else { return Ok(()) };
+    let stored = match store(server, &open.ctx, file, correction).await {
+        Err(FsError::Stale) => Ok(()),
+        stored => stored.map_err(status),
+    };
+    let is_final = stored.is_ok() || open.state.lock().closed;
+    let mut corrections = server.time_corrections.lock();
+    // A write may have replaced it meanwhile.
+    if is_final && corrections.get(&file).is_some_and(|now| now.written == correction.written) {
+        corrections.remove(&file);
     }
+    stored
 }
 
 async fn store(server: &Server, ctx: &Ctx, file: FileId, correction: Correction) -> FsResult<()> {

@@ -106,7 +106,11 @@ async fn retarget(call: &Call<'_>, entry: vfs::EntryPath, old: FileId, target: V
         to_name: entry.name,
         how: vfs::RenameHow::NoReplace,
     };
-    call.vfs.rename(call.ctx, rename).await.map(|_| file).map_err(status)
+    // The request cannot run again, as its link is gone.
+    call.vfs.rename(call.ctx, rename).await.map(|_| file).map_err(|error| match status(error) {
+        Status::RETRY => Status::IO_TIMEOUT,
+        other => other,
+    })
 }
 
 /// The target of a link as clients spell it.
