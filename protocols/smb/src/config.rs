@@ -23,6 +23,8 @@ pub(crate) const PENDING_LOGONS_MAX: usize = 64;
 pub(crate) const OPENS_MAX: usize = 131_072;
 pub(crate) const PIPES_MAX: usize = 256;
 pub(crate) const BLOCKED_LOCKS_MAX: usize = 256;
+/// The pending logons of a connection without a session.
+pub(crate) const FIRST_LOGONS_MAX: usize = 4;
 /// Per session.
 pub(crate) const TREES_MAX: usize = 256;
 /// Bytes of a path, as UTF-8.

@@ -3,7 +3,7 @@
 use super::Scope;
 use crate::call::{Created, Reply};
 use crate::channels::check_binding;
-use crate::config::{PENDING_LOGONS_MAX, SESSIONS_MAX};
+use crate::config::{FIRST_LOGONS_MAX, PENDING_LOGONS_MAX, SESSIONS_MAX};
 use crate::crypto::Keys;
 use crate::logon::{Exchange, Failure, Logon, Progress};
 use crate::session::{PendingLogon, Session};
@@ -150,7 +150,9 @@ fn pending_logon(scope: &Scope<'_>, id: u64) -> SmbResult<(u64, PendingLogon)> {
         return Err(Status::INSUFFICIENT_RESOURCES);
     }
     // Clients abandon logons, for example to ask for a password; the oldest gives way.
-    if let Some(oldest) = logons.keys().min().copied().filter(|_| logons.len() >= PENDING_LOGONS_MAX) {
+    let pending_max =
+        if connection.sessions.lock().is_empty() { FIRST_LOGONS_MAX } else { PENDING_LOGONS_MAX };
+    if let Some(oldest) = logons.keys().min().copied().filter(|_| logons.len() >= pending_max) {
         logons.remove(&oldest);
     }
     let now = FileTime::from(server.clock.now());
