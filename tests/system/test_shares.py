@@ -189,6 +189,13 @@ class Shares(Case):
             self.set(*change)
             self.refused(DISCONNECTED, listing, tree)
 
+    def test_deleting_a_group_of_the_read_list_lets_nobody_write(self):
+        self.node.plexus("group", "create", "visitors", "--gid", 4000)
+        self.node.plexus("group", "add-member", "visitors", "bob")
+        self.set("--read-list", "@visitors")
+        self.node.plexus("group", "delete", "visitors")
+        self.refused(DENIED, write, self.connect("bob"), "new")
+
     def test_new_files_get_the_forced_group_and_the_masks(self):
         self.set("--force-group", "staff", "--create-mask", "0770", "--directory-mask", "770")
         tree = self.connect()

@@ -52,7 +52,8 @@ impl SmbConfig {
             return Err(Status::ACCESS_DENIED);
         }
         let (options, mut share) = (&definition.options, definition.clone());
-        share.read_only = (definition.read_only || self.is_listed(&options.read_list, user, cred).await?)
+        share.read_only = (definition.read_only
+            || self.is_restricted(&options.read_list, user, cred).await?)
             && !self.is_listed(&options.write_list, user, cred).await?;
         if options.homes {
             if user.starts_with('.') || user.contains('/') {
@@ -85,6 +86,23 @@ impl SmbConfig {
         let groups: Vec<&str> = list.iter().filter_map(|entry| entry.strip_prefix('@')).collect();
         let is_named = list.iter().any(|entry| !entry.starts_with('@') && self.names_user(entry, user));
         Ok(is_named || self.is_in_any(&groups, user, cred).await?)
+    }
+
+    /// Whether a read list applies to the user. A group that was deleted or renamed may have had any member.
+    async fn is_restricted(&self, list: &[String], user: &str, cred: &Cred) -> SmbResult<bool> {
+        if self.is_listed(list, user, cred).await? {
+            return Ok(true);
+        }
+        for entry in list {
+            if let Some(group) = entry.strip_prefix('@')
+                && !self.users.names_administrators(group)
+                && (!is_qualified(group) || self.is_directory_user(user))
+                && Box::pin(self.gid(group)).await?.is_none()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn names_user(&self, name: &str, user: &str) -> bool {

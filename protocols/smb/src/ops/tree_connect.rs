@@ -119,6 +119,7 @@ async fn root(server: &Server, share: &Share, user: &Cred) -> FsResult<FileId> {
         };
         // Another user has made it, or has had the name before.
         if is_home && attr.uid != user.uid && attr.uid != 0 {
+            tracing::warn!(path = share.path, owner = attr.uid, "a home directory belongs to another user");
             return Err(FsError::NotPermitted);
         }
         if attr.kind != FileKind::Directory {
