@@ -320,6 +320,9 @@ crate::declare::operations! {
         /// Joins a domain, or replaces the settings of the joined one.
         directory_join(body request: JoinDirectory) -> DirectoryStatus,
             POST "/v1/directory/join", Admin, OWN.reserved();
+        /// Replaces the addresses of the computer's name in the domain's DNS.
+        directory_register(body request: DnsRegistration) -> DnsRegistration,
+            POST "/v1/directory/register", Admin, OWN.reserved();
         /// Leaves the domain, and returns its last state.
         directory_leave(body request: LeaveDirectory) -> DirectoryStatus,
             POST "/v1/directory/leave", Admin, OWN.reserved();
@@ -334,6 +337,16 @@ crate::declare::operations! {
         directory_role_set(body request: GroupRole) -> (), PUT "/v1/directory/roles", Admin, OWN;
         /// Takes a directory group's role away.
         directory_role_remove(query group: String) -> (), DELETE "/v1/directory/roles", Admin, OWN;
+        /// The trusted domains, and whether SID history and low group ids are accepted.
+        directory_policy() -> DirectoryPolicy, GET "/v1/directory/policy", ReadOnly, OWN;
+        /// Changes whether SID history and low group ids are accepted.
+        directory_policy_set(body request: SetDirectoryPolicy) -> DirectoryPolicy,
+            PUT "/v1/directory/policy", Admin, OWN;
+        /// Accepts the users and groups of a trusted or child domain.
+        directory_trust_add(body request: AddTrust) -> DirectoryPolicy, PUT "/v1/directory/trusts", Admin, OWN;
+        /// Ends the access of a trusted domain's users.
+        directory_trust_remove(query domain: String) -> DirectoryPolicy,
+            DELETE "/v1/directory/trusts", Admin, OWN;
         /// A user's ids and groups, and where it is defined. `numeric` leaves out the names of the groups.
         explain_user(query name: String, query numeric: bool) -> UserExplanation,
             GET "/v1/identity", ReadOnly, OWN;
@@ -343,10 +356,10 @@ crate::declare::operations! {
         group_create(body request: CreateGroup) -> GroupReport, POST "/v1/groups", Admin, OWN;
         /// Deletes a local group and ends its memberships.
         group_delete(path name: String) -> (), DELETE "/v1/groups/{name}", Admin, OWN;
-        /// Adds a local user to a group.
+        /// Adds a local user to a group, or also a user or group of the directory to `administrators`.
         group_add_member(path name: String, path user: String) -> (),
             PUT "/v1/groups/{name}/members/{user}", Admin, OWN;
-        /// Removes a local user from a group.
+        /// Removes a member from a group.
         group_remove_member(path name: String, path user: String) -> (),
             DELETE "/v1/groups/{name}/members/{user}", Admin, OWN;
         /// A user's rights on a file, and what decides each; the path begins with the filesystem's name.

@@ -44,6 +44,9 @@ pub struct Membership {
     pub mapping: Mapping,
     /// How long an answer is used before the directory is asked again.
     pub cache_seconds: u32,
+    /// Trusts, SID history and low gids. Other than the default, it needs cluster version 7.
+    #[serde(default, skip_serializing_if = "crate::Policy::is_default")]
+    pub policy: crate::Policy,
 }
 
 /// How to reach a directory.
@@ -60,6 +63,12 @@ pub struct Site {
     pub dns_servers: Vec<IpAddr>,
     /// The certificate authorities to trust, in PEM, instead of the machine's.
     pub authorities: Option<String>,
+    /// Kerberos seals the connections, instead of TLS. From format 8 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sealed: bool,
+    /// Searches follow referrals within the domain. From format 8 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub referrals: bool,
 }
 
 /// What Plexus binds as.
@@ -131,29 +140,32 @@ impl Membership {
         let first_label = || name.split('.').next().unwrap_or_default().to_ascii_uppercase();
         let short_name = self.machine().map_or_else(first_label, |machine| machine.short_domain.clone());
         let sid = self.machine().map(|machine| Sid::new(5, &[&[21], &machine.domain_sid[..]].concat()));
-        Domain { name, short_name, sid }
+        Domain { name, short_name, sid, trusted: self.policy.trusted_domains() }
     }
 
     pub(crate) fn machine_account(&self) -> Option<MachineAccount> {
-        let (machine, domain) = (self.machine()?, &self.site.domain);
-        let (name, realm) = (machine.name.clone(), domain.to_ascii_uppercase());
-        let principals = [format!("{name}$")].into_iter().chain(machine.service_principals());
-        let password = |(kvno, Secret(password)): &(u32, Secret)| MachinePassword {
-            kvno: *kvno,
-            password: password.clone(),
-        };
-        Some(MachineAccount {
-            principals: principals.map(|principal| format!("{principal}@{realm}")).collect(),
-            // MS-KILE 3.1.1.2.
-            salt: format!("{realm}host{}.{domain}", name.to_ascii_lowercase()),
-            passwords: machine.passwords.iter().map(password).collect(),
-            realm,
-            name,
-        })
+        Some(self.machine()?.account(&self.site.domain))
     }
 }
 
 impl Machine {
+    pub(crate) fn account(&self, domain: &str) -> MachineAccount {
+        let (name, realm) = (self.name.clone(), domain.to_ascii_uppercase());
+        let principals = [format!("{name}$")].into_iter().chain(self.service_principals());
+        let password = |(kvno, Secret(password)): &(u32, Secret)| MachinePassword {
+            kvno: *kvno,
+            password: password.clone(),
+        };
+        MachineAccount {
+            principals: principals.map(|principal| format!("{principal}@{realm}")).collect(),
+            // MS-KILE 3.1.1.2.
+            salt: format!("{realm}host{}.{domain}", name.to_ascii_lowercase()),
+            passwords: self.passwords.iter().map(password).collect(),
+            realm,
+            name,
+        }
+    }
+
     pub(crate) fn service_principals(&self) -> Vec<String> {
         let hosts = || [self.name.to_ascii_lowercase()].into_iter().chain(self.hosts.iter().cloned());
         let of_service = |service| hosts().map(move |host| format!("{service}/{host}"));

@@ -95,8 +95,15 @@ impl Compound {
                         out.flags |= header::ASYNC;
                         out.async_id = head.message_id;
                         let interim = Header { status: Status::PENDING.0, ..out };
-                        replies.push(Outgoing { header: interim, body: reply::error(), signer: None, order: None });
-                        tokio::join!(self.send(connection, std::mem::take(&mut replies)), work).1
+                        let interim = Outgoing { header: interim, body: reply::error(), signer: None, order: None };
+                        let completed = std::mem::take(&mut replies);
+                        // Linux drops all replies of an encrypted frame that has an interim one, and then waits
+                        // for them for ever.
+                        let sending = async {
+                            self.send(connection, completed).await;
+                            self.send(connection, vec![interim]).await;
+                        };
+                        tokio::join!(sending, work).1
                     }
                 }
             };
@@ -122,7 +129,7 @@ impl Compound {
             }
             before = Some(Inherited { session_id: out.session_id, tree_id: out.tree_id, handle });
             out.status = reply.status.0;
-            let signer = signer.map(|session| connection.signer(&session));
+            let signer = signer.filter(|it| !it.is_nameless).map(|session| connection.signer(&session));
             replies.push(Outgoing { header: out, body: reply.body, signer, order: reply.order });
             if replies.iter().map(|reply| reply.body.len()).sum::<usize>() > FRAME_BYTES_MAX {
                 self.send(connection, std::mem::take(&mut replies)).await;
@@ -132,6 +139,12 @@ impl Compound {
             replies = connection.refused_writes.collect(replies, || connection.is_idle()).await;
         }
         self.send(connection, replies).await;
+    }
+
+    /// Whether this is a CHANGE_NOTIFY, alone or after the CREATE of its directory.
+    pub(crate) fn is_notification(&self) -> bool {
+        let commands = || self.members.iter().map(|member| member.header.command);
+        commands().eq([command::CHANGE_NOTIFY]) || commands().eq([command::CREATE, command::CHANGE_NOTIFY])
     }
 
     /// Whether this is a single write that failed for lack of space, and may share a frame with others.
@@ -154,8 +167,10 @@ impl Compound {
         let Some(session) = session else { return Ok(()) };
         let is_311 = connection.negotiated.get().is_some_and(|it| it.suite.dialect == Dialect::Smb311);
         let problem = match &self.encrypted_by {
+            Some(_) if session.is_nameless => "its session has no key",
             Some(key_owner) if key_owner.id == session.id => return Ok(()),
             Some(_) => "it is encrypted with the key of another session",
+            None if session.is_nameless => return Ok(()),
             None if session.encryption_required && head.command != command::SESSION_SETUP => {
                 "it is not encrypted"
             }

@@ -17,12 +17,14 @@ pub(crate) const CREDIT_BYTES: usize = 64 * 1024;
 pub(crate) const WINDOW_MAX: u64 = 8192;
 /// The credits that one compound counts for at most. Twice as many are in progress on a connection.
 pub(crate) const CREDITS_MAX: u64 = 512;
-/// Per connection.
-pub(crate) const SESSIONS_MAX: usize = 64;
-pub(crate) const PENDING_LOGONS_MAX: usize = 4;
-pub(crate) const OPENS_MAX: usize = 16_384;
-pub(crate) const PIPES_MAX: usize = 32;
+/// Per connection. A terminal server has one connection for all its users.
+pub(crate) const SESSIONS_MAX: usize = 1024;
+pub(crate) const PENDING_LOGONS_MAX: usize = 64;
+pub(crate) const OPENS_MAX: usize = 131_072;
+pub(crate) const PIPES_MAX: usize = 256;
 pub(crate) const BLOCKED_LOCKS_MAX: usize = 256;
+/// The pending logons of a connection without a session.
+pub(crate) const FIRST_LOGONS_MAX: usize = 4;
 /// Per session.
 pub(crate) const TREES_MAX: usize = 256;
 /// Bytes of a path, as UTF-8.
@@ -44,7 +46,7 @@ pub fn node_guid(cluster: [u8; 16], node: u64) -> [u8; 16] {
 /// What a server is started with.
 #[derive(Clone)]
 pub struct SmbConfig {
-    /// The NetBIOS name of the server.
+    /// The NetBIOS name of the server while it is in no domain.
     pub name: String,
     /// Identifies the server to clients; the same after a restart. In a cluster, see [`node_guid`].
     pub guid: [u8; 16],

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod admission;
 mod apple;
 mod attrs;
@@ -25,6 +26,7 @@ mod crypto;
 mod dos;
 mod durable;
 mod extra;
+mod instances;
 mod leases;
 mod logon;
 mod metered;
@@ -34,11 +36,14 @@ mod ops;
 mod pass_through;
 mod path;
 mod persistent;
+mod privileges;
 mod refused_writes;
 mod security;
 mod server;
 mod session;
+mod share_changes;
 mod status;
+mod times;
 mod transport;
 mod tree;
 mod watches;

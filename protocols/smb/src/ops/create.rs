@@ -37,7 +37,8 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let entry = path::resolve_from(call, root, &request.path).await?;
+    let (request, entry) = path::resolve_create(call, root, request, stream.is_some()).await?;
+    let request: &Create = &request;
     let parent = entry.as_ref().map(|entry| entry.dir);
     let mut extra = crate::extra::Extra::default();
     let Opened { core, entry, access, action } = match (entry, stream) {
@@ -101,6 +102,8 @@ fn validate(request: &Create) -> SmbResult<()> {
     let is_temporary = request.attributes & attribute::TEMPORARY != 0;
     let may_delete = wanted(request) & (access::DELETE | access::MAXIMUM_ALLOWED) != 0;
     if has(option::RESERVED)
+        || request.options & option::SYNCHRONOUS == option::SYNCHRONOUS
+        || request.attributes & attribute::VOLUME != 0
         || request.share_access & !sharing::ALL != 0
         || (has(option::DIRECTORY)
             && (has(option::NON_DIRECTORY) || request.disposition.truncates() || is_temporary))
@@ -113,8 +116,6 @@ fn validate(request: &Create) -> SmbResult<()> {
         || (has(option::DELETE_ON_CLOSE) && !may_delete)
     {
         Err(Status::ACCESS_DENIED)
-    } else if request.desired_access & access::SYSTEM_SECURITY != 0 {
-        Err(Status::PRIVILEGE_NOT_HELD)
     } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
         Err(refusal)
     } else {
@@ -133,10 +134,11 @@ pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
     if request.options & option::DELETE_ON_CLOSE != 0 {
         needed |= access::DELETE;
     }
-    if needed & !maximal != 0 {
+    // `privileges::check_desired_access` has decided on the right to audit entries.
+    if needed & !(maximal | access::SYSTEM_SECURITY) != 0 {
         return Err(Status::ACCESS_DENIED);
     }
-    Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { maximal })
+    Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { needed | maximal })
 }
 
 /// Fails with `RETRY` if other clients keep creating or removing the name.
@@ -164,7 +166,7 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
     }
     let access = grant(request, access::FILE_ALL)?;
     let directory = request.options & option::DIRECTORY != 0;
-    let read_only = !directory && request.attributes & attribute::READONLY != 0;
+    let read_only = request.attributes & attribute::READONLY != 0;
     if read_only && request.options & option::DELETE_ON_CLOSE != 0 {
         return Err(Status::CANNOT_DELETE);
     }
@@ -173,6 +175,7 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
         (false, true) => (FileKind::File, Mode(FILE_MODE.0 & !0o222)),
         (false, false) => (FileKind::File, FILE_MODE),
     };
+    let mode = call.tree.disk()?.creation_mode(directory, mode);
     let secured = match &request.contexts.security {
         Some(bytes) => Box::pin(security::first_attributes(call, bytes, kind)).await?,
         None => SetAttr::default(),
@@ -227,12 +230,12 @@ async fn check_existing(
     attr: &Attr,
 ) -> SmbResult<u32> {
     let (is_directory, truncate) = (attr.kind == FileKind::Directory, request.disposition.truncates());
-    if request.disposition == Disposition::Create {
-        return Err(Status::OBJECT_NAME_COLLISION);
-    }
     let is_link = attr.kind == FileKind::Symlink;
     if is_link && request.options & option::OPEN_REPARSE_POINT == 0 {
         return Err(Status::STOPPED_ON_SYMLINK);
+    }
+    if request.disposition == Disposition::Create {
+        return Err(Status::OBJECT_NAME_COLLISION);
     }
     if is_directory && request.options & option::NON_DIRECTORY != 0 {
         return Err(Status::FILE_IS_A_DIRECTORY);
@@ -244,16 +247,23 @@ async fn check_existing(
         return Err(Status::INVALID_PARAMETER);
     }
     let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
-    // Clients ask to read a link in order to get its target.
-    let no_data = if is_link { access::ANY_READ } else { 0 };
-    let access = grant(request, maximal | no_data)? & !no_data;
+    // Clients ask to read a link in order to get its target, and to write it in order to set that.
+    let no_data = match is_link {
+        true if maximal & access::WRITE_ATTRIBUTES != 0 => {
+            access::ANY_READ | access::ANY_WRITE | access::DELETE_CHILD
+        }
+        true => access::ANY_READ,
+        false => 0,
+    };
+    let access = grant(&crate::privileges::moderate(request, attr, maximal), maximal | no_data)? & !no_data;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
     }
     if truncate {
         dos::check_overwrite(attr, request.attributes)?;
     }
-    if request.options & option::DELETE_ON_CLOSE != 0 {
+    // A directory need not be empty until it is closed.
+    if !is_directory && request.options & option::DELETE_ON_CLOSE != 0 {
         check_deletable(call, attr).await?;
     }
     Ok(access)

@@ -3,8 +3,10 @@
 use super::{ea, stream};
 use crate::call::Call;
 use crate::open::Open;
+use crate::times;
 use smb_wire::SmbResult;
 use smb_wire::file_info::FileInfo;
+use smb_wire::flags::{access, option};
 use smb_wire::reply::CreateAction;
 use smb_wire::request::Create;
 use types::Attr;
@@ -19,14 +21,28 @@ pub(super) async fn finish(
     attr: &Attr,
 ) -> SmbResult<FileInfo> {
     let steps = async {
+        if let (CreateAction::Created, None, Some(bytes)) =
+            (action, &open.extra.base, &request.contexts.security)
+        {
+            Box::pin(crate::security::finish_create(call, open, bytes)).await?;
+        }
         if action != CreateAction::Opened && open.extra.base.is_none() {
             if action != CreateAction::Created {
                 stream::remove_all(call, open.file).await?;
             }
             if !request.contexts.extended_attributes.is_empty() {
-                ea::set(call, open.file, &request.contexts.extended_attributes).await?;
+                let is_granted = action == CreateAction::Created || open.access & access::WRITE_EA != 0;
+                ea::set(call, open.file, is_granted, &request.contexts.extended_attributes).await?;
             }
         }
+        if open.extra.base.is_some() {
+            if matches!(action, CreateAction::Superseded | CreateAction::Overwritten) {
+                times::note_committed(call.server, open).await?;
+            } else if action == CreateAction::Created || request.options & option::DELETE_ON_CLOSE != 0 {
+                times::note_changed(call, open).await;
+            }
+        }
+        times::note_opened(call, open, attr);
         open.info_with(call, attr).await
     };
     let finished = steps.await;

@@ -16,6 +16,9 @@ pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> Smb
     if open.extra.base.is_some() || target.path.starts_with(':') {
         return super::stream::rename(call, open, target).await;
     }
+    if open.kind == FileKind::File && target.path.ends_with('\\') {
+        return Err(Status::OBJECT_NAME_INVALID);
+    }
     let to = destination(call, target).await?;
     let from = current_entry(call, open).await?;
     // Finding the source itself means that only the case changes.
@@ -75,7 +78,14 @@ async fn give_name(
         NameHandle { file: open.file, open: open.core, from, to: to.clone(), replace, despite_opens };
     // While other clients close their cached handles, the request waits in a way that can be cancelled.
     let ctx = vfs::Ctx { impatient: true, ..call.ctx.clone() };
-    call.vfs.name_handle(&ctx, request).await.map(|now| open.follow(&now))
+    let mut named = call.vfs.name_handle(&ctx, request.clone()).await;
+    let source = request.from.as_ref().map(|(dir, _)| *dir);
+    if matches!(named, Err(FsError::AccessDenied))
+        && let Some(ctx) = Box::pin(crate::privileges::naming(call, open.file, source, to)).await
+    {
+        named = call.vfs.name_handle(&vfs::Ctx { impatient: true, ..ctx }, request).await;
+    }
+    named.map(|now| open.follow(&now))
 }
 
 async fn destination(call: &Call<'_>, target: &Target) -> SmbResult<EntryPath> {
@@ -83,8 +93,8 @@ async fn destination(call: &Call<'_>, target: &Target) -> SmbResult<EntryPath> {
         return Err(Status::ACCESS_DENIED);
     }
     let path = target.path.strip_prefix('\\').unwrap_or(&target.path);
-    match path::resolve(call, path).await {
+    match path::resolve_target(call, path).await {
         Err(Status::STOPPED_ON_SYMLINK) => Err(Status::OBJECT_PATH_NOT_FOUND),
-        entry => entry?.ok_or(Status::OBJECT_NAME_INVALID),
+        entry => entry,
     }
 }

@@ -3,14 +3,15 @@
 use super::rename;
 use crate::attrs::getattr;
 use crate::call::{Call, Reply};
-use crate::dos;
 use crate::open::{Open, check_deletable};
 use crate::status::status;
+use crate::{dos, times};
 use smb_wire::flags::{access, attribute, info_type, option};
 use smb_wire::request::SetInfo;
 use smb_wire::set_info::{Basic, FileChange, TimeChange};
 use smb_wire::{SmbResult, Status, reply};
-use types::{FileKind, FsError, SetAttr, SetTime, Time};
+use types::limits::{BLOCK_BYTES, FILE_BYTES_MAX};
+use types::{Attr, FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{HandleOp, SetAttrOf};
 
 pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
@@ -18,26 +19,42 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
     let open = if request.info_type == info_type::FILE { open } else { open.of_file() };
     match request.info_type {
         info_type::FILE => {}
-        info_type::SECURITY => return Box::pin(crate::security::set(call, open, request)).await,
-        info_type::FILESYSTEM | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
+        info_type::SECURITY => {
+            let reply = Box::pin(crate::security::set(call, open, request)).await?;
+            times::note_changed(call, open).await;
+            return Ok(reply);
+        }
+        info_type::FILESYSTEM => return Err(smb_wire::fs_info::refuse_change(request.class)),
+        info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_PARAMETER),
     }
-    match FileChange::decode(request.class, &request.input)? {
-        FileChange::Basic(basic) => set_basic(call, open.of_file(), basic).await?,
+    let change = FileChange::decode(request.class, &request.input)?;
+    let needs_backup = match change {
+        FileChange::Rename(_) | FileChange::Link(_) | FileChange::ExtendedAttributes(_) => true,
+        FileChange::Disposition { delete } => delete && open.extra.base.is_some(),
+        _ => false,
+    };
+    match change {
+        FileChange::Basic(basic) => {
+            let before = set_basic(call, open.of_file(), basic).await?;
+            times::pin(open, &basic, &before);
+        }
         FileChange::Rename(target) => Box::pin(rename::rename(call, open, &target)).await?,
         FileChange::Link(target) => Box::pin(rename::link(call, open, &target)).await?,
         FileChange::Disposition { delete } => set_disposition(call, open, delete).await?,
         FileChange::ExtendedAttributes(eas) => {
             open.require(access::WRITE_EA)?;
-            Box::pin(super::ea::set(call, open.of_file().file, &eas)).await?;
+            Box::pin(super::ea::set(call, open.of_file().file, true, &eas)).await?;
         }
         FileChange::Position(position) => open.state.lock().position = position,
         FileChange::Mode(mode) => {
             let settable = option::MODE & !option::DELETE_ON_CLOSE;
-            if mode & !settable != 0 {
+            let mut state = open.state.lock();
+            // Whether an open is synchronous is decided when it is created.
+            let synchronous = |mode: u32| (mode & option::SYNCHRONOUS).count_ones();
+            if mode & !settable != 0 || synchronous(mode) > synchronous(state.mode) {
                 return Err(Status::INVALID_PARAMETER);
             }
-            let mut state = open.state.lock();
             state.mode = state.mode & !settable | mode;
         }
         FileChange::EndOfFile(size) => resize(call, open, size).await?,
@@ -49,11 +66,15 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
             }
         }
     }
+    if needs_backup {
+        times::note_changed(call, open).await;
+    }
     Ok(Reply::ok(reply::set_info()))
 }
 
 async fn resize(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
-    if open.kind == FileKind::Directory {
+    // The allocation, in whole clusters, must be a valid size too.
+    if open.kind == FileKind::Directory || size.next_multiple_of(BLOCK_BYTES as u64) > FILE_BYTES_MAX {
         return Err(Status::INVALID_PARAMETER);
     }
     let core = open.for_data(access::WRITE_DATA)?;
@@ -63,7 +84,7 @@ async fn resize(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
     let change = SetAttrOf { file: open.file, open: Some(core), set, if_ctime: None };
     call.vfs.setattr(call.ctx, change).await.map_err(status)?;
-    open.restore_mtime(call.vfs).await
+    times::note_committed(call.server, open).await
 }
 
 /// Windows sets a file's size before it buffers writes under a lease, and expects a full disk to show then.
@@ -80,14 +101,15 @@ async fn check_quota(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
     Ok(())
 }
 
-/// The change time cannot be set.
-async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<()> {
+/// Returns the attributes from before the change.
+async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<Attr> {
     open.require(access::WRITE_ATTRIBUTES)?;
     let misfit = if open.kind == FileKind::Directory { attribute::TEMPORARY } else { attribute::DIRECTORY };
     if basic.attributes & misfit != 0 {
         return Err(Status::INVALID_PARAMETER);
     }
-    let attr = getattr(call, open.file).await?;
+    times::flush_file(call.server, open).await?;
+    let attr = getattr(call, open.shown()).await?;
     let time = |change| if let TimeChange::Set(time) = change { Some(Time::from(time)) } else { None };
     let keeps =
         basic.attributes == 0 || basic.attributes == open.info(&attr, call.tree.disk()?.root).attributes;
@@ -106,14 +128,7 @@ async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<()> 
         }
         .map_err(status)?;
     }
-    let pinned = &mut open.state.lock().pinned_mtime;
-    match basic.last_write {
-        TimeChange::Keep => {}
-        TimeChange::Freeze => *pinned = pinned.or(Some(attr.mtime)),
-        TimeChange::Thaw => *pinned = None,
-        TimeChange::Set(time) => *pinned = Some(time.into()),
-    }
-    Ok(())
+    Ok(attr)
 }
 
 async fn set_disposition(call: &Call<'_>, open: &Open, delete: bool) -> SmbResult<()> {

@@ -34,6 +34,9 @@ pub(super) fn split(request: &Create) -> SmbResult<(Cow<'_, Create>, Option<Name
         request.options |= option::DIRECTORY;
         return Ok((Cow::Owned(request), None));
     }
+    if suffix.split_once(':').is_some_and(|(_, kind)| kind.eq_ignore_ascii_case("$INDEX_ALLOCATION")) {
+        return Err(Status::INVALID_PARAMETER);
+    }
     let name = parse(suffix)?;
     if request.options & option::DIRECTORY != 0 {
         return Err(Status::NOT_A_DIRECTORY);
@@ -102,7 +105,7 @@ async fn open_file(call: &Call<'_>, request: &Create, entry: Option<EntryPath>) 
     if maximal & access::ANY_WRITE != 0 && is_protected(call, &attr).await? {
         maximal &= !(access::ANY_WRITE | access::DELETE);
     }
-    let access = create::grant(request, maximal)?;
+    let access = create::grant(&crate::privileges::moderate(request, &attr, maximal), maximal)?;
     let has_data_access = access & (access::ANY_READ | access::ANY_WRITE | access::DELETE) != 0;
     let deny =
         Rights { delete: has_data_access && request.share_access & sharing::DELETE == 0, ..Rights::NONE };
@@ -142,7 +145,8 @@ async fn create_file(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Sm
     }
     create::grant(request, access::FILE_ALL)?;
     let set = types::SetAttr { mode_before_umask: Some(types::Mode(0o777)), ..Default::default() };
-    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode: create::FILE_MODE, set };
+    let mode = call.tree.disk()?.creation_mode(false, create::FILE_MODE);
+    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode, set };
     let created = match open_without_access(call, Rights::NONE, target).await {
         Err(Status::OBJECT_NAME_COLLISION) => return Err(Status::RETRY),
         created => created?,
@@ -160,7 +164,7 @@ async fn open_without_access(
     let mode = HandleMode { access: Rights::NONE, deny };
     let handle = Handle { id: call.server.next_id(), mode, delete_on_close: None };
     let cache = vfs::CacheRequest { intent: vfs::OpenIntent::Attributes, ..Default::default() };
-    call.vfs.open_handle(call.ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status)
+    crate::privileges::open_handle(call, call.ctx, OpenHandle { handle, target, cache }).await
 }
 
 async fn open_stream(
@@ -208,6 +212,10 @@ fn entry_of(file: FileId, name: Name) -> EntryPath {
 pub(crate) async fn list(call: &Call<'_>, file: FileId, only: Option<&Name>) -> SmbResult<Vec<NamedStream>> {
     match call.vfs.list_streams(call.ctx, ListStreams { file, only: only.cloned() }).await {
         Err(FsError::NotSupported) => Ok(Vec::new()),
+        // A file cannot have two streams such as `kır` and `kir`, and neither must replace the other.
+        Ok(found) if only.zip(found.first()).is_some_and(|(name, it)| !name.eq_ignore_case(&it.name)) => {
+            Err(Status::OBJECT_NAME_COLLISION)
+        }
         listed => listed.map_err(status),
     }
 }
@@ -241,10 +249,23 @@ pub(super) async fn remove_all(call: &Call<'_>, file: FileId) -> SmbResult<()> {
     Ok(())
 }
 
+/// Reads the new name of a stream, which has stricter rules and other errors than a path (MS-FSA 2.1.5.15.11.1).
+fn parse_target(path: &str) -> SmbResult<Option<Name>> {
+    let suffix = path.strip_prefix(':').ok_or(Status::INVALID_PARAMETER)?;
+    let (name, kind) = suffix.split_once(':').unwrap_or((suffix, "$DATA"));
+    let is_forbidden = |letter: char| "\\/:*?<>\"\0".contains(letter);
+    if path.ends_with(':') || name.contains(is_forbidden) || kind.contains(is_forbidden) {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    if !kind.eq_ignore_ascii_case("$DATA") {
+        return Err(Status::OBJECT_TYPE_MISMATCH);
+    }
+    parse(suffix).map_err(|_| Status::INVALID_PARAMETER)
+}
+
 /// Renames a stream within its file. It cannot become the file's own data, nor the reverse.
 pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> SmbResult<()> {
-    let suffix = target.path.strip_prefix(':').ok_or(Status::INVALID_PARAMETER)?;
-    let (Some(base), Some(name)) = (&open.extra.base, parse(suffix)?) else {
+    let (Some(base), Some(name)) = (&open.extra.base, parse_target(&target.path)?) else {
         return Err(Status::NOT_SUPPORTED);
     };
     open.apply(call.vfs, vfs::HandleOp::Query).await.map_err(status)?;

@@ -1,4 +1,4 @@
-//! Symbolic links. The server never follows one: it tells the client the target, as an error of CREATE or as a reparse
+//! Symbolic links. Unless the share follows them, the server reports the target, as an error of CREATE or as a reparse
 //! point, and the client opens that under its own rights.
 
 use crate::attrs::getattr;
@@ -17,18 +17,14 @@ const HEADER_BYTES: usize = 8;
 
 /// The reply to a CREATE whose path has met a link.
 pub(super) async fn stopped(call: &Call<'_>, whole: &str) -> SmbResult<Reply> {
-    let (mut dir, mut unparsed) = (call.tree.disk()?.root, whole);
-    while !unparsed.is_empty() {
-        let rest = unparsed.strip_prefix('\\').unwrap_or(unparsed);
-        let (component, after) = rest.split_at(rest.find(['\\', ':']).unwrap_or(rest.len()));
-        let Ok(name) = names::stored(component) else { break };
-        let entry = vfs::EntryPath { ancestors: Vec::new(), prefix: String::new(), dir, name };
-        match path::find(call, &entry).await? {
+    let mut dir = call.tree.disk()?.root;
+    for (component, end) in path::components(whole.split(':').next().unwrap_or(whole))? {
+        match path::find_in(call, dir, component).await? {
             Some((_, attr)) if attr.kind == FileKind::Symlink => {
-                let body = symlink::error(&target(call, attr.file).await?, after, call.is_311());
+                let body = symlink::error(&target(call, attr.file).await?, &whole[end..], call.is_311());
                 return Ok(Reply::with_status(Status::STOPPED_ON_SYMLINK, body));
             }
-            Some((_, attr)) if attr.kind == FileKind::Directory => (dir, unparsed) = (attr.file, after),
+            Some((_, attr)) if attr.kind == FileKind::Directory => dir = attr.file,
             _ => break,
         }
     }
@@ -41,7 +37,7 @@ pub(super) async fn get_reparse_point(
     open: &Open,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {
-    if open.kind != FileKind::Symlink && open.extra.link.get().is_none() {
+    if open.kind != FileKind::Symlink && open.shown() == open.file {
         return Err(Status::NOT_A_REPARSE_POINT);
     }
     if request.output_max < HEADER_BYTES {
@@ -63,12 +59,17 @@ pub(super) async fn set_reparse_point(call: &Call<'_>, open: &Open, input: &[u8]
     let attr = getattr(call, open.shown()).await?;
     match attr.kind {
         FileKind::Directory if attr.size > 0 => return Err(Status::DIRECTORY_NOT_EMPTY),
-        FileKind::Directory => {}
+        FileKind::Directory | FileKind::Symlink => {}
         FileKind::File if attr.size == 0 => {}
         _ => return Err(Status::IO_REPARSE_DATA_INVALID),
     }
-    if !super::stream::list(call, open.file, None).await?.is_empty() {
+    if !super::stream::list(call, attr.file, None).await?.is_empty() {
         return Err(Status::IO_REPARSE_DATA_INVALID);
+    }
+    if attr.kind == FileKind::Symlink {
+        let link = retarget(call, entry, attr.file, target).await?;
+        *open.extra.link.lock() = Some(link);
+        return Ok(());
     }
     let (dir, name) = (entry.dir, entry.name);
     call.vfs
@@ -81,8 +82,35 @@ pub(super) async fn set_reparse_point(call: &Call<'_>, open: &Open, input: &[u8]
         FsError::Delay | FsError::Grace => Status::IO_TIMEOUT,
         error => status(error),
     })?;
-    open.extra.link.get_or_init(|| link.attr.file);
+    *open.extra.link.lock() = Some(link.attr.file);
     Ok(())
+}
+
+/// Replaces the link `old`. The new one is made first, so that a lack of rights or space leaves the old one.
+async fn retarget(call: &Call<'_>, entry: vfs::EntryPath, old: FileId, target: Vec<u8>) -> SmbResult<FileId> {
+    let (dir, spare) = (entry.dir, format!(".link-{:016x}", call.server.random.next()));
+    let spare = types::Name::new(spare).map_err(|_| Status::INTERNAL_ERROR)?;
+    let link = Symlink { dir, name: spare.clone(), target: target.into(), set: SetAttr::default() };
+    let file = call.vfs.symlink(call.ctx, link).await.map_err(status)?.attr.file;
+    if let Err(error) =
+        call.vfs.remove_if(call.ctx, RemoveIf { dir, name: entry.name.clone(), file: old }).await
+    {
+        let undo = RemoveIf { dir, name: spare, file };
+        call.vfs.remove_if(&crate::open::granted(call.ctx), undo).await.map_err(status)?;
+        return Err(status(error));
+    }
+    let rename = vfs::Rename {
+        from_dir: dir,
+        from_name: spare,
+        to_dir: dir,
+        to_name: entry.name,
+        how: vfs::RenameHow::NoReplace,
+    };
+    // The request cannot run again, as its link is gone.
+    call.vfs.rename(call.ctx, rename).await.map(|_| file).map_err(|error| match status(error) {
+        Status::RETRY => Status::IO_TIMEOUT,
+        other => other,
+    })
 }
 
 /// The target of a link as clients spell it.
@@ -90,7 +118,7 @@ async fn target(call: &Call<'_>, file: FileId) -> SmbResult<String> {
     let target = call.vfs.readlink(call.ctx, ReadLink { file }).await.map_err(status)?.target;
     let component = |bytes: &[u8]| match bytes {
         b"" | b"." | b".." => String::from_utf8(bytes.to_vec()).ok(),
-        _ => names::spelled(&Name::new(bytes.to_vec()).ok()?),
+        _ => Some(names::spelled(&Name::new(bytes.to_vec()).ok()?)),
     };
     let components: Option<Vec<String>> = target.split(|byte| *byte == b'/').map(component).collect();
     Ok(components.ok_or(Status::IO_REPARSE_DATA_INVALID)?.join("\\"))
