@@ -7,7 +7,12 @@ from typing import NamedTuple
 
 from smbprotocol.connection import Connection
 from smbprotocol.create_contexts import SMB2CreateContextRequest
-from smbprotocol.open import Open, SMB2QueryInfoRequest, SMB2QueryInfoResponse, SMB2SetInfoRequest
+from smbprotocol.open import (
+    Open,
+    SMB2QueryInfoRequest,
+    SMB2QueryInfoResponse,
+    SMB2SetInfoRequest,
+)
 from smbprotocol.session import Session
 from smbprotocol.tree import TreeConnect
 

@@ -6,7 +6,18 @@ import struct
 import descriptors as sd
 import domain
 import test_directory
-from descriptors import ALLOW, AUDIT, BACKUP, DENY, DIRECTORY, EVERYONE, FULL, MODIFY, READ, Descriptor
+from descriptors import (
+    ALLOW,
+    AUDIT,
+    BACKUP,
+    DENY,
+    DIRECTORY,
+    EVERYONE,
+    FULL,
+    MODIFY,
+    READ,
+    Descriptor,
+)
 from domain import PASSWORD
 from harness import long_run
 from smbprotocol.exceptions import AccessDenied
