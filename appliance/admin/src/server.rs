@@ -174,11 +174,12 @@ impl AdminListeners {
         stop: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
         let (ended, end) = watch::channel(());
-        let listeners = self.start(control, &end)?;
+        let mut listeners = self.start(control, &end)?;
         stop.await;
         drop(ended);
         // Dropping the tasks closes the connections that are left.
-        drop(timeout(DRAIN, listeners.join_all()).await);
+        // `join_all` would panic if the runtime shuts down meanwhile and cancels one.
+        drop(timeout(DRAIN, async { while listeners.join_next().await.is_some() {} }).await);
         Ok(())
     }
 

@@ -134,7 +134,7 @@ impl ClientDirectory {
             }
         }
         let (mut all, mut unreachable) = (self.answer(&question).await, Vec::new());
-        for (id, answer) in calls.join_all().await {
+        while let Some(Ok((id, answer))) = calls.join_next().await {
             match answer {
                 Some(answer) => {
                     all.listed.extend(answer.listed);

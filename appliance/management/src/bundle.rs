@@ -42,7 +42,10 @@ pub(super) async fn create(front: &Front) -> Result<Download, ControlError> {
             )
         });
     }
-    let mut files = reads.join_all().await;
+    let mut files = Vec::new();
+    while let Some(Ok(file)) = reads.join_next().await {
+        files.push(file);
+    }
     let system =
         SYSTEM_FILES.map(|path| format!("# {path}\n{}", std::fs::read_to_string(path).unwrap_or_default()));
     files.push(("system.txt".to_owned(), format!("# host\n{}\n\n{}", host_name(), system.join("\n"))));

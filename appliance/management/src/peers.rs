@@ -67,9 +67,8 @@ impl Peers {
             let link = self.link(id);
             calls.spawn_boxed(async move { (id, call(link, question).await) });
         }
-        let replies = calls.join_all().await;
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        for (id, reply) in replies {
+        while let Some(Ok((id, reply))) = calls.join_next().await {
             match reply.and_then(|text| serde_json::from_str(&text).ok()) {
                 Some(answer) => answers.push(answer),
                 None => silent.push(id),

@@ -168,7 +168,7 @@ impl Sinks {
             for (sink, messages) in self.take_due() {
                 sending.spawn_boxed(async move { (send_in_turn(&sink, messages).await, sink.name) });
             }
-            for (results, name) in sending.join_all().await {
+            while let Some(Ok((results, name))) = sending.join_next().await {
                 let mut outboxes = self.outboxes.lock();
                 for (to, sent) in results {
                     let Some(outbox) = outboxes.get_mut(&name).and_then(|it| it.get_mut(&to)) else {

@@ -91,7 +91,7 @@ pub(super) async fn adopt(stores: &Stores, table: &ObjectStoreTable) -> Result<(
             drop(tokio::time::timeout(ANSWER_TIMEOUT, watcher.survey(&store)).await)
         });
     }
-    surveys.join_all().await;
+    while surveys.join_next().await.is_some() {}
     table.marks().adopt().await?;
     stores.clearances().values().for_each(|clearance| clearance.set_rival(false));
     Ok(())
