@@ -90,6 +90,12 @@ pub struct ArchiveReport {
     pub keep: Option<u32>,
     /// In the order of their uploads.
     pub snapshots: Vec<ArchivedSnapshot>,
+    /// The snapshots that are known to be damaged.
+    #[serde(default)]
+    pub damaged: Vec<String>,
+    /// The snapshots that may share that damage, and have not been verified since.
+    #[serde(default)]
+    pub suspect: Vec<String>,
     /// The snapshots whose upload is requested and not complete.
     pub requested: Vec<String>,
     /// The snapshot that is being restored into the filesystem.

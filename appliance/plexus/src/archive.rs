@@ -287,6 +287,12 @@ fn list(archives: &[ArchiveReport]) -> String {
         );
         lines.extend(archive.error.as_ref().map(|error| format!("  failed, and will be repeated: {error}")));
         lines.extend(archive.schedule_error.as_ref().map(|error| format!("  {error}")));
+        lines.extend(
+            archive.damaged.iter().map(|it| format!("  {it} is DAMAGED, and cannot be restored in full")),
+        );
+        lines.extend(
+            archive.suspect.iter().map(|it| format!("  {it} may be damaged: run `plexus archive verify`")),
+        );
         for line in lines {
             let _ = writeln!(text, "{}", printable(&line));
         }

@@ -2,6 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::claim::{Writer, require_original};
+use crate::damage::Damage;
 use crate::format::Summary;
 use crate::jobs::{self, Jobs};
 use crate::record::{self, Archive, Place, Record, Restore, Retention, SNAPSHOTS_MAX};
@@ -54,6 +55,10 @@ pub struct Status {
     pub retention: Option<Retention>,
     /// In the order of their uploads.
     pub snapshots: Vec<Summary>,
+    /// Those that are known to be damaged.
+    pub damaged: Vec<String>,
+    /// Those that may share the damage.
+    pub suspect: Vec<String>,
     /// The snapshots whose upload is requested and not complete.
     pub requested: Vec<String>,
     /// The snapshot that is being restored.
@@ -174,6 +179,7 @@ impl Archiver {
                     requested,
                     snapshots,
                     needs_pruning,
+                    damage: Damage::default(),
                 });
             }
             let Some(archive) = &mut record.archive else {
@@ -272,6 +278,8 @@ impl Archiver {
         let local = self.files.snapshots().list(fs).snapshots.into_iter();
         Ok(Some(Status {
             schedule_error: jobs::schedule_error(&self.files, fs, &archive),
+            damaged: archive.names(&archive.damage.damaged),
+            suspect: archive.names(&archive.damage.suspect),
             locator: Some(archive.place.locator()?),
             requested: local.filter(|it| is_requested(it.id)).map(|it| it.name).collect(),
             snapshots: archive.snapshots.into_iter().map(|(summary, _)| summary).collect(),
@@ -307,7 +315,8 @@ impl Archiver {
     /// As [`Self::find`], and if too many verifications are running.
     #[env::boxed]
     pub async fn verify(&self, locator: &str, key: &str, name: Option<&str>) -> Result<Verification> {
-        let repository = Repository::open(&self.stores, &Place::parse(locator, key)?)?;
+        let place = Place::parse(locator, key)?;
+        let repository = Repository::open(&self.stores, &place)?;
         let mut wanted = Vec::new();
         for upload in repository.snapshots().await? {
             wanted.push(match repository.summary(upload).await {
@@ -315,7 +324,7 @@ impl Archiver {
                 summary => (upload, summary?.0.name),
             });
         }
-        self.start_verification(locator.to_owned(), repository, wanted, name)
+        self.start_verification(place, repository, wanted, name)
     }
 
     /// Begins to verify the snapshot of this name in a filesystem's archive, or all that it should have.
@@ -327,22 +336,22 @@ impl Archiver {
         let (mut record, _) = record::read(&self.files, fs).await?;
         let Archive { place, snapshots, .. } = archive_of(&mut record)?;
         let wanted = snapshots.iter().map(|(summary, _)| (summary.upload, summary.name.clone())).collect();
-        self.start_verification(place.locator()?, Repository::open(&self.stores, place)?, wanted, name)
+        self.start_verification(place.clone(), Repository::open(&self.stores, place)?, wanted, name)
     }
 
     fn start_verification(
         &self,
-        locator: String,
+        place: Place,
         repository: Repository,
         mut wanted: Vec<(u64, String)>,
         name: Option<&str>,
     ) -> Result<Verification> {
         wanted.retain(|(_, other)| name.is_none_or(|name| other == name));
         if wanted.is_empty() {
-            let name = name.unwrap_or("in this store");
+            let (locator, name) = (place.locator()?, name.unwrap_or("in this store"));
             return Err(ArchiveError::NotFound(format!("the archive {locator} has no snapshot {name}")));
         }
-        self.verifications.start(locator, repository, wanted)
+        self.verifications.start(self.files.clone(), place, repository, wanted)
     }
 
     /// The running verifications and the last that have ended, the oldest first.

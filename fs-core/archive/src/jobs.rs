@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use types::{FsError, FsId};
 
 const ALERT: &str = "archive_failed";
+const DAMAGE_ALERT: &str = "archive_damaged";
 /// How often the records are read, and how soon a job that met a busy filesystem is repeated.
 const PERIOD: Duration = Duration::from_secs(5);
 /// The pause after a failure of the store, and after any other.
@@ -56,6 +57,7 @@ struct State {
     progress: Arc<Progress>,
     failure: Option<Failure>,
     schedule_alert: Option<Alert>,
+    damage_alert: Option<Alert>,
     not_before: Option<Instant>,
     /// The record has changed since the last job began. A failed pruning must not hold up a new request.
     is_woken: bool,
@@ -81,18 +83,23 @@ struct Failure {
     prune_after: Option<Instant>,
 }
 
-/// The subject of an alert that ends when this is dropped.
-struct Alert(String);
+/// The kind and subject of an alert that ends when this is dropped.
+struct Alert(&'static str, String);
 
 impl Alert {
     fn raise(&self, filesystem: &str, why: &str) {
-        alerts::raise(ALERT, &self.0, Severity::Warning, format!("the archive of {filesystem} fails: {why}"));
+        alerts::raise(
+            self.0,
+            &self.1,
+            Severity::Warning,
+            format!("the archive of {filesystem} fails: {why}"),
+        );
     }
 }
 
 impl Drop for Alert {
     fn drop(&mut self) {
-        alerts::clear(ALERT, &self.0);
+        alerts::clear(self.0, &self.1);
     }
 }
 
@@ -106,7 +113,8 @@ impl State {
     fn fail(&mut self, name: &str, stores: &Stores, error: &ArchiveError) {
         let store = self.running.as_ref().and_then(|running| stores.get(&running.store).ok());
         let store = store.zip(outage(error)).map(|(store, error)| store.report_failure(error.clone()));
-        let alert = self.failure.take().map_or_else(|| Alert(format!("filesystem {name}")), |old| old.alert);
+        let alert =
+            self.failure.take().map_or_else(|| Alert(ALERT, format!("filesystem {name}")), |old| old.alert);
         let message = error.to_string();
         alert.raise(name, &message);
         let is_retained = matches!(error, ArchiveError::Store(error) if error.is_retained());
@@ -125,11 +133,21 @@ impl State {
     }
 
     fn follow_schedule(&mut self, name: &str, error: Option<String>) {
-        let subject = || Alert(format!("schedule of filesystem {name}"));
+        let subject = || Alert(ALERT, format!("schedule of filesystem {name}"));
         match error {
             Some(why) => self.schedule_alert.get_or_insert_with(subject).raise(name, &why),
             None => self.schedule_alert = None,
         }
+    }
+
+    fn follow_damage(&mut self, name: &str, message: Option<String>) {
+        let Some(message) = message else {
+            self.damage_alert = None;
+            return;
+        };
+        let alert =
+            self.damage_alert.get_or_insert_with(|| Alert(DAMAGE_ALERT, format!("filesystem {name}")));
+        alerts::raise(alert.0, &alert.1, Severity::Critical, message);
     }
 
     fn waits_for_retention(&self) -> bool {
@@ -232,6 +250,7 @@ impl Jobs {
         }
         let state = states.entry(fs).or_default();
         state.follow_store(&name, &worker.stores);
+        state.follow_damage(&name, record.archive.as_ref().and_then(|it| it.damage_message(&name)));
         state.follow_schedule(&name, record.archive.as_ref().and_then(|it| schedule_error(files, fs, it)));
         let Some(job) = Job::next(record, &files.snapshots().list(fs).snapshots, state).filter(|_| is_due)
         else {

@@ -8,7 +8,7 @@
 //! - `claim`: which copy of a cluster may write. `catalog`: the snapshots in a store, and their order.
 //! - `upload`, `restore`: one snapshot each way.
 //! - `staged`, `reader`: a restore that is served before its data have arrived, and reading these.
-//! - `verify`: checking an archive without a restore.
+//! - `verify`: checking an archive without a restore. `damage`: what is known to be damaged.
 //! - [`Archiver`]: the operations. `jobs`, `worker`: the background task, and one upload, restore or pruning.
 //!
 //! The reasons are in `docs/internals/archive.md`, the bytes in `docs/formats/archive.md`.
@@ -18,6 +18,7 @@
 mod archiver;
 mod catalog;
 mod claim;
+mod damage;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;

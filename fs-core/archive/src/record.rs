@@ -1,5 +1,6 @@
 //! What the cluster remembers of a filesystem's archive, and of a restore into it (`docs/formats/archive.md`).
 
+use crate::damage::Damage;
 use crate::format::{Summary, decode, encode};
 use crate::{ArchiveError, Result};
 use crypto::Key;
@@ -16,6 +17,22 @@ const TRIES: usize = 8;
 pub(crate) struct Record {
     pub(crate) archive: Option<Archive>,
     pub(crate) restore: Option<Restore>,
+}
+
+impl Record {
+    pub(crate) fn to_bytes(&self) -> Result<Vec<u8>> {
+        match self.archive.as_ref().filter(|it| it.damage != Damage::default()) {
+            Some(archive) => encode(&(self, &archive.damage)),
+            None => encode(self),
+        }
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Record> {
+        let Ok((Record { archive, restore }, damage)) = decode::<(Record, Damage)>(bytes) else {
+            return decode(bytes);
+        };
+        Ok(Record { archive: archive.map(|archive| Archive { damage, ..archive }), restore })
+    }
 }
 
 /// An archive in a store.
@@ -72,6 +89,9 @@ pub(crate) struct Archive {
     pub(crate) snapshots: Vec<(Summary, bool)>,
     /// The store may have objects that none of these needs.
     pub(crate) needs_pruning: bool,
+    /// It is stored after the record.
+    #[serde(skip)]
+    pub(crate) damage: Damage,
 }
 
 impl Archive {
@@ -103,7 +123,7 @@ pub(crate) struct Restore {
 /// The record, and its revision.
 pub(crate) async fn read(files: &Frontend, fs: FsId) -> Result<(Record, u64)> {
     let (revision, value) = files.snapshots().archive_record(fs).await?;
-    Ok((if value.is_empty() { Record::default() } else { decode(&value)? }, revision))
+    Ok((if value.is_empty() { Record::default() } else { Record::from_bytes(&value)? }, revision))
 }
 
 /// Changes the record in one step. After an error it may have changed all the same.
@@ -115,7 +135,7 @@ pub(crate) async fn update<T>(
     for _ in 0..TRIES {
         let (mut record, revision) = read(files, fs).await?;
         let changed = change(&mut record)?;
-        match files.snapshots().set_archive_record(fs, revision, encode(&record)?.into()).await {
+        match files.snapshots().set_archive_record(fs, revision, record.to_bytes()?.into()).await {
             Err(FsError::Busy) => {}
             Err(FsError::NotSupported) => {
                 let why = "archives need cluster version 3: run `plexus upgrade finish`";

@@ -3,7 +3,7 @@
 //! Its stage is stored, because users may change the filesystem from the moment that the root has its permissions.
 //! A restore that went through the names again after that would bring back what they have deleted.
 
-use crate::format::{Table, encode};
+use crate::format::Table;
 use crate::record::{self, Restore};
 use crate::repository::Repository;
 use crate::restore::{self, Data};
@@ -51,7 +51,8 @@ async fn set_stage(frontend: &Frontend, fs: FsId, restore: &Restore, stage: Opti
         return Err(FsError::Stale.into());
     }
     record.restore.take_if(|_| stage.is_none());
-    match frontend.archive_restore().set_restore_stage(fs, (revision, encode(&record)?.into()), stage).await {
+    match frontend.archive_restore().set_restore_stage(fs, (revision, record.to_bytes()?.into()), stage).await
+    {
         Err(FsError::Busy) => Err(FsError::Delay.into()),
         set => Ok(set?),
     }

@@ -1,6 +1,7 @@
 //! Frozen bytes of archives, and the rules for their numbers and their order.
 
 use crate::claim::{History, successor};
+use crate::damage::{Damage, Verdict};
 use crate::format::{
     Attribute, AttributeKind, Blob, Block, Entry, List, Node, Page, Rank, Run, Stamp, Summary, Table, decode,
     decode_summary, encode,
@@ -46,6 +47,7 @@ fn archive(snapshots: Vec<(Summary, bool)>) -> Archive {
         requested,
         snapshots,
         needs_pruning: false,
+        damage: Damage::default(),
     }
 }
 
@@ -196,4 +198,22 @@ fn the_newest_snapshot_is_found_without_a_clock_or_not_at_all() {
         assert_eq!(newest([(1, first), (2, second)], None), Some(4));
         assert_eq!(newest([(2, first), (1, second)], None), None);
     }
+}
+
+#[test]
+fn damage_follows_the_record_and_is_frozen() {
+    let mut archive = archive((1..=3).map(|upload| (summary(upload), false)).collect());
+    let record = |archive: &Archive| Record { archive: Some(archive.clone()), restore: None };
+    let plain = encode(&record(&archive)).unwrap();
+    archive.note(9, Verdict::Damaged(&[]));
+    assert_eq!(record(&archive).to_bytes().unwrap(), plain);
+    assert!(Record::from_bytes(&plain).unwrap() == record(&archive));
+    archive.note(2, Verdict::Damaged(&[1]));
+    let bytes = [plain, vec![2, 1, 2, 1, 3]].concat();
+    assert_eq!(record(&archive).to_bytes().unwrap(), bytes);
+    assert!(Record::from_bytes(&bytes).unwrap() == record(&archive));
+    archive.snapshots.remove(1);
+    assert!(archive.damage_message("home").unwrap().contains("damaged: a may share"));
+    archive.note(3, Verdict::Intact);
+    assert_eq!(archive.damage, Damage { distrusted: 2, ..Damage::default() });
 }

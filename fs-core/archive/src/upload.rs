@@ -9,7 +9,7 @@ use crate::format::{
 };
 use crate::packs::{Fetch, PackReader};
 use crate::repository::{Content, PackWriter, Repository};
-use crate::{Progress, Result};
+use crate::{ArchiveError, Progress, Result, damage};
 use bytes::Bytes;
 use frontend::Frontend;
 use std::collections::BTreeSet;
@@ -63,9 +63,11 @@ pub(crate) async fn upload(
 }
 
 impl Upload<'_> {
-    /// The items of a page of the previous upload. If it is damaged or cold, what it lists is uploaded again.
+    /// The items of a page of the previous upload. If it is cold, what it lists is uploaded again.
     async fn earlier_items<T: Item>(&self, page: &Page) -> Result<Vec<T>> {
         match self.earlier.page(page, Fetch::Exact).await {
+            // Its neighbours are used without being read, so the upload must begin again without them.
+            Err(error @ ArchiveError::Damaged(_)) if damage::can_record(self.files) => Err(error),
             Err(error) if error.is_of_object() => {
                 tracing::warn!(%error, "a part of the previous upload is unreadable; uploading it again");
                 Ok(Vec::new())

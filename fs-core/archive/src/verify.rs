@@ -1,13 +1,16 @@
-//! Reads archived snapshots whole and checks them, without a restore. A verification lives in memory only.
+//! Reads archived snapshots whole and checks them, without a restore. Only the verdicts outlive the process.
 //!
 //! Each blob is authenticated when it is opened. Beyond that, every name must lead to an inode, and every block must
 //! match its digest. What a snapshot shares with the last intact one before it is not read again.
 
+use crate::damage::{self, Verdict};
 use crate::format::{Attribute, Block, Entry, INODE_PAGE_BITS, Item, List, Node, Page, Table, page_at};
 use crate::packs::{Fetch, PackReader};
+use crate::record::Place;
 use crate::repository::Repository;
 use crate::{ArchiveError, Result};
 use env::SpawnIn;
+use frontend::Frontend;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,7 +54,8 @@ pub(crate) type Wanted = (u64, String);
 impl Verifications {
     pub(crate) fn start(
         &self,
-        locator: String,
+        files: Arc<Frontend>,
+        place: Place,
         repository: Repository,
         wanted: Vec<Wanted>,
     ) -> Result<Verification> {
@@ -68,9 +72,14 @@ impl Verifications {
         // A client that polls across a restart must not find another verification under its number.
         let [a, b, c, d, ..] = *crypto::Key::generate().as_bytes();
         let id = u32::from_le_bytes([a, b, c, d]);
-        let report = Verification { id, locator, total: wanted.len(), ..Verification::default() };
-        let verifier =
-            Verifier { packs: PackReader::new(&repository), report: Arc::new(Mutex::new(report.clone())) };
+        let report =
+            Verification { id, locator: place.locator()?, total: wanted.len(), ..Verification::default() };
+        let verifier = Verifier {
+            files,
+            place,
+            packs: PackReader::new(&repository),
+            report: Arc::new(Mutex::new(report.clone())),
+        };
         all.push_back(verifier.report.clone());
         tasks.spawn_boxed(async move {
             let result = verifier.run(wanted).await.map_err(|error| error.to_string());
@@ -85,6 +94,8 @@ impl Verifications {
 }
 
 struct Verifier {
+    files: Arc<Frontend>,
+    place: Place,
     packs: PackReader,
     report: Shared,
 }
@@ -119,21 +130,38 @@ impl Findings {
 
 impl Verifier {
     async fn run(&self, wanted: Vec<Wanted>) -> Result<()> {
-        let mut intact = Table::default();
+        let (mut intact, mut passed) = (Table::default(), Vec::new());
         for (upload, name) in wanted {
             let mut findings = Findings::default();
-            let summary = findings.note(self.packs.repository.summary(upload).await)?;
-            if let Some(table) = findings.note(self.packs.repository.table(upload).await)? {
-                self.table(&table, &intact, &mut findings).await?;
-                if findings.damage.is_empty() {
-                    intact = table;
-                }
-            }
-            // Pruning deletes the summary first.
-            if !findings.damage.is_empty() && summary.is_some() && !self.packs.repository.has(upload).await? {
-                findings.damage = vec!["it was deleted during the verification".to_owned()];
+            let result = self.snapshot(upload, &mut intact, &mut findings).await;
+            if findings.damage.is_empty() {
+                result.clone()?;
+                passed.push(upload);
+                damage::remember(&self.files, &self.place, upload, Verdict::Intact).await?;
+            } else if let Err(error) =
+                damage::remember(&self.files, &self.place, upload, Verdict::Damaged(&passed)).await
+            {
+                findings.damage.push(format!("the damage is not recorded, so uploads may reuse it: {error}"));
             }
             self.report.lock().checked.push((name, findings.damage));
+            // Damage counts even if the store has failed afterwards.
+            result?;
+        }
+        Ok(())
+    }
+
+    /// Checks one snapshot, whose table replaces `intact` if it has no damage.
+    async fn snapshot(&self, upload: u64, intact: &mut Table, findings: &mut Findings) -> Result<()> {
+        let summary = findings.note(self.packs.repository.summary(upload).await)?;
+        if let Some(table) = findings.note(self.packs.repository.table(upload).await)? {
+            self.table(&table, intact, findings).await?;
+            if findings.damage.is_empty() {
+                *intact = table;
+            }
+        }
+        // Pruning deletes the summary first.
+        if !findings.damage.is_empty() && summary.is_some() && !self.packs.repository.has(upload).await? {
+            findings.damage = vec!["it was deleted during the verification".to_owned()];
         }
         Ok(())
     }

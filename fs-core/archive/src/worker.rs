@@ -1,9 +1,10 @@
 //! One job of a filesystem: a restore, an upload, a pruning, or the renewal of its claim.
 
 use crate::claim::{Writer, require_original};
+use crate::damage::{self, Verdict};
 use crate::format::{Rank, Summary, Table};
 use crate::jobs::{Job, RENEWAL_PERIOD};
-use crate::record::{self, Archive, Record, Restore, SNAPSHOTS_MAX};
+use crate::record::{self, Archive, Place, Record, Restore, SNAPSHOTS_MAX};
 use crate::repository::{REPORT_AFTER, Repository};
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result, staged, upload};
@@ -30,7 +31,13 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) async fn run(&self, job: &Job) -> Result<()> {
         let (archive, retry_timeout) = match job {
-            Job::Restore(restore) => return self.restore(restore).await,
+            Job::Restore(restore) => {
+                let result = self.restore(restore).await;
+                if let Err(error) = &result {
+                    self.note_damage(&restore.place, restore.summary.upload, error).await?;
+                }
+                return result;
+            }
             Job::Upload(archive, ..) => (archive, UPLOAD_RETRY_TIMEOUT),
             Job::Prune(archive) | Job::Renew(archive) => (archive, REPORT_AFTER),
         };
@@ -69,6 +76,15 @@ impl Worker {
             Job::Prune(_) => self.prune(writer, archive).await,
             _ => writer.claim(false).await.map(drop),
         }
+    }
+
+    /// Records an upload as damaged if `error`, which came from reading it, means that. Returns whether it has.
+    async fn note_damage(&self, place: &Place, upload: u64, error: &ArchiveError) -> Result<bool> {
+        if !matches!(error, ArchiveError::Damaged(_)) || !damage::can_record(&self.files) {
+            return Ok(false);
+        }
+        tracing::warn!(upload, %error, "an archived snapshot is damaged");
+        damage::remember(&self.files, place, upload, Verdict::Damaged(&[])).await.map(|()| true)
     }
 
     async fn restore(&self, restore: &Restore) -> Result<()> {
@@ -134,12 +150,18 @@ impl Worker {
     async fn base(&self, repository: &Repository, archive: &Archive) -> Result<(Table, u32)> {
         let Some((base, _)) = archive.snapshots.last() else { return Ok(Default::default()) };
         let highest = match repository.summary(base.upload).await {
-            Err(error) if error.is_of_object() => 0,
+            Err(error) if error.is_of_object() => {
+                if self.note_damage(&archive.place, base.upload, &error).await? {
+                    return Ok(Default::default());
+                }
+                0
+            }
             summary => summary?.1.map_or(0, |rank| rank.highest),
         };
         match repository.complete_table(base.upload).await {
             Err(error) if error.is_of_object() => {
                 tracing::warn!(fs = self.fs.0, %error, "the previous upload is unreadable; uploading everything");
+                self.note_damage(&archive.place, base.upload, &error).await?;
                 Ok((Table::default(), highest))
             }
             table => Ok((table?, highest)),
@@ -154,19 +176,30 @@ impl Worker {
         let (upload, name, created) = (archive.last_upload, info.name.clone(), info.created.seconds);
         let is_encrypted = self.files.encodings().is_encrypted(self.fs).await?;
         let summary = Summary { upload, name, created, files: 0, bytes: 0, uploaded_bytes: 0, is_encrypted };
-        let (base, highest) = self.base(writer.repository, &archive).await?;
+        let (mut base, highest) = self.base(writer.repository, &archive).await?;
+        base.pages.retain(|page| page.packs.iter().all(|(upload, _)| *upload > archive.damage.distrusted));
         let number = info.id.snapshot_number().unwrap_or_default();
         let snapshot = (info.id, summary, Rank { number, highest: highest.max(number) });
-        let summary = tokio::select! {
+        let uploaded = tokio::select! {
             biased;
-            done = upload::upload(&self.files, snapshot, (writer.repository, &base), &self.progress) => done?,
+            done = upload::upload(&self.files, snapshot, (writer.repository, &base), &self.progress) => done,
             conflict = keep_claiming(writer) => return Err(conflict),
         };
+        if let (Err(error), Some((last, _))) = (&uploaded, archive.snapshots.last())
+            && self.note_damage(&archive.place, last.upload, error).await?
+        {
+            return Err(FsError::Delay.into());
+        }
+        let summary = uploaded?;
         // A copy that was made meanwhile takes this upload for an abandoned one. Either it has claimed the archive,
         // and may have deleted packs, or this claim shuts it out.
         writer.claim(false).await?;
         let local: Vec<_> = self.files.snapshots().list(self.fs).snapshots.iter().map(|it| it.id).collect();
         let commit = |now: &mut Archive| {
+            // Damage that was found meanwhile may be in what this upload has used again.
+            if base.packs().any(|(upload, _)| upload <= now.damage.distrusted) {
+                return Err(ArchiveError::Fs(FsError::Delay));
+            }
             now.snapshots.push((summary.clone(), is_scheduled));
             now.requested.retain(|other| *other != number && local.contains(&FsId::snapshot(*other)));
             now.last_scheduled = if is_scheduled { number } else { now.last_scheduled };
