@@ -41,7 +41,7 @@ pub struct FailureImpact {
     pub nodes: Vec<u32>,
     /// The other nodes that count as absent, because they are down or in maintenance.
     pub also_absent: Vec<u32>,
-    /// Whether all files would stay readable and writable.
+    /// Whether all intact files would stay readable and writable.
     pub can_be_spared: bool,
     /// Why not.
     pub reasons: Vec<String>,
@@ -49,7 +49,10 @@ pub struct FailureImpact {
     pub data_failures_left: Option<u32>,
     /// How many further voters could fail; absent if no majority would be left.
     pub metadata_failures_left: Option<u32>,
-    /// Bytes of data that could not be read.
+    /// The stripes that cannot be read even with those nodes.
+    #[serde(default)]
+    pub lost_stripes: u64,
+    /// Bytes of data that could not be read, including those stripes.
     pub unreadable_bytes: u64,
     /// Bytes of data that would survive 0, 1, 2 ... more failures.
     pub bytes_by_failures_left: Vec<u64>,

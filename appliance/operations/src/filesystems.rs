@@ -41,7 +41,7 @@ pub(crate) struct CoreAdmin {
     shared: Arc<Coherent>,
     pub(crate) rebuilt: Arc<repair::Progress>,
     pub(crate) quotas: crate::quotas::QuotaAdmin,
-    checker: Checker,
+    pub(crate) checker: Checker,
     pub(crate) tier: crate::tier::TierAdmin,
     pub(crate) encodings: crate::encryption::EncodingAdmin,
     pub(crate) snapshots: crate::snapshots::SnapshotAdmin,
@@ -111,7 +111,12 @@ impl CoreAdmin {
         let taken = self.files.maintenance().used_space().await.map_err(|e| failed("accounts", e))?;
         let storage = storage.await?;
         let StorageStatus { parity, damage, metadata_failures_left: metadata, counters, .. } = storage;
-        background.scrubbed.lost = background.scrubbed.lost.max(self.checker.lost(damage > 0));
+        let lost = self.checker.lost(&self.files, damage > 0).await;
+        // The scrubber's count stands until its next pass, so it is used only where the record cannot take its findings.
+        let is_recorded =
+            self.files.cluster_version() >= namespace::VERSION_6 && lost.len() < repair::LOST_MAX;
+        let scrubbed = if is_recorded { 0 } else { background.scrubbed.lost };
+        background.scrubbed.lost = scrubbed.max(lost.len() as u64);
         let health = match (damage, metadata) {
             _ if background.scrubbed.lost > 0 => Health::Lost,
             (0, Some(left)) if left >= parity => Health::Healthy,
@@ -124,7 +129,7 @@ impl CoreAdmin {
         let data = self.files.encodings().compressed().await.map_err(|e| failed("accounts", e))?;
         let stripes = self.files.stripe_totals().await.map_err(|e| failed("accounts", e))?;
         let map = self.checker.map();
-        let layout = self.rebuilt.status(&map, (damage == 0).then_some(stripes.data)).await;
+        let layout = self.rebuilt.status(&map, (damage == 0).then_some(stripes.data), lost).await;
         Ok(Status {
             health,
             layout: Some(crate::layout::report(&map, layout)),

@@ -10,12 +10,14 @@ use cluster::{ClusterMap, SlotTable};
 use data::ChunkPeer;
 use drive::service::LIST_MAX;
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
+use frontend::Frontend;
 use fsck::{Chunks, Report};
 use map::{MapError, OrderedMap, Visit};
 use metadata::View;
 use node::cluster_node::Ownership;
 use node::drives::DriveManager;
 use node::shards::{ShardHandle, Shards};
+use repair::LostStripes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,7 +38,7 @@ pub(crate) trait Subject: Send + Sync {
     fn slots(&self) -> SlotTable;
     fn map(&self) -> ClusterMap;
     fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>>;
-    fn lost_stripes(&self) -> repair::LostStripes;
+    fn lost_stripes(&self) -> LostStripes;
 
     /// This node's part, if the cluster has several owners.
     fn shared(&self) -> Option<&Ownership> {
@@ -61,7 +63,7 @@ impl Subject for DriveManager {
         self.current().peers()
     }
 
-    fn lost_stripes(&self) -> repair::LostStripes {
+    fn lost_stripes(&self) -> LostStripes {
         DriveManager::lost_stripes(self)
     }
 }
@@ -83,7 +85,7 @@ impl Subject for Ownership {
         Ownership::peers(self)
     }
 
-    fn lost_stripes(&self) -> repair::LostStripes {
+    fn lost_stripes(&self) -> LostStripes {
         Ownership::lost_stripes(self)
     }
 
@@ -98,8 +100,8 @@ pub(crate) struct Checker {
     one: Mutex<()>,
     /// Records that the check under way has read.
     read: Arc<AtomicU64>,
-    /// The stripes that the last check found lost, and whether it could list all drives.
-    lost: parking_lot::Mutex<(u64, bool)>,
+    /// The unrecorded stripes that the last check found lost, and whether it could list all drives.
+    lost: parking_lot::Mutex<(LostStripes, bool)>,
 }
 
 impl Checker {
@@ -110,25 +112,37 @@ impl Checker {
 
     /// The stripes that are recorded as lost, or that the last check found lost. A check that missed drives counts
     /// only while `is_degraded`, since the drives may have brought the chunks back.
-    pub(crate) fn lost(&self, is_degraded: bool) -> u64 {
-        let mut lost = self.lost.lock();
-        if !lost.1 && !is_degraded {
-            lost.0 = 0;
+    pub(crate) async fn lost(&self, files: &Frontend, is_degraded: bool) -> LostStripes {
+        let (mut lost, (found, saw_all_drives)) = (self.parts.lost_stripes(), self.last_found());
+        for stripe in found {
+            // The record keeps itself up to date, so it takes a stripe over.
+            if (saw_all_drives || is_degraded)
+                && !lost.contains(&stripe)
+                && !matches!(files.live_stripe(stripe).await, Ok(None))
+            {
+                lost.insert(stripe);
+            } else {
+                self.lost.lock().0.remove(&stripe);
+            }
         }
-        lost.0.max(self.parts.lost_stripes().len() as u64)
+        lost
     }
 
-    fn remember(&self, damage: &[fsck::Damage], recorded: usize, saw_all_drives: bool) {
+    fn last_found(&self) -> (LostStripes, bool) {
+        self.lost.lock().clone()
+    }
+
+    fn remember(&self, damage: &[fsck::Damage], unrecorded: LostStripes, saw_all_drives: bool) {
         let count = |kind| damage.iter().filter(|damage| damage.kind == kind).count();
-        // The record keeps itself up to date, so the check counts only if it has found more.
-        let lost = Some(count(fsck::Kind::Lost)).filter(|lost| *lost > recorded).unwrap_or(0);
-        *self.lost.lock() = (lost as u64, saw_all_drives);
+        *self.lost.lock() = (unrecorded, saw_all_drives);
+        let (all, lost, degraded) = (damage.len(), count(fsck::Kind::Lost), count(fsck::Kind::Degraded));
         // The health covers these two kinds.
-        match damage.len() - count(fsck::Kind::Lost) - count(fsck::Kind::Degraded) {
+        match all - lost - degraded {
             0 => alerts::clear("damage_found", "fsck"),
             other => {
                 let message = format!(
-                    "the last `plexus fsck` found damage (inconsistencies: {other}); run it for details"
+                    "the last `plexus fsck` found {all} damaged (lost stripes: {lost}, degraded stripes: {degraded}, \
+                     other inconsistencies: {other}); run it for details"
                 );
                 alerts::raise("damage_found", "fsck", alerts::Severity::Critical, message);
             }
@@ -177,13 +191,13 @@ impl Checker {
             .await?;
         }
         let lost = self.parts.lost_stripes();
-        let recorded = lost.len();
-        let Report { inodes, entries, chunks, removing, damage } = blocking(move || {
+        let recorded = lost.clone();
+        let Report { inodes, entries, chunks, removing, damage, lost } = blocking(move || {
             checked.add_lost(&shards, &lost)?;
             checked.finish(&shards)
         })
         .await?;
-        self.remember(&damage, recorded, saw_all_drives);
+        self.remember(&damage, &lost - &recorded, saw_all_drives);
         let damage = damage
             .into_iter()
             .map(|d| admin::Damage { kind: d.kind.word().to_owned(), what: d.what })

@@ -48,10 +48,14 @@ fn named(nodes: &[u32]) -> String {
 
 pub(crate) fn impact(impact: &FailureImpact) -> String {
     let verdict = match impact.can_be_spared {
+        true if impact.lost_stripes > 0 => "can be spared, but some files are unreadable already".to_owned(),
         true => "can be spared: all files stay readable and writable".to_owned(),
         false => format!("cannot be spared: {}", impact.reasons.join("; ")),
     };
     let mut lines = Lines(format!("{} {verdict}\n", named(&impact.nodes)));
+    if impact.lost_stripes > 0 {
+        lines.add("lost", format!("stripes: {}; `plexus fsck` names the files", impact.lost_stripes));
+    }
     if !impact.also_absent.is_empty() {
         lines.add("absent", format!("{} too (down or in maintenance)", named(&impact.also_absent)));
     }

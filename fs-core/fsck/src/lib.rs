@@ -61,6 +61,8 @@ pub struct Report {
     pub removing: u64,
     /// Empty when clean.
     pub damage: Vec<Damage>,
+    /// The stripes that `damage` lists as lost.
+    pub lost: BTreeSet<StripeId>,
 }
 
 /// The map is checked; what the drives have may be looked at again.
@@ -152,6 +154,6 @@ impl Checked {
             damage.push(Damage { kind: Kind::More, what: format!("{omitted} more problems are not listed") });
         }
         let Checked { inodes, entries, chunks, removing, .. } = self;
-        Ok(Report { inodes, entries, chunks, removing, damage })
+        Ok(Report { inodes, entries, chunks, removing, damage, lost: lost.into_keys().collect() })
     }
 }

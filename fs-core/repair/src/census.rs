@@ -1,7 +1,7 @@
 //! Counts how many bytes survive how many more failures, when `status` asks and some stripes lack chunks.
 
 use super::stripes::failures_left;
-use super::{MapKeeper, StripeWalk, Worker};
+use super::{LostStripes, MapKeeper, StripeWalk, Worker};
 use crate::refill::Cursor;
 use cluster::ClusterMap;
 use frontend::Frontend;
@@ -17,7 +17,7 @@ const REST_FACTOR: u32 = 10;
 pub struct Census {
     /// Indexed by the further failures that they survive.
     pub by_failures_left: Vec<u64>,
-    /// In stripes that lack too many chunks.
+    /// In stripes that lack too many chunks, or are known to be damaged beyond repair.
     pub unreadable: u64,
 }
 
@@ -34,7 +34,8 @@ impl Worker {
     async fn census(&self) -> Result<Census, FsError> {
         let (map, serving) = (self.keeper.store().map(), self.keeper.serving());
         let cursor = self.progress.cursor.lock().clone();
-        count(&self.files, &map, &serving, cursor.as_deref()).await
+        let lost = self.progress.known_lost.lock().clone();
+        count(&self.files, &map, &serving, &lost, cursor.as_deref()).await
     }
 }
 
@@ -44,8 +45,9 @@ pub async fn census(
     files: &Frontend,
     map: &ClusterMap,
     serving: &BTreeSet<DriveId>,
+    lost: &LostStripes,
 ) -> Result<Census, FsError> {
-    count(files, map, serving, None).await
+    count(files, map, serving, lost, None).await
 }
 
 /// Whether all live stripes are readable although some rows lack more cells than parity covers, as after the lost
@@ -54,7 +56,9 @@ pub async fn census(
 pub async fn is_readable_beyond_parity(files: &Frontend, keeper: &dyn MapKeeper) -> bool {
     let (map, serving) = (keeper.store().map(), keeper.serving());
     map.margin(|drive| serving.contains(&drive)) < 0
-        && count(files, &map, &serving, None).await.is_ok_and(|census| census.unreadable == 0)
+        && count(files, &map, &serving, &LostStripes::new(), None)
+            .await
+            .is_ok_and(|census| census.unreadable == 0)
         && keeper.serving() == serving
 }
 
@@ -62,6 +66,7 @@ async fn count(
     files: &Frontend,
     map: &ClusterMap,
     serving: &BTreeSet<DriveId>,
+    lost: &LostStripes,
     cursor: Option<&Cursor>,
 ) -> Result<Census, FsError> {
     let mut census = Census { by_failures_left: vec![0; map.scheme.parity() + 1], unreadable: 0 };
@@ -70,6 +75,8 @@ async fn count(
         for stripe in stripes {
             let is_rebuilt = |cell| cursor.is_some_and(|cursor| cursor.has_passed(fs, &stripe, cell));
             let Some(left) = failures_left(map, &stripe, serving, is_rebuilt) else { continue };
+            // Its cells count as complete without it.
+            let left = if lost.contains(&stripe.stripe) { -1 } else { left };
             // Its drives are all in one node.
             let is_local = map.table_of(stripe.group).is_some_and(|table| table.per_drive);
             match usize::try_from(if is_local { left.min(0) } else { left }) {

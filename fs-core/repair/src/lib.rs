@@ -27,6 +27,7 @@ mod watchdog;
 
 pub use census::{Census, census, is_readable_beyond_parity};
 pub use keeper::{MapEdit, MapKeeper, bytes_needed};
+pub use losses::LOST_MAX;
 pub use node::lost_stripes::{LostEdit, LostStripes};
 pub use progress::{Progress, Status, Work, WorkKind};
 pub use siblings::join_stores;

@@ -4,14 +4,14 @@
 //! its chunks and it is repaired.
 
 use crate::{Failure, LostStripes, MapKeeper, Worker};
-use data::DataError;
+use data::{DataError, StripePlace};
 use frontend::stripe_place;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::StripeId;
 
 /// The most stripes in the record, which must fit a document. Further ones keep their cells incomplete.
-pub(crate) const LOST_MAX: usize = 20_000;
+pub const LOST_MAX: usize = 20_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often recorded stripes are read again while the drives stay the same.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,12 +38,12 @@ pub(crate) fn beyond_repair(count: usize) -> String {
 
 impl Worker {
     pub(super) async fn review_losses(&self) {
-        let (mut retried, mut drives) = (Instant::now(), None);
+        let (mut retried, mut drives, mut suspects) = (Instant::now(), None, Vec::new());
         loop {
             sleep(POLL_INTERVAL).await;
             let (start, now) = (Instant::now(), Some((self.keeper.serving(), self.keeper.store().epoch())));
             let retries = now != drives || start - retried >= RETRY_INTERVAL;
-            match self.review(retries).await {
+            match self.review(retries, &mut suspects).await {
                 Ok(()) if retries => (retried, drives) = (Instant::now(), now),
                 Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "cannot update the record of lost stripes; will retry"),
@@ -53,12 +53,12 @@ impl Worker {
     }
 
     /// Records the live stripes that were found unreadable, and drops those that are dead or, if it `retries`
-    /// them, repaired.
-    async fn review(&self, retries: bool) -> Result<(), Failure> {
+    /// them, repaired. After an error, `suspects` has those that are still to be recorded.
+    async fn review(&self, retries: bool, suspects: &mut Vec<StripePlace>) -> Result<(), Failure> {
         let (store, recorded) = (self.keeper.store(), self.keeper.lost_stripes());
-        let mut suspects = Vec::new();
+        suspects.truncate(LOST_MAX);
         if self.files.cluster_version() >= namespace::VERSION_6 {
-            suspects = store.take_unreadable_of_siblings().await?;
+            suspects.extend(store.take_unreadable_of_siblings().await?);
         }
         suspects.extend(store.take_unreadable());
         let (mut lost, mut resolved) = (LostStripes::new(), LostStripes::new());
@@ -79,6 +79,7 @@ impl Worker {
             }
         }
         record(&*self.keeper, &lost).await?;
+        suspects.clear();
         for stripe in recorded {
             if self.is_resolved(stripe, retries).await? {
                 resolved.insert(stripe);

@@ -2,6 +2,7 @@
 
 use super::census::Census;
 use super::refill::Cursor;
+use crate::LostStripes;
 use cluster::ClusterMap;
 use data::{Dispatcher, NodeWork};
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub struct Progress {
     pub(super) cursor: Mutex<Option<Arc<Cursor>>>,
     pub(super) census: watch::Sender<Option<Census>>,
     pub(super) census_wanted: Notify,
+    /// The stripes that the next census counts as unreadable, whatever their cells are.
+    pub(super) known_lost: Mutex<LostStripes>,
     pub(super) dispatcher: OnceLock<Dispatcher>,
 }
 
@@ -106,6 +109,7 @@ impl Default for Progress {
             cursor: Mutex::default(),
             census: watch::Sender::new(None),
             census_wanted: Notify::new(),
+            known_lost: Mutex::default(),
             dispatcher: OnceLock::new(),
         }
     }
@@ -182,8 +186,10 @@ impl Progress {
         self.job.lock().as_ref().filter(|job| job.kind == WorkKind::Rebuild).map_or(0, |job| job.left)
     }
 
-    /// The current status. `whole` is the bytes of data in all stripes, if none of them lacks a chunk.
-    pub async fn status(&self, map: &ClusterMap, whole: Option<u64>) -> Status {
+    /// The current status. `whole` is the bytes of data in all stripes, if all cells are complete.
+    pub async fn status(&self, map: &ClusterMap, whole: Option<u64>, lost: LostStripes) -> Status {
+        let whole = whole.filter(|_| lost.is_empty());
+        *self.known_lost.lock() = lost;
         let census = match whole.filter(|_| map.former_tables().is_empty() && !map.table().per_drive) {
             Some(bytes) => {
                 self.census.send_replace(None);

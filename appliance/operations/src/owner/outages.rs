@@ -15,10 +15,11 @@ impl OwnerAdmin {
     pub(super) async fn impact(&self, nodes: Vec<u32>) -> Result<FailureImpact, ControlError> {
         let (topology, map) = (self.ownership.node().topology(), self.ownership.store().map());
         let planned: Vec<u32> = self.ownership.maintenance().0.into_keys().collect();
-        let observed =
-            self.ownership.observe(&self.ownership.node().reports()).without(&planned).without(&nodes);
+        let observed = self.ownership.observe(&self.ownership.node().reports());
+        let lost = self.core.checker.lost(&self.core.files, observed.worst_damage(&map) > 0).await;
+        let observed = observed.without(&planned).without(&nodes);
         let impact = topology.impact(&observed);
-        let census = repair::census(&self.core.files, &map, &observed.serving).await;
+        let census = repair::census(&self.core.files, &map, &observed.serving, &lost).await;
         let census = census.map_err(|error| failed("stripes", error))?;
         let is_checking = !observed.unchecked.is_disjoint(&observed.up);
         let reasons = [
@@ -37,6 +38,7 @@ impl OwnerAdmin {
             reasons: reasons.into_iter().filter(|(holds, _)| *holds).map(|(_, why)| why.to_owned()).collect(),
             data_failures_left: impact.data_failures_left.map(|left| left as u32),
             metadata_failures_left: impact.metadata_failures_left.map(|left| left as u32),
+            lost_stripes: lost.len() as u64,
             unreadable_bytes: census.unreadable,
             bytes_by_failures_left: census.by_failures_left,
             rebuild_obstacle: topology.without_nodes(&nodes, &observed).err().map(|why| why.to_string()),
