@@ -11,11 +11,10 @@ use admin::{
 };
 use clap::Subcommand;
 use std::fmt::Write as _;
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const KEY_BYTES_MAX: u64 = 1024;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ArchiveCommand {
@@ -100,9 +99,7 @@ fn read_key() -> io::Result<Password> {
     if io::stdin().is_terminal() {
         eprint!("The archive's key: ");
     }
-    let mut key = String::new();
-    io::stdin().lock().take(KEY_BYTES_MAX).read_line(&mut key)?;
-    Ok(Password(key))
+    crate::encryption::read_key()
 }
 
 pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) -> Result<(), Failure> {

@@ -93,8 +93,7 @@ pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Outp
         return Ok(out.report(&client.setup_state().await?, |state| text(state.configured).to_owned())?);
     }
     let resolve = |names: Vec<String>| names.into_iter().map(|name| resolved(name, client)).collect();
-    let recovery_secret =
-        recovery_key_stdin.then(|| crate::user::read_password(std::io::stdin().lock())).transpose()?;
+    let recovery_secret = recovery_key_stdin.then(crate::encryption::read_key).transpose()?;
     let request =
         Setup { disks: resolve(disks), erase: resolve(erase), protection, size, recover, recovery_secret };
     let report = client.setup(&request).await?;

@@ -11,10 +11,13 @@ use admin::{
 };
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use serde::Serialize;
-use std::io::{self, Read};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 const PEM_BYTES_MAX: u64 = 64 << 10;
+const KEY_INPUT_BYTES_MAX: u64 = 8 << 10;
+/// The hexadecimal digits of a printed key.
+const KEY_DIGITS: usize = 72;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Codec {
@@ -115,6 +118,24 @@ fn key_text(key: &RecoveryKey) -> String {
         printable(&key.id),
         printable(&key.secret.0)
     )
+}
+
+/// Reads a key from standard input, which may be the whole output of the command that has printed it.
+pub(crate) fn read_key() -> io::Result<Password> {
+    let is_key = |text: &&str| text.chars().filter(char::is_ascii_hexdigit).count() == KEY_DIGITS;
+    let mut line = String::new();
+    for bytes in io::stdin().lock().take(KEY_INPUT_BYTES_MAX).split(b'\n') {
+        line = String::from_utf8_lossy(&bytes?).replace('\0', "");
+        let mut parts = line.split(|c: char| !c.is_ascii_hexdigit() && c != '-' && !c.is_whitespace());
+        if let Some(key) = parts.find(is_key).filter(|_| !line.starts_with('#')) {
+            return Ok(Password(key.trim().to_owned()));
+        }
+        if io::stdin().is_terminal() {
+            break;
+        }
+    }
+    // The daemon refuses it.
+    Ok(Password(line))
 }
 
 async fn enable(client: &Client) -> Result<RecoveryKey, Failure> {

@@ -162,13 +162,8 @@ impl Keyring {
     fn read_key_file(&self) -> Result<Vec<Key>, String> {
         let path = self.key_file.display();
         let bytes = read(&self.key_file).map_err(|error| format!("the key file {path}: {error}"))?;
-        let text = String::from_utf8_lossy(bytes.as_deref().unwrap_or_default());
-        let lines = (1..).zip(text.lines().map(str::trim));
-        let key = |(number, line)| {
-            Key::from_text(line)
-                .ok_or_else(|| format!("line {number} of the key file {path} is no key, or is mistyped"))
-        };
-        lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(key).collect()
+        crate::key_file::parse(&bytes.unwrap_or_default())
+            .map_err(|number| format!("line {number} of the key file {path} is no key, or is mistyped"))
     }
 
     fn write_key_file(&self, masters: Vec<Key>) -> Result<(), String> {

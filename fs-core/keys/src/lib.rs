@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod envelope;
+mod key_file;
 mod keyring;
 mod kmip;
 mod server;
