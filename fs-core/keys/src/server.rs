@@ -129,16 +129,6 @@ impl KeyServer {
             Service::Kmip { .. } => Ok(TokenLease::default()),
         }
     }
-
-    /// The part of a wrapped key that names the version of the master key: `vault:v2`, or a KMIP identifier.
-    #[must_use]
-    pub fn master_version<'a>(&self, wrapped: &'a [u8]) -> &'a [u8] {
-        let end = match self.service {
-            Service::Vault { .. } => wrapped.iter().rposition(|byte| *byte == b':'),
-            Service::Kmip { .. } => wrapped.iter().position(|byte| *byte == 0),
-        };
-        &wrapped[..end.unwrap_or(wrapped.len())]
-    }
 }
 
 /// A server's own text, cut to a length that fits a message.

@@ -16,6 +16,8 @@ use tokio::time::Instant;
 /// The pause while a filesystem is locked or a server fails, and otherwise.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
+/// The filesystems that an alert names.
+const NAMES_MAX: usize = 20;
 
 /// What failed in the last round.
 #[derive(Default)]
@@ -106,13 +108,23 @@ async fn round(
         problems.servers.entry(name.clone()).or_insert_with(|| why.clone());
     }
 
-    let mut now = Vec::new();
+    let (mut now, filesystems) = (Vec::new(), files.filesystems().await.map_err(super::failed)?);
     for (name, why) in &problems.servers {
-        let message =
-            format!("{why}; filesystems that are unlocked go on until the next restart or fail-over");
-        now.push(("key_server", format!("key server {name}"), Severity::Warning, message));
+        let failing =
+            wrapped.iter().filter(|(_, key)| key.server == *name && problems.keys.contains_key(&key.id));
+        let in_memory: BTreeSet<_> = failing
+            .filter(|(_, key)| files.encodings().unlocked_key(key.id).is_some())
+            .map(|(fs, _)| *fs)
+            .collect();
+        let at_risk: Vec<&str> = filesystems
+            .iter()
+            .filter(|(_, fs)| in_memory.contains(fs))
+            .map(|(name, _)| name.as_str())
+            .collect();
+        let (severity, advice) = consequence(&at_risk);
+        now.push(("key_server", format!("key server {name}"), severity, format!("{why}; {advice}")));
     }
-    for (name, fs) in files.filesystems().await.map_err(super::failed)? {
+    for (name, fs) in filesystems {
         let Some((_, key)) = wrapped.iter().find(|(other, _)| *other == fs) else { continue };
         if !key.server.is_empty() && wrapped.iter().any(|(_, it)| it.id == key.id && it.server != key.server)
         {
@@ -140,15 +152,28 @@ async fn round(
     Ok(())
 }
 
-/// Unwraps those of a server's `keys` that are locked, and one under each version of its master key, to see that this
-/// still works.
-async fn ask(state: Arc<Encodings>, keys: Vec<WrappedKey>, server: KeyServer) -> Problems {
-    let (mut problems, mut versions, mut slow) = (Problems::default(), BTreeSet::new(), None);
+/// What a key server's failure means, if the keys of the filesystems `at_risk` are available only in memory.
+fn consequence(at_risk: &[&str]) -> (Severity, String) {
+    let Some(first) = at_risk.chunks(NAMES_MAX).next() else {
+        let advice = "filesystems that are unlocked go on until the next restart or fail-over";
+        return (Severity::Warning, advice.to_owned());
+    };
+    let (names, more) = (first.join(", "), if at_risk.len() > NAMES_MAX { " and others" } else { "" });
+    let advice = format!(
+        "the next restart or fail-over makes {names}{more} unreadable, for good if the server has lost its key: \
+         restart nothing, and repair the server or run `plexus filesystem set FS --key-server key-file` for each"
+    );
+    (Severity::Critical, advice)
+}
+
+/// Unwraps a server's `keys`: first the locked ones, then the others, to see that this still works. One key proves
+/// nothing about another, since a master key that was created again has the name and version of the old one.
+async fn ask(state: Arc<Encodings>, mut keys: Vec<WrappedKey>, server: KeyServer) -> Problems {
+    let (mut problems, mut asked, mut slow) = (Problems::default(), BTreeSet::new(), None);
+    keys.retain(|key| asked.insert(key.wrapped.clone()));
+    keys.sort_by_cached_key(|key| state.files.encodings().unlocked_key(key.id).is_some());
     for key in &keys {
         let is_locked = state.files.encodings().unlocked_key(key.id).is_none();
-        if !versions.insert(server.master_version(&key.wrapped)) && !is_locked {
-            continue;
-        }
         let begun = Instant::now();
         let result = match slow.clone() {
             Some(why) => Err(why),
