@@ -70,12 +70,28 @@ pub struct EncryptionStatus {
     pub key_file_problem: Option<String>,
     /// Whether that is on the same file system as a drive, so that stealing this disk yields the key too.
     pub key_file_shares_disk: bool,
+    /// In a cluster, the key file of each node, the owner's first.
+    #[serde(default)]
+    pub key_files: Vec<NodeKeyFile>,
     /// The id of the recovery key; a second one while a rotation is not finished.
     pub recovery_key_ids: Vec<String>,
     /// The owner's metadata stores that still hold unencrypted records.
     pub unencrypted_stores: u64,
     /// The key servers.
     pub key_servers: Vec<KeyServerReport>,
+}
+
+/// The key file of one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct NodeKeyFile {
+    /// The node.
+    pub node: u32,
+    /// The path on that node, after symbolic links; null if the node could not be asked.
+    pub path: Option<String>,
+    /// Whether that is on the same file system as a drive.
+    pub shares_disk: bool,
+    /// Why the node could not start again with that file, or could not be asked.
+    pub problem: Option<String>,
 }
 
 /// The master key of the key file.

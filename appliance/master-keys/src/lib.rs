@@ -7,7 +7,7 @@
 #![forbid(unsafe_code)]
 
 use admin::errors::conflict;
-use admin::{ControlError, ErrorKind};
+use admin::{ControlError, ErrorKind, NodeKeyFile};
 use bytes::Bytes;
 use config::Config;
 use control::documents::Documents;
@@ -25,6 +25,8 @@ use telemetry::alerts::{self, Severity};
 const SERVICE: &str = "keys/1";
 /// Longer than a node waits for a drive that hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the status waits for a node.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How often the key file is read again.
 const CHECK_PERIOD: Duration = Duration::from_secs(5);
@@ -49,6 +51,8 @@ enum Request {
     Adopt(String),
     /// Reply with the master keys that have these ids.
     Fetch(Vec<u64>),
+    /// Reply as [`describe`] does. From cluster version 7.
+    Describe,
 }
 
 impl Query for Request {}
@@ -89,7 +93,7 @@ async fn watch_key_file(keys: &'static NodeKeys) {
         if let Err(why) = keys.blocking(Keyring::check).await {
             let node = keys.node.get().map_or("the server".to_owned(), |node| format!("node {}", node.id()));
             let message = format!(
-                "{why}, and {node} needs it to start: put the file back, or write the key from `plexus encryption recovery-key` into it"
+                "{why}, and {node} needs it to start: put the file back, or write the output of `plexus encryption recovery-key` into it"
             );
             let subject = raised.get_or_insert_with(|| format!("key file of {node}"));
             alerts::raise("key_file", subject, Severity::Critical, message);
@@ -140,6 +144,34 @@ impl NodeKeys {
         work: impl FnOnce(&Keyring) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         tokio::task::spawn_blocking(move || work(&self.ring)).await.map_err(|error| error.to_string())?
+    }
+
+    /// The key files of a cluster's nodes, this node's first. The others are asked only if the cluster `is_upgraded`.
+    pub async fn key_files(&'static self, is_upgraded: bool) -> Vec<NodeKeyFile> {
+        let Some(node) = self.node.get().filter(|_| self.ring.envelope().is_some()) else {
+            return Vec::new();
+        };
+        let mut calls = Vec::new();
+        for id in others(node) {
+            let node = node.clone();
+            let ask = async move {
+                if !is_upgraded {
+                    return Err("that needs `plexus upgrade finish`".to_owned());
+                }
+                if !node.is_up(id) {
+                    return Err("it is down".to_owned());
+                }
+                let reply = tokio::time::timeout(DESCRIBE_TIMEOUT, call(&node, id, Request::Describe)).await;
+                reply.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+            };
+            calls.push((id, env::spawn(ask)));
+        }
+        let own = self.blocking(|ring| Ok(describe(ring))).await;
+        let mut files = vec![key_file(node.id(), own)];
+        for (id, reply) in calls {
+            files.push(key_file(id, reply.await.unwrap_or_else(|error| Err(error.to_string()))));
+        }
+        files
     }
 
     /// The envelope in force, after catching up with the cluster's, and the version of the document that has it.
@@ -216,6 +248,23 @@ impl NodeKeys {
     }
 }
 
+/// The key file's path, whether it shares a disk with a drive, and its problem if it has one.
+fn describe(ring: &Keyring) -> Vec<String> {
+    let mut fields = vec![ring.key_file().display().to_string(), ring.shares_disk_with_drive().to_string()];
+    fields.extend(match ring.envelope() {
+        Some(_) => ring.check().err(),
+        None => Some("it waits for the cluster's master key".to_owned()),
+    });
+    fields
+}
+
+fn key_file(node: u32, described: Reply) -> NodeKeyFile {
+    let failure = described.as_ref().err().map(|why| format!("its key file was not checked: {why}"));
+    let mut fields = described.unwrap_or_default().into_iter();
+    let (path, shares_disk) = (fields.next(), fields.next().is_some_and(|it| it == "true"));
+    NodeKeyFile { node, path, shares_disk, problem: fields.next().or(failure) }
+}
+
 fn others(node: &ClusterNode) -> Vec<u32> {
     node.topology().members().map(|member| member.id).filter(|id| *id != node.id()).collect()
 }
@@ -246,6 +295,7 @@ impl Handler<Request, Reply> for Service {
                 self.0.blocking(move |ring| ring.stage(parse(&texts))).await.map(|()| Vec::new())
             }
             Request::Adopt(envelope) => self.0.adopt(envelope.as_bytes()).await.map(|()| Vec::new()),
+            Request::Describe => self.0.blocking(|ring| Ok(describe(ring))).await,
             Request::Fetch(ids) => Ok(self.0.ring.masters(&ids).iter().map(Key::to_text).collect()),
         };
         (reply, Bytes::new())

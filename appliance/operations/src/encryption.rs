@@ -301,6 +301,7 @@ impl EncryptionHandler for EncodingAdmin {
                 .blocking(|ring| Ok(ring.shares_disk_with_drive()))
                 .await
                 .map_err(failed)?,
+            key_files: keys.key_files(self.state.files.cluster_version() >= namespace::VERSION_7).await,
             recovery_key_ids: ids.into_iter().map(key_id).collect(),
             unencrypted_stores: drive::map::unencrypted_stores() as u64,
             key_servers: self.state.key_server_reports().await?,

@@ -290,22 +290,39 @@ pub(crate) async fn run(command: EncryptionCommand, client: &Client, out: &Outpu
     Ok(())
 }
 
+/// A line for the key file of each node that has answered.
+fn key_files(status: &EncryptionStatus) -> String {
+    let line = |path: &str, shares_disk: bool| {
+        let shares = if shares_disk { " (on the same disk as a drive)" } else { "" };
+        format!("key file      {}{shares}\n", printable(path))
+    };
+    if status.key_files.is_empty() {
+        return line(&status.key_file, status.key_file_shares_disk);
+    }
+    let files = status.key_files.iter();
+    files
+        .filter_map(|it| Some(line(&format!("{} on node {}", it.path.as_ref()?, it.node), it.shares_disk)))
+        .collect()
+}
+
 fn status(status: &EncryptionStatus) -> String {
     if !status.enabled {
         return "encryption is not enabled\n".to_owned();
     }
-    let shares = if status.key_file_shares_disk { " (on the same disk as a drive)" } else { "" };
     let unfinished = if status.recovery_key_ids.len() > 1 { " (the rotation is not finished)" } else { "" };
     let metadata = match status.unencrypted_stores {
         0 => "encrypted".to_owned(),
         stores => format!("being encrypted; stores left: {stores}"),
     };
     let mut text = format!(
-        "key file      {}{shares}\nrecovery key  {}{unfinished}\nmetadata      {metadata}\n",
-        printable(&status.key_file),
-        printable(&status.recovery_key_ids.join(", ")),
+        "{}recovery key  {}{unfinished}\nmetadata      {metadata}\n",
+        key_files(status),
+        printable(&status.recovery_key_ids.join(", "))
     );
-    text.extend(status.key_file_problem.iter().map(|why| format!("problem       {}\n", printable(why))));
+    let own = status.key_file_problem.clone().filter(|_| status.key_files.is_empty());
+    let of_nodes =
+        status.key_files.iter().filter_map(|it| Some(format!("node {}: {}", it.node, it.problem.as_ref()?)));
+    text.extend(of_nodes.chain(own).map(|why| format!("problem       {}\n", printable(&why))));
     let row = |it: &KeyServerReport| {
         let (tenant, state) =
             (it.default_for.as_deref().unwrap_or("-"), it.problem.as_deref().unwrap_or("ok"));
