@@ -67,8 +67,12 @@ impl Peers {
             let link = self.link(id);
             calls.spawn_boxed(async move { (id, call(link, question).await) });
         }
+        let mut replies = Vec::new();
+        while let Some(Ok(reply)) = calls.join_next().await {
+            replies.push(reply);
+        }
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        while let Some(Ok((id, reply))) = calls.join_next().await {
+        for (id, reply) in replies {
             match reply.and_then(|text| serde_json::from_str(&text).ok()) {
                 Some(answer) => answers.push(answer),
                 None => silent.push(id),
