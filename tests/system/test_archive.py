@@ -60,7 +60,7 @@ class Integrity(ArchiveCase):
     def test_an_archive_gives_back_what_was_stored_or_fails(self):
         self.node = self.daemon()
         self.locator, self.key = self.archive_in_store(self.node, "default")
-        for part in [self.copies, self.earlier_release, self.newest, self.small_files, self.removed_schedule]:
+        for part in [self.copies, self.earlier_release, self.newest, self.small_files, self.damage, self.removed_schedule]:
             with self.subTest(part.__name__):
                 part()
 
@@ -175,6 +175,39 @@ class Integrity(ArchiveCase):
             self.assertLess(len(reads), 10)
             self.assertLess(sum(reads), 1.2 * size)
         self.assertEqual(describe(self.fuse(node, "mail2")), describe(top))
+
+    def damage(self):
+        def spoil_newest_pack():
+            pack = max(it for it, size in self.store.objects("cold").items() if locator[-16:] in it and size > 50_000)
+            self.store.s3.put_object(Bucket="cold", Key=pack, Body=bytes(self.store.objects("cold")[pack]))
+
+        def known():
+            return [archive(node, "rot")[field] for field in ["damaged", "suspect"]]
+
+        node, (locator, key) = self.node, self.archived_filesystem("rot")
+        (self.fuse(node, "rot") / "file").write_bytes(os.urandom(100_000))
+        self.upload(node, "rot", "a")
+        self.upload(node, "rot", "b")
+        spoil_newest_pack()
+        node.plexus("archive", "verify", locator, "--snapshot", "a", stdin=key, status=1)
+        node.kill()
+        node.start()
+        self.assertGreater(self.upload(node, "rot", "c"), 100_000)
+        self.assertLess(self.upload(node, "rot", "d"), 10_000)
+        self.assertEqual(known(), [["a"], ["b"]])
+        self.assertIn("a is DAMAGED", node.plexus("archive", "list"))
+        wait_for("the alert", lambda: "rot is damaged: a cannot" in alert(node, "archive_damaged"))
+        report = node.plexus("archive", "verify", locator, stdin=node.plexus("archive", "set", "rot"), status=1)
+        self.assertIn("c: intact\nd: intact", report)
+        self.assertEqual(known(), [["a", "b"], []])
+        for name in "ab":
+            node.plexus("archive", "delete", f"rot@{name}")
+        wait_for("the end of the alert", lambda: "rot is" not in alert(node, "archive_damaged"))
+
+        spoil_newest_pack()
+        node.plexus("archive", "restore", locator, "rotten", stdin=key, status=1)
+        self.assertEqual(known(), [["d"], ["c"]])
+        self.assertGreater(self.upload(node, "rot", "e"), 100_000)
 
     def removed_schedule(self):
         node = self.node

@@ -216,6 +216,11 @@ class Single(EncryptionCase):
             self.assertIn(why, daemon.plexus("encryption", "status"))
         real.write_text(new)
         wait_for("the alert's end", lambda: "key_file" not in daemon.alerts())
+        printed = daemon.plexus("encryption", "recovery-key")
+        for text in [printed, "\ufeff" + printed.replace("\n", "\r\n")]:
+            real.write_bytes(text.encode())
+            self.assertIsNone(daemon.get("/v1/encryption")["key_file_problem"])
+        self.restart(daemon)
 
     def test_compression_is_skipped_where_it_does_not_pay(self):
         daemon = self.daemon()
@@ -386,6 +391,24 @@ class KeyServers(EncryptionCase):
         daemon.plexus("filesystem", "set", first["name"], "--key-server", "keys")
         wait_for("the alert", lambda: "key_server" in daemon.alerts())
 
+    @long_run("encryption")
+    def test_a_recreated_transit_key_is_critical_and_the_remedy_works(self):
+        vault, daemon = self.with_vault()
+        made = sorted((self.create(daemon, name, "--key-server", "keys") for name in "ab"), key=lambda it: it["id"])
+        first, second = (it["name"] for it in made)
+        self.fill(daemon, second)
+        vault.call("POST", "transit/keys/plexus/config", {"deletion_allowed": True})
+        vault.call("DELETE", "transit/keys/plexus")
+        vault.call("POST", "transit/keys/plexus")
+        # This one's key is then under the same name and version as the other's.
+        daemon.plexus("filesystem", "set", first, "--key-server", "keys")
+        wait_for("the alert", lambda: f"makes {second} unreadable" in daemon.plexus("status"))
+        self.assertRegex(daemon.plexus("status"), "critical: key server .* --key-server key-file")
+        daemon.plexus("filesystem", "set", second, "--key-server", "key-file")
+        wait_for("the alert's end", lambda: "key_server" not in daemon.alerts())
+        self.restart(daemon)
+        self.verify(daemon, second)
+
     def test_kmip(self):
         kmip = Kmip(self.scratch / "kmip")
         daemon = self.outage_and_rotation(kmip)
@@ -423,11 +446,20 @@ class Cluster(EncryptionCase):
         key = json.loads(nodes[2].plexus("--json", "encryption", "rotate"))["secret"]
         s3_secret = nodes[0].s3_key()["secret_key"]
         self.fill(nodes[2], "safe")
+        path = nodes[2].data / "encryption.key"
+        path.unlink()
+        for node in nodes:
+            report = node.plexus("encryption", "status")
+            self.assertIn(f"{nodes[1].data}/encryption.key on node 2", report)
+            self.assertIn(f"node 3: the key file {path} is missing", report)
+        path.write_text(nodes[2].plexus("encryption", "recovery-key"))
+        self.assertNotIn("problem", nodes[2].plexus("encryption", "status"))
         lost = self.owner(nodes)
         lost.kill()
         other = next(node for node in nodes if node is not lost)
         self.verify(other, "safe")
         self.assertIn("is down", other.plexus("encryption", "rotate", status=1))
+        self.assertIn("not checked: it is down", other.plexus("encryption", "status"))
 
         for path in lost.data.iterdir():
             if not path.name.startswith("drive-"):

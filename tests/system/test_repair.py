@@ -83,6 +83,7 @@ class OneNode(Repair):
         wait_for("the rebuild", lambda: set(drives(daemon).values()) == {"serving"})
         self.restart(daemon)
         self.assertIn("1 stripe is damaged beyond repair", daemon.plexus("status"))
+        until(daemon, "the census", lambda now: now["layout"]["unreadable_bytes"] == SIZE)
         daemon.plexus("drive", "add", self.scratch / "new")
         daemon.plexus("drive", "remove", places[0]["drive"])
         wait_for("the drain", lambda: places[0]["drive"] not in drives(daemon))
