@@ -92,6 +92,7 @@ class RecoveryCase(Case):
         node.spawn()
         self.assertEqual(node.process.wait(TIMEOUT_SECONDS), 1)
         self.assertIn(message, log(node))
+        self.assertNotIn("panicked", log(node))
 
     def assert_no_election(self, doubtful, other):
         wait_for("a decision", lambda: ABSTAINS in log(doubtful) or has_owner(other))

@@ -149,6 +149,23 @@ class Stuck(Repair):
 
 @long_run("scaling")
 class Outages(Repair):
+    def test_all_reports_agree_on_a_scrubbed_loss_until_its_file_is_deleted(self):
+        first = self.form(3, "", size="64M")[0]
+        self.put(first, 3)
+        for place in first.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"][:2]:
+            with open(place["file"], "r+b") as file:
+                file.seek(place["offset"])
+                file.write(bytes(16))
+        # The first scrub begins after a minute, and the second long after this test.
+        time.sleep(55)
+        until(first, "the scrub", lambda now: now["health"] == "lost")
+        with self.subTest("the reports"):
+            self.assertRegex(first.plexus("explain", "failure", 3), "(?s)unreadable already.*KiB unreadable")
+            now = until(first, "the census", lambda now: now["layout"]["unreadable_bytes"] == SIZE)
+            self.assertEqual(sum(now["layout"]["bytes_by_failures_left"]), 2 * SIZE)
+        self.delete("file-000")
+        until(first, "the end of the loss", lambda now: now["health"] == "healthy")
+
     def test_a_node_is_replaced_only_outside_maintenance_and_if_its_bytes_fit(self):
         nodes = self.form(4, "cluster.replace_after = 5", size="64M")
         first = nodes[0]

@@ -107,6 +107,7 @@ fn a_removed_node_is_replaced_by_a_new_one_and_cannot_return() {
 
     let error = fixture.restart(3).unwrap_err().to_string();
     assert!(error.contains("plexusd: node 3 was removed from its cluster"), "{error}");
+    assert!(!error.contains("panicked"), "{error}");
     fixture.kill(3).unwrap();
 
     let new = fixture.add_daemon().unwrap();
