@@ -67,7 +67,10 @@ impl Peers {
             let link = self.link(id);
             calls.spawn_boxed(async move { (id, call(link, question).await) });
         }
-        let replies = calls.join_all().await;
+        let mut replies = Vec::new();
+        while let Some(Ok(reply)) = calls.join_next().await {
+            replies.push(reply);
+        }
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         for (id, reply) in replies {
             match reply.and_then(|text| serde_json::from_str(&text).ok()) {
