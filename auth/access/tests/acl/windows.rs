@@ -4,7 +4,7 @@ use super::properties::{callers, inode, list, mask};
 use super::{Inode, OWNER, model};
 use access::{Object, PosixKind, entries, posix_acl, rights, set_entries, windows_entries};
 use proptest::prelude::*;
-use types::{Ace, Acl, FileKind, Flags, Mode, Sacl, SystemAce, Who, right};
+use types::{Ace, Acl, FileKind, Flags, Mode, Sacl, SystemAce, right};
 
 fn with_entries(kind: FileKind, list: Vec<Ace>) -> Inode {
     let inode = Inode::plain(kind, 0o700);
