@@ -14,7 +14,7 @@ pub const VERSION_4: u32 = 4;
 pub const VERSION_5: u32 = 5;
 /// Format 7: the records that keep repair, retries and recovery from destroying data.
 pub const VERSION_6: u32 = 6;
-/// Adds privileges, audit entries, trusted domains and further settings of shares.
+/// Format 8: privileges, audit entries, trusted domains and further settings of shares.
 pub const VERSION_7: u32 = 7;
 /// The highest cluster version that this release implements.
 pub const NEWEST_VERSION: u32 = VERSION_7;
