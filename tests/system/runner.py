@@ -19,6 +19,8 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 RUN = "--run-here"
+# `packaging/prepare test` installs smbprotocol there.
+sys.path.insert(1, str(HERE.parents[1] / "target/python"))
 
 
 @dataclass
