@@ -130,8 +130,8 @@ class Member(test_directory.Domain):
     def test_administrators_come_from_the_directory_and_a_name_means_one_user(self):
         daemon = self.joined()
         self.share(daemon, "administrators")
-        gids = ",".join(map(str, test_directory.gids(daemon, "ann")))
-        daemon.plexus("user", "create", "carl", "--uid", 8, "--gid", 8, "--groups", gids, "--password-stdin", stdin=PASSWORD)
+        groups = [f"--group={gid}" for gid in test_directory.gids(daemon, "ann")]
+        daemon.plexus("user", "create", "carl", "--uid", 8, "--gid", 8, *groups, "--password-stdin", stdin=PASSWORD)
         for added, removed in [("CORP\\staff", "Staff@corp.test"), ("ann@corp.test", "corp\\ANN")]:
             daemon.plexus("group", "add-member", "administrators", added)
             self.assert_logs_on(daemon, "CORP\\ann")
