@@ -114,6 +114,7 @@ class Shares(Case):
         names = ["a:", "a\uf022", "b\uf022", "c:\uf022", "d.", "d\uf029", "e ", "...", "\udcff", "\uefff", ":" * 255]
         for name in names:
             (self.root / name).write_bytes(os.fsencode(name))
+            (self.root / name).chmod(0o666)
         tree = self.connect()
         listed = listing(tree)
         self.assertCountEqual([os.fsdecode(read(tree, name.rstrip(". "))) for name in listed], names)
