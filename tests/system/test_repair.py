@@ -150,11 +150,14 @@ class Stuck(Repair):
 @long_run("scaling")
 class Outages(Repair):
     def test_all_reports_agree_on_a_scrubbed_loss_until_its_file_is_deleted(self):
-        first = self.form(3, "", size="64M")[0]
+        nodes = self.form(3, "", size="64M")
+        first, data = nodes[0], content("file-000", SIZE)
         self.put(first, 3)
-        for place in first.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"][:2]:
-            with open(place["file"], "r+b") as file:
-                file.seek(place["offset"])
+        paths = [path for node in nodes for path in node.data.glob("drive-*/**/*") if path.is_file()]
+        for start in [data[:64], data[SIZE // 2 :][:64]]:
+            path = next(path for path in paths if start in path.read_bytes())
+            with open(path, "r+b") as file:
+                file.seek(file.read().index(start))
                 file.write(bytes(16))
         # The first scrub begins after a minute, and the second long after this test.
         time.sleep(55)
