@@ -29,6 +29,8 @@ pub(crate) struct Appends {
     pub(crate) written_end: u64,
     /// The open of the last append, if that has failed, and when its last part ended.
     failed: Option<(OpenId, Instant)>,
+    /// The end of the last append, if that has failed and the server may have kept its bytes.
+    pub(crate) doubtful_end: Option<u64>,
 }
 
 impl Appends {
@@ -51,7 +53,7 @@ impl Append {
     pub(crate) fn begin(pages: Arc<Pages>, file: FileId, open: OpenId, offset: u64) -> Append {
         pages.with_appends(file, |appends, _| {
             if appends.pending.is_empty() {
-                (appends.first, appends.failed) = (offset, None);
+                (appends.first, appends.failed, appends.doubtful_end) = (offset, None, None);
             }
             appends.first = appends.first.min(offset);
             if offset < appends.written_end {

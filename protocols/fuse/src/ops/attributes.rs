@@ -75,22 +75,33 @@ pub(crate) fn setattr(
     let (pages, numbers, timeout) = (head.pages.clone(), head.numbers, head.options.attr_timeout);
     // The open speaks for the size only; an open that reads must not stand in the way of the rest.
     let open = open.filter(|_| set.size.is_some());
-    if let Some((open, size)) = open.zip(set.size)
+    let wanted = SetAttrOf { file, open, set, if_ctime: None };
+    if let Some((open, size)) = open.zip(wanted.set.size)
         && pages.with_appends(file, |appends, _| appends.is_rollback(open, size)) == Some(true)
     {
         // The kernel holds back the file's pages until the reply, so they must not be invalidated as for a GETATTR.
         let ctx = head.ctx(request);
+        let own_end = pages.with_appends(file, |appends, _| appends.doubtful_end).flatten();
         return head.serve(
             request.pid,
             reply,
-            |vfs| Ok(async move { vfs.getattr(&ctx, vfs::GetAttr { file }).await }),
-            move |reply, GetAttrReply { attr, .. }| {
+            |vfs| {
+                Ok(async move {
+                    let GetAttrReply { attr, .. } = vfs.getattr(&ctx, vfs::GetAttr { file }).await?;
+                    // A truncate that removes only the failed append is right, whoever asks for it.
+                    if Some(attr.size) == own_end {
+                        rights.setattr(wanted, kill_setid).await
+                    } else {
+                        Ok(attr)
+                    }
+                })
+            },
+            move |reply, attr| {
                 pages.set(&attr);
                 reply.attr(&numbers.attr(&attr), Duration::ZERO);
             },
         );
     }
-    let wanted = SetAttrOf { file, open, set, if_ctime: None };
     head.serve(
         request.pid,
         reply,
