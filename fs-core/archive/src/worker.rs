@@ -65,6 +65,12 @@ impl Worker {
                 let _held = self.files.snapshots().hold_snapshot(self.fs, info.id);
                 // Uploads that follow each other without a pause must not fill the store. An error here comes
                 // back, with its alert, when there is nothing to upload.
+                let clearance =
+                    self.stores.clearance(&archive.place.store).filter(|_| !self.stores.is_copy());
+                if let Some(clearance) = clearance.filter(|_| archive.needs_pruning) {
+                    // The result of the last check has expired during a long upload.
+                    clearance.finds_running_copy().await;
+                }
                 if archive.needs_pruning
                     && self.may_delete(archive)
                     && let Err(error) = self.prune(writer, archive).await
