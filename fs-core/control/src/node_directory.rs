@@ -18,12 +18,8 @@ pub const FILE: &str = "node";
 const MAGIC: &[u8] = b"plexus-node\n";
 /// Precedes the body from cluster version 2 on. Older releases read it as a format that they refuse.
 const UPGRADED: u8 = 2;
-/// Takes its place from cluster version 4 on. Without it, only the voters would refuse an older release.
-const UPGRADED_TO_4: u8 = 4;
-/// Likewise from cluster version 5 on.
-const UPGRADED_TO_5: u8 = 5;
-/// Likewise from cluster version 6 on.
-const UPGRADED_TO_6: u8 = 6;
+/// From cluster version 4 on, the version takes its place. Without that, only the voters would refuse an older release.
+const NEWEST: u8 = 7;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";
@@ -168,9 +164,7 @@ fn write(file: &Path, state: &NodeState) -> Result<(), DataDirectoryError> {
     let marker: &[u8] = match state.snapshot.cluster_version() {
         0 | 1 => &[],
         2 | 3 => &[UPGRADED],
-        4 => &[UPGRADED_TO_4],
-        5 => &[UPGRADED_TO_5],
-        _ => &[UPGRADED_TO_6],
+        version => &[u8::try_from(version).unwrap_or(u8::MAX)],
     };
     let body = [marker, &snapshot::encode(state)].concat();
     let content = [MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat();
@@ -191,11 +185,7 @@ fn read(file: &Path) -> Result<NodeState, DataDirectoryError> {
     if u32::from_be_bytes(*crc) != crc_fast::crc32_iscsi(body) {
         return Err(damaged("its checksum is wrong"));
     }
-    let record = if let [UPGRADED | UPGRADED_TO_4 | UPGRADED_TO_5 | UPGRADED_TO_6, record @ ..] = body {
-        record
-    } else {
-        body
-    };
+    let record = if let [UPGRADED | 4..=NEWEST, record @ ..] = body { record } else { body };
     snapshot::decode(record).map_err(|why| damaged(&why))
 }
 
@@ -248,7 +238,7 @@ mod tests {
     fn the_file_shows_older_releases_that_they_must_not_start() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
-        for (version, first) in [(1u32, 1), (2, 2), (3, 2), (4, 4), (5, 5), (6, 6)] {
+        for (version, first) in [(1u32, 1), (2, 2), (3, 2), (4, 4), (5, 5), (6, 6), (7, 7)] {
             let mut state = state(2);
             state.snapshot.put(snapshot::VERSION_DOCUMENT, 0, snapshot::encode(&version)).unwrap();
             write(&file, &state).unwrap();
