@@ -33,6 +33,7 @@ PASSWORD = "correct horse battery"
 TIMEOUT_SECONDS = 120
 PORTS = random.sample(range(13000, 32000), 2000)
 RESERVATIONS = []
+MNT_DETACH = 2
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 
 
@@ -78,10 +79,10 @@ def isolate_network():
     os.environ["PATH"] += ":/usr/sbin:/sbin"
     for command in ["mount --make-rprivate /", "mount -t tmpfs tmpfs /run", "ip link set lo up"]:
         subprocess.run(command.split(), check=True)
-    # Copies of other tests' mounts would keep their loop devices attached.
-    for source, target, *_ in map(str.split, Path("/proc/self/mounts").read_text().splitlines()):
-        if source.startswith("/dev/loop") and target.startswith(f"{tempfile.gettempdir()}/"):
-            subprocess.run(["umount", "-l", target], capture_output=True, check=False)
+    # Copies of other tests' mounts would keep their loop devices attached and their FUSE sessions open.
+    for source, target, kind, *_ in map(str.split, Path("/proc/self/mounts").read_text().splitlines()):
+        if (source.startswith("/dev/loop") or kind.startswith("fuse")) and target.startswith(f"{tempfile.gettempdir()}/"):
+            ctypes.CDLL(None).umount2(os.fsencode(target), MNT_DETACH)
 
 
 def wait_for(what, found):
