@@ -31,7 +31,7 @@ OUTWARD = re.compile("/v1/(alert-sinks|audits|cluster|nodes|drives|addresses|obj
 def settings(daemon):
     """Without the figures that change by themselves."""
     found = {path: daemon.request("GET", f"/v1/{path}").body for path in SETTINGS}
-    figures = rb'"(used|inodes|\w+_bytes|counting|deleting|state|grace_ends|newest_snapshot)":[\w"]+|"snapshots":(\d+|\[.*?\])'
+    figures = rb'"(used|inodes|\w+_bytes|unencrypted_stores|converting|searching|counting|deleting|state|grace_ends|newest_snapshot)":[\w"]+|"snapshots":(\d+|\[.*?\])'
     return {path: re.sub(figures, b"", body) for path, body in found.items()}
 
 
