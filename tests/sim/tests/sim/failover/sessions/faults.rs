@@ -199,6 +199,17 @@ impl Simulation {
         }
     }
 
+    /// The owner's heartbeats reach the other voters, but its log entries do not. Then it crashes, and they elect a
+    /// successor before it returns. Whatever it has acknowledged without them is lost.
+    fn starve_voters(&mut self, owner: u64) {
+        self.note(format_args!("cut the log entries of {owner}"));
+        self.cluster.network.lock().cut_bulk.extend(VOTERS.map(|voter| (owner, voter)));
+        let end = self.cluster.elapsed + Duration::from_secs(4) + self.duration(&[4000]);
+        self.until("the owner's crash", |this| this.cluster.elapsed >= end);
+        self.crash(owner, end + Duration::from_secs(14));
+        self.cluster.network.lock().cut_bulk.clear();
+    }
+
     fn cut(&mut self, links: Vec<(u64, u64)>, until: Duration) {
         self.note(format_args!("cut {links:?}"));
         self.cluster.network.lock().cut.extend(&links);
@@ -245,6 +256,7 @@ impl Simulation {
                 self.cut([outward, inward].concat(), until);
             }
             3 => VOTERS.into_iter().for_each(|voter| self.crash(voter, now + self.duration(&[1000]))),
+            4 => self.starve_voters(owner.voter),
             0..6 => self.cut([outward, inward].concat(), until),
             6 => self.cut(self.pick(&[&outward, &inward]).clone(), until),
             7 => {
