@@ -2,6 +2,7 @@
 //! simulated network. Nodes are away for longer than `replace_after` and return at any moment, and at most P lose
 //! their disks. Once the others are back, every file must be readable.
 
+mod crossing;
 mod daemon;
 mod faults;
 mod machine;
@@ -9,6 +10,11 @@ mod site;
 mod workload;
 
 use crate::replay;
+use env::{Random, SeededRandom};
+
+fn pick<T: Copy>(random: &SeededRandom, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
+}
 
 fn simulate(seed: u64) {
     faults::run(seed, None);
@@ -30,6 +36,17 @@ fn erasing_a_drive_on_its_return_is_found() {
         seed,
         Some(faults::Bug::EraseOnReturn)
     )));
+}
+
+#[test]
+fn a_change_between_owners_is_applied_once() {
+    replay::check(0..1, crossing::run);
+}
+
+#[test]
+#[ignore = "run by the long run node-seeds"]
+fn chosen_crossings() {
+    replay::check(replay::chosen_seeds(1000), crossing::run);
 }
 
 #[test]

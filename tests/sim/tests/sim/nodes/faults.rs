@@ -1,25 +1,22 @@
 //! One simulation: a cluster and its faults from a seed, then the return of the nodes and the final checks.
 
-use super::site::{CLIENT, DRIVE_BYTES, Shape, Site};
+use super::pick;
+use super::site::{CLIENT, DRIVE_BYTES, LIMIT, Shape, Site, is_protected};
 use super::workload::User;
 use crate::replay::note;
 use cluster::{DriveState, Scheme};
 use control::owners::OwnerCount;
 use drive::DriveIdentity;
 use env::{Random, SeededRandom};
-use futures_util::FutureExt;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use types::DriveId;
 
 const REPLACE_AFTER: Duration = Duration::from_secs(6);
 const FAULTS: usize = 5;
-/// The longest that the cluster may take for anything, once the nodes are back.
-const LIMIT: Duration = Duration::from_secs(180);
 
 /// A planted bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,16 +34,12 @@ struct Simulation {
     destroyed: BTreeSet<u32>,
 }
 
-fn pick<T: Copy>(random: &SeededRandom, choices: &[T]) -> T {
-    choices[random.below(choices.len() as u64) as usize]
-}
-
 pub(crate) fn run(seed: u64, bug: Option<Bug>) {
     let random = SeededRandom::new(seed);
     let (nodes, data, parity) =
         pick(&random, &[(3, 2, 1), (4, 2, 1), (4, 2, 1), (4, 2, 1), (5, 2, 1), (6, 3, 2)]);
     let owners = OwnerCount::Limited(pick(&random, &[1, 1, 1, 2]));
-    let shape = Shape { nodes, scheme: Scheme::new(data, parity).unwrap(), owners };
+    let shape = Shape { nodes, shards: 2, scheme: Scheme::new(data, parity).unwrap(), owners };
     let percent_full = pick(&random, &[3, 3, 3, 3, 45, 100]);
     let bytes =
         u64::from(nodes) * DRIVE_BYTES * u64::from(data) / u64::from(data + parity) * percent_full / 100;
@@ -62,7 +55,7 @@ impl Simulation {
     fn run(&mut self, bytes: u64, has_space: bool) {
         assert!(self.site.until(LIMIT, is_protected), "the cluster does not start");
         let filling = self.site.client.spawn(User::fill(self.site.address(), self.random.next(), bytes));
-        let (user, is_finishing) = (self.finish(filling), Arc::new(AtomicBool::new(false)));
+        let (user, is_finishing) = (self.site.finish(filling), Arc::new(AtomicBool::new(false)));
         let working = self.site.client.spawn(user.work(is_finishing.clone()));
         self.site.network.faults.delay_max_ms = pick(&self.random, &[0, 0, 30]);
         self.site.network.faults.loss_percent = pick(&self.random, &[0, 0, 1]);
@@ -75,8 +68,8 @@ impl Simulation {
         self.site.network.faults = Default::default();
         (1..=self.shape.nodes).for_each(|node| self.bring_back(node));
         is_finishing.store(true, Ordering::Relaxed);
-        let user = self.finish(working);
-        let user = self.finish(self.site.client.spawn(user.check()));
+        let user = self.site.finish(working);
+        let user = self.site.run(user.check());
 
         let left = self.shape.nodes as usize - self.destroyed.len();
         if self.destroyed.is_empty() || has_space && left >= self.shape.scheme.domains_needed() {
@@ -85,14 +78,8 @@ impl Simulation {
             for _ in 0..self.shape.scheme.parity() {
                 self.site.cut_power(pick(&self.random, &Vec::from_iter(self.site.daemons.keys().copied())));
             }
-            self.finish(self.site.client.spawn(user.check()));
+            self.site.run(user.check());
         }
-    }
-
-    #[track_caller]
-    fn finish(&mut self, task: JoinHandle<User>) -> User {
-        assert!(self.site.until(LIMIT, |_| task.is_finished()), "the client is stuck");
-        task.now_or_never().unwrap().unwrap()
     }
 
     fn inject(&mut self) {
@@ -159,17 +146,4 @@ impl Simulation {
 fn is_given_up(site: &Site, node: u32) -> bool {
     let found = DriveIdentity::read(&site.machines[&node].drive());
     found.is_ok_and(|found| site.topologies().any(|it| !it.is(DriveId(found.drive), DriveState::Up)))
-}
-
-/// Whether the owner would report that any P nodes may fail.
-fn is_protected(site: &Site) -> bool {
-    site.owner().is_some_and(|(ownership, runtime)| {
-        let _entered = runtime.enter();
-        let (observed, topology) =
-            (ownership.observe(&ownership.node().reports()), ownership.node().topology());
-        let layout = topology.layout.as_ref().unwrap();
-        observed.worst_damage(&layout.map) == 0
-            && layout.retiring.is_empty()
-            && observed.voters_to_spare(&layout.voters) >= Some(layout.map.scheme.parity())
-    })
 }

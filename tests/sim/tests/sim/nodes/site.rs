@@ -12,6 +12,7 @@ use control::owners::{COUNT_DOCUMENT, OwnerCount};
 use control::snapshot::{self, Snapshot};
 use control::topology::{self, Applicant, Topology};
 use env::Random;
+use futures_util::FutureExt;
 use node::cluster_node::Ownership;
 use node::cluster_node::join::AUTHORITY_DOCUMENT;
 use parking_lot::Mutex;
@@ -19,9 +20,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 
 const STEP: Duration = Duration::from_millis(20);
-const SHARDS: u16 = 2;
+/// The longest that the cluster may take for anything, once the nodes are back.
+pub(crate) const LIMIT: Duration = Duration::from_secs(180);
 pub(crate) const DRIVE_BYTES: u64 = 16 << 20;
 /// The number of the client's machine.
 pub(crate) const CLIENT: u32 = 100;
@@ -30,6 +33,7 @@ pub(crate) const CLIENT: u32 = 100;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) nodes: u32,
+    pub(crate) shards: u16,
     pub(crate) scheme: Scheme,
     pub(crate) owners: OwnerCount,
 }
@@ -102,13 +106,39 @@ impl Site {
         true
     }
 
-    fn step(&mut self) {
+    /// Lets time pass until a task of the client has ended.
+    #[track_caller]
+    pub(crate) fn finish<T>(&mut self, task: JoinHandle<T>) -> T {
+        assert!(self.until(LIMIT, |_| task.is_finished()), "the client is stuck");
+        task.now_or_never().unwrap().unwrap()
+    }
+
+    /// Runs `work` on the client's machine.
+    #[track_caller]
+    pub(crate) fn run<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
+        self.finish(self.client.spawn(work))
+    }
+
+    pub(crate) fn step(&mut self) {
         replay::advance(STEP);
         self.network.now = replay::now();
         self.daemons.values_mut().for_each(Daemon::step);
         catch_up(&self.client);
         self.streams.lock().step(&self.network);
     }
+}
+
+/// Whether the owner would report that any P nodes may fail.
+pub(crate) fn is_protected(site: &Site) -> bool {
+    site.owner().is_some_and(|(ownership, runtime)| {
+        let _entered = runtime.enter();
+        let (observed, topology) =
+            (ownership.observe(&ownership.node().reports()), ownership.node().topology());
+        let layout = topology.layout.as_ref().unwrap();
+        observed.worst_damage(&layout.map) == 0
+            && layout.retiring.is_empty()
+            && observed.voters_to_spare(&layout.voters) >= Some(layout.map.scheme.parity())
+    })
 }
 
 /// Signatures are not seeded, and differ in length. The longest of many has the same length in every run, and so have the
@@ -125,7 +155,7 @@ fn first_states(shape: Shape) -> Vec<NodeState> {
         let address = ([127, 0, 0, node as u8], 7440).into();
         topology.admit(&Applicant { address, label: None, bays: 1, drive_bytes: DRIVE_BYTES }).unwrap();
     }
-    topology.layout.as_mut().unwrap().slots = SlotTable::even(SHARDS).unwrap();
+    topology.layout.as_mut().unwrap().slots = SlotTable::even(shape.shards).unwrap();
     let (authority, mut snapshot) = (authority(cluster), Snapshot::default());
     for (name, content) in [
         (topology::DOCUMENT, topology.encode()),
