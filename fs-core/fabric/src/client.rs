@@ -1,14 +1,14 @@
 //! The calling end.
 
 use crate::frame::{Failure, Frame, Hello, Kind};
+use crate::in_process::{Dispatch, InProcess, Work};
 use crate::outbox::{Outbox, Sink, greet, widen};
 use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
 use bytes::Bytes;
 use env::SpawnOn;
 use std::collections::HashMap;
-use std::future::Future;
 use std::path::Path;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,27 +24,26 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// A reply and its payload.
 pub type Answer<A> = Result<(A, Bytes), FabricError>;
-type Local<Q, A> = dyn Fn(Q, Bytes) -> Pin<Box<dyn Future<Output = (A, Bytes)> + Send>> + Send + Sync;
 
 /// Calls a peer. Clones share the connection, which ends with the last of them.
 pub struct Client<Q, A> {
     way: Arc<Way<Q, A>>,
-    room: Arc<Semaphore>,
 }
 
 impl<Q, A> Clone for Client<Q, A> {
     fn clone(&self) -> Self {
-        Client { way: self.way.clone(), room: self.room.clone() }
+        Client { way: self.way.clone() }
     }
 }
 
 enum Way<Q, A> {
-    InProcess(Box<Local<Q, A>>, Peer),
+    InProcess(InProcess<Q, A>),
     Wire(Wire<A>),
 }
 
 struct Wire<A> {
     frames: Outbox,
+    room: Semaphore,
     pending: Arc<Pending<A>>,
     next: AtomicU64,
     limits: Limits,
@@ -78,14 +77,15 @@ impl<A> Pending<A> {
 impl<Q: Query, A: Message> Client<Q, A> {
     /// Calls a handler in this process; values move without being written down.
     pub fn in_process<H: Handler<Q, A>>(handler: Arc<H>, limits: &Limits) -> Client<Q, A> {
-        let peer = Peer::new(Who::InProcess);
-        let caller = peer.clone();
-        let local = move |query: Q, payload| -> Pin<Box<dyn Future<Output = (A, Bytes)> + Send>> {
-            let (handler, peer) = (handler.clone(), caller.clone());
-            Box::pin(async move { handler.handle(&peer, query, payload).await })
-        };
-        let room = Arc::new(Semaphore::new(limits.in_flight));
-        Client { way: Arc::new(Way::InProcess(Box::new(local), peer)), room }
+        let dispatch: Dispatch<Q, A> = Arc::new(move |peer: Peer, query: Q, payload: Bytes| -> Work<A> {
+            let handler = handler.clone();
+            Box::pin(async move { Some(handler.handle(&peer, query, payload).await) })
+        });
+        Client::over(InProcess::new(Peer::new(Who::InProcess), dispatch, None, limits))
+    }
+
+    pub(crate) fn over(connection: InProcess<Q, A>) -> Client<Q, A> {
+        Client { way: Arc::new(Way::InProcess(connection)) }
     }
 
     /// Connects to the Unix socket at `path` for `service`.
@@ -136,9 +136,9 @@ impl<Q: Query, A: Message> Client<Q, A> {
             ending.close();
             drop(reading);
         });
-        let room = Arc::new(Semaphore::new(limits.in_flight));
-        let wire = Wire { frames, pending, next: AtomicU64::new(1), limits, _alive: alive, open };
-        Ok(Client { way: Arc::new(Way::Wire(wire)), room })
+        let room = Semaphore::new(limits.in_flight);
+        let wire = Wire { frames, room, pending, next: AtomicU64::new(1), limits, _alive: alive, open };
+        Ok(Client { way: Arc::new(Way::Wire(wire)) })
     }
 
     /// Sends a request and waits for its reply, at most for `deadline`.
@@ -157,27 +157,16 @@ impl<Q: Query, A: Message> Client<Q, A> {
 
     async fn call_now(&self, query: Q, payload: Bytes) -> Answer<A> {
         let waits = query.waits();
-        let permit = if waits {
-            None
-        } else {
-            Some(self.room.clone().acquire_owned().await.map_err(|_| FabricError::Closed)?)
-        };
         match &*self.way {
-            Way::InProcess(_, peer) if peer.is_disconnected() => Err(FabricError::Closed),
-            Way::InProcess(local, peer) if waits => unless_disconnected(peer, local(query, payload)).await,
-            Way::InProcess(local, peer) => {
-                // As over a wire: what was sent is carried out, though the caller may go away.
-                let work = local(query, payload);
-                let task = env::spawn(async move {
-                    let answer = work.await;
-                    drop(permit);
-                    answer
-                });
-                unless_disconnected(peer, task)
-                    .await?
-                    .map_err(|_| FabricError::Protocol("the peer has dropped the request"))
+            Way::InProcess(local) => Box::pin(local.call(query, waits, payload)).await,
+            Way::Wire(wire) => {
+                let _permit = if waits {
+                    None
+                } else {
+                    Some(wire.room.acquire().await.map_err(|_| FabricError::Closed)?)
+                };
+                wire.call(&query, waits, payload).await
             }
-            Way::Wire(wire) => wire.call(&query, waits, payload).await,
         }
     }
 
@@ -190,7 +179,7 @@ impl<Q: Query, A: Message> Client<Q, A> {
     /// Ends the connection for all clones. Calls under way fail with [`FabricError::Closed`].
     pub fn close(&self) {
         match &*self.way {
-            Way::InProcess(_, peer) => peer.disconnect(),
+            Way::InProcess(local) => local.peer.disconnect(),
             Way::Wire(wire) => {
                 wire.pending.close();
                 wire.frames.close();
@@ -201,7 +190,7 @@ impl<Q: Query, A: Message> Client<Q, A> {
     /// Waits until the connection has ended.
     pub async fn closed(&self) {
         match &*self.way {
-            Way::InProcess(_, peer) => peer.disconnected().await,
+            Way::InProcess(local) => local.peer.disconnected().await,
             Way::Wire(wire) => {
                 // The reading task keeps the sender until the connection ends.
                 let mut open = wire.open.clone();
@@ -214,18 +203,9 @@ impl<Q: Query, A: Message> Client<Q, A> {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         match &*self.way {
-            Way::InProcess(_, peer) => peer.is_disconnected(),
+            Way::InProcess(local) => local.peer.is_disconnected(),
             Way::Wire(wire) => wire.pending.table().is_none(),
         }
-    }
-}
-
-/// The outcome of an in-process call, which is withheld once the connection has been ended.
-async fn unless_disconnected<T>(peer: &Peer, work: impl Future<Output = T>) -> Result<T, FabricError> {
-    tokio::select! {
-        biased;
-        outcome = work => if peer.is_disconnected() { Err(FabricError::Closed) } else { Ok(outcome) },
-        () = peer.disconnected() => Err(FabricError::Closed),
     }
 }
 

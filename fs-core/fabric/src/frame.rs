@@ -147,7 +147,7 @@ async fn body(from: &mut (impl AsyncRead + Unpin), bytes: usize) -> Result<Bytes
     Ok(body.freeze())
 }
 
-fn check(bytes: usize, limit: u32) -> Result<(), FabricError> {
+pub(crate) fn check(bytes: usize, limit: u32) -> Result<(), FabricError> {
     if bytes > limit as usize { Err(FabricError::TooLarge { bytes, limit }) } else { Ok(()) }
 }
 

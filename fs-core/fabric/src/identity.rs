@@ -1,6 +1,7 @@
 //! A node's certificate, and the TLS 1.3 configurations that present and verify certificates.
 
 use crate::FabricError;
+use crate::port::LocalRoute;
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 /// The ALPN name. It is the version of the record layer in `channel`.
@@ -22,7 +24,7 @@ const PROTOCOL: &[u8] = b"plexus/1";
 const NAME_PREFIX: &str = "node-";
 const NAME_SUFFIX: &str = ".plexus.invalid";
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
 
 /// What a node needs to prove who it is and to verify other nodes, in DER.
@@ -84,6 +86,7 @@ pub struct Identity {
     configs: Arc<RwLock<Configs>>,
     accepts_server: Arc<OnceLock<KeyCheck>>,
     routes: Arc<RwLock<BTreeMap<u32, SocketAddr>>>,
+    local_route: Option<LocalRoute>,
 }
 
 #[derive(Clone)]
@@ -115,6 +118,7 @@ impl Identity {
             configs,
             routes: Arc::default(),
             accepts_server: Arc::default(),
+            local_route: None,
         })
     }
 
@@ -170,7 +174,22 @@ impl Identity {
     /// The same credentials, for a connection to exactly the address that it names.
     #[must_use]
     pub fn without_routes(&self) -> Identity {
-        Identity { routes: Arc::default(), ..self.clone() }
+        Identity { routes: Arc::default(), local_route: None, ..self.clone() }
+    }
+
+    /// The same credentials for a mount, which reaches its own node through the Unix socket at `path`.
+    #[must_use]
+    pub fn with_socket(&self, path: PathBuf) -> Identity {
+        self.with_local_route(LocalRoute::socket(path))
+    }
+
+    pub(crate) fn with_local_route(&self, route: LocalRoute) -> Identity {
+        Identity { local_route: Some(route), ..self.clone() }
+    }
+
+    /// The way to `node`, if it is on this machine.
+    pub(crate) fn local_route(&self, node: u32) -> Option<&LocalRoute> {
+        self.local_route.as_ref().filter(|_| node == self.node)
     }
 
     pub(crate) fn configs(&self) -> Configs {

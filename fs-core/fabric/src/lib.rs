@@ -5,16 +5,18 @@
 //! while too much is under way. A call ends with its reply, at its deadline, or when the connection does.
 //!
 //! Between machines, a node's [`Port`] carries all its services over TLS 1.3, on TCP or, after [`enable_rdma`], on
-//! RDMA.
+//! RDMA. The node itself reaches them in process, and its mounts through a Unix socket.
 
 #![forbid(unsafe_code)]
 
 mod channel;
 mod client;
+pub mod endorsement;
 mod frame;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod identity;
+mod in_process;
 mod link;
 mod outbox;
 mod over_rdma;

@@ -20,7 +20,7 @@ const CONNECT: Duration = Duration::from_secs(2);
 pub enum Address {
     /// A Unix socket.
     Unix(PathBuf),
-    /// The port of a node, over mutual TLS.
+    /// The port of a node, over mutual TLS unless the identity has a local way to it.
     Node {
         /// The node's port.
         address: SocketAddr,
@@ -58,6 +58,11 @@ impl Address {
         match self {
             Address::Unix(path) => Client::connect_unix(path, service, limits).await,
             Address::Node { address, node, identity } => {
+                if let Some(local) = identity.local_route(*node)
+                    && let Some(client) = local.connect::<Q, A>(service, &limits).await?
+                {
+                    return Ok(client);
+                }
                 let name = ServerName::try_from(node_name(*node))
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
                 let address = identity.route(*node).unwrap_or(*address);

@@ -284,7 +284,8 @@ impl Connection {
 
     /// A client states its own address, so a stranger could otherwise have another machine left to TCP.
     fn is_address_trusted(&self) -> bool {
-        let is_known = |caller: &Peer| matches!(caller.who, Who::Node(_)) || caller.is_authenticated();
+        let is_known =
+            |caller: &Peer| matches!(caller.who, Who::Node(_) | Who::Mount(_)) || caller.is_authenticated();
         self.permit.is_none() || self.caller.as_ref().is_some_and(is_known)
     }
 }

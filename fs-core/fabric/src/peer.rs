@@ -41,6 +41,15 @@ pub enum Who {
     Node(u32),
     /// A client of the cluster port without a certificate.
     Guest(SocketAddr),
+    /// A mount on the node with this id, proven by the node's socket or [endorsement](crate::endorsement).
+    Mount(u32),
+}
+
+impl Who {
+    /// The node that the caller is, or is a mount on.
+    pub(crate) fn node(&self) -> Option<u32> {
+        if let Who::Node(node) | Who::Mount(node) = self { Some(*node) } else { None }
+    }
 }
 
 impl fmt::Debug for Peer {

@@ -3,7 +3,12 @@
 //! A connection belongs to one service, named in its greeting. The handshake and the connection's pump run
 //! on the TLS runtime; its requests are handled on the runtime that registered the service.
 
+mod local;
+
+pub(crate) use local::LocalRoute;
+
 use crate::channel::{Reader, Writer, channel, process_epoch};
+use crate::endorsement::endorser;
 use crate::frame::{Frame, Kind};
 use crate::identity::{KeyCheck, key_fingerprint, node_of};
 use crate::outbox::greet;
@@ -11,6 +16,7 @@ use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
 use bytes::Bytes;
 use env::SpawnOn;
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, pending};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -34,6 +40,8 @@ const MAX_UNAUTHENTICATED_GUESTS: usize = 64;
 pub enum Access {
     /// Nodes of the cluster.
     Nodes,
+    /// Also the mounts on those nodes.
+    Mounts,
     /// Also clients without a certificate. The handler authenticates them; see [`Peer::set_authenticated`].
     Anyone,
 }
@@ -56,6 +64,8 @@ struct Service {
     peers: Mutex<Option<BTreeMap<u64, Peer>>>,
     /// Serves an admitted connection on the service's runtime.
     start: Box<dyn Fn(Peer, Reader, Writer) + Send + Sync>,
+    /// Connects the node itself; see [`local::connector`].
+    connector: Box<dyn Any + Send + Sync>,
 }
 
 /// Keeps a service registered. Dropping it closes the service's connections.
@@ -122,6 +132,7 @@ impl Port {
         limits: Limits,
     ) -> Registration {
         let (runtime, max_connections) = (Handle::current(), limits.connections.max(1));
+        let connector = local::connector::<Q, A, H>(handler.clone(), limits.clone());
         let start = move |peer: Peer, from: Reader, to: Writer| {
             let (handler, limits) = (handler.clone(), limits.clone());
             runtime.spawn_boxed(async move {
@@ -132,7 +143,8 @@ impl Port {
             });
         };
         let peers = Mutex::new(Some(BTreeMap::new()));
-        let registered = Arc::new(Service { access, max_connections, peers, start: Box::new(start) });
+        let registered =
+            Arc::new(Service { access, max_connections, peers, start: Box::new(start), connector });
         let withdrawal = || Withdrawal {
             port: Arc::downgrade(&self.0),
             name: service.to_owned(),
@@ -262,10 +274,18 @@ impl Inner {
         let node = certificate
             .map(|leaf| node_of(leaf).ok_or(FabricError::Protocol("a certificate that names no node")))
             .transpose()?;
-        let key = certificate
+        let endorser = certificate.map(|leaf| endorser(leaf)).transpose()?.flatten();
+        // A mount is admitted by the key of its node.
+        let key = endorser
+            .as_deref()
+            .or(certificate.map(|leaf| &leaf[..]))
             .map(|leaf| key_fingerprint(leaf).ok_or(FabricError::Protocol("a certificate without a key")))
             .transpose()?;
-        let peer = Peer::new(node.map_or(Who::Guest(address), Who::Node));
+        let peer = Peer::new(match node {
+            Some(node) if endorser.is_some() => Who::Mount(node),
+            Some(node) => Who::Node(node),
+            None => Who::Guest(address),
+        });
         after_handshake(stream.get_mut().0, &peer);
         self.serve_stream(stream, peer, key, process_epoch(), admitted).await;
         Ok(())
@@ -280,7 +300,7 @@ impl Inner {
         epoch: Instant,
         admitted: &AtomicBool,
     ) {
-        let node = if let Who::Node(node) = peer.who { Some(node) } else { None };
+        let node = peer.who.node();
         let mut membership = Membership { peer: peer.clone(), service: Weak::new(), ended_in_order: false };
         let (mut from, to, pump) = channel();
         let admission = async {
@@ -310,16 +330,16 @@ impl Inner {
         membership.ended_in_order = ended_in_order;
     }
 
-    /// Adds `peer` to the service `name`, or gives the reason for refusing it. Only guests and simulated
-    /// nodes have no `key`.
+    /// Adds `peer` to the service `name`, or gives the reason for refusing it. Only guests, local peers and
+    /// simulated nodes have no `key`.
     fn admit(&self, peer: &Peer, key: Option<[u8; 32]>, name: &str) -> Result<Arc<Service>, String> {
-        if let Who::Node(node) = peer.who
+        if let Some(node) = peer.who.node()
             && !(self.admits)(node)
         {
             return Err(not_a_member(node));
         }
-        if let (Who::Node(node), Some(accepts)) = (&peer.who, self.accepts_key.get())
-            && key.is_some_and(|key| !accepts(*node, &key))
+        if let (Some(node), Some(accepts)) = (peer.who.node(), self.accepts_key.get())
+            && key.is_some_and(|key| !accepts(node, &key))
         {
             return Err(format!(
                 "the cluster does not list this key for node {node}; if the node was restored from an old drive or copy, replace it"
@@ -327,7 +347,12 @@ impl Inner {
         }
         let missing = || not_offered(self.identity.node(), name);
         let service = lock(&self.services).get(name).cloned().ok_or_else(missing)?;
-        if is_guest(peer) && service.access == Access::Nodes {
+        let is_allowed = match service.access {
+            Access::Nodes => matches!(peer.who, Who::Node(_)),
+            Access::Mounts => peer.who.node().is_some(),
+            Access::Anyone => true,
+        };
+        if !is_allowed {
             return Err(format!("the service {name:?} is only for nodes of the cluster"));
         }
         let mut guard = lock(&service.peers);

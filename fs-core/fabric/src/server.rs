@@ -27,10 +27,10 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 const LIGHT_BYTES: usize = 64 << 10;
 
 /// Tells the handler when a connection has ended, however it has.
-struct Gone<'a, Q: Query, A: Message, H: Handler<Q, A>> {
-    handler: &'a H,
-    peer: &'a Peer,
-    form: PhantomData<(Q, A)>,
+pub(crate) struct Gone<'a, Q: Query, A: Message, H: Handler<Q, A>> {
+    pub(crate) handler: &'a H,
+    pub(crate) peer: &'a Peer,
+    pub(crate) form: PhantomData<(Q, A)>,
 }
 
 impl<Q: Query, A: Message, H: Handler<Q, A>> Drop for Gone<'_, Q, A, H> {

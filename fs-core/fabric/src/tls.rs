@@ -1,4 +1,4 @@
-//! The runtime that drives all TLS connections of a process, and the client's handshake.
+//! The runtime that drives all connections of a process to and from ports, and the client's handshake.
 
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::frame::Hello;

@@ -301,6 +301,68 @@ async fn a_service_ends_with_its_runtime_and_a_client_does_not() {
 }
 
 #[tokio::test]
+async fn a_node_calls_itself_in_process_until_the_runtime_of_the_service_ends() {
+    let node = Fixture::new().await;
+    node.serving.abort();
+    let own = Address::Node { address: node.address, node: 1, identity: node.port.identity() };
+    let serving = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (echo, _service) = {
+        let _entered = serving.enter();
+        node.register(Access::Nodes, Limits { waiting: 1, ..Limits::default() })
+    };
+    drop(connect(&own).await.unwrap());
+    until(&echo.gone, 1).await;
+    let (client, payload) = (connect(&own).await.unwrap(), Bytes::from(vec![7; 4096]));
+    let (caller, echoed) = client.call(Request::Echo, payload.clone(), None).await.unwrap();
+    assert_eq!((caller, echoed.as_ptr()), (Some(1), payload.as_ptr()));
+    let calls = [call(&client, Request::Gate), call(&client, Request::Wait)];
+    until(&echo.entered, 3).await;
+    assert!(matches!(call(&client, Request::Wait).await.unwrap(), Err(FabricError::Busy)));
+    tokio::task::spawn_blocking(move || drop(serving)).await.unwrap();
+    // Neither a request nor the client has kept the handler.
+    assert_eq!((Arc::strong_count(&echo), echo.gone.load(SeqCst)), (1, 2));
+    for call in calls {
+        assert_closed(call).await;
+    }
+    assert!(client.is_closed());
+    assert!(refusal(&own).await.contains("does not offer"));
+}
+
+#[tokio::test]
+async fn a_withdrawn_service_ends_in_process_calls_that_wait_for_a_slot() {
+    let node = Fixture::new().await;
+    let own = Address::Node { address: node.address, node: 1, identity: node.port.identity() };
+    let (echo, service) = node.register(Access::Nodes, Limits { in_flight: 1, ..Limits::default() });
+    let client = connect(&own).await.unwrap();
+    let calls = [call(&client, Request::Gate), call(&client, Request::Gate)];
+    until(&echo.entered, 1).await;
+    drop(service);
+    for call in calls {
+        assert_closed(call).await;
+    }
+    assert_eq!(echo.entered.load(SeqCst), 1);
+}
+
+#[tokio::test]
+async fn a_mount_prefers_the_socket_and_is_no_node_there() {
+    let (node, dir) = (Fixture::new().await, tempfile::tempdir().unwrap());
+    let socket = dir.path().join("socket");
+    let identity = node.authority.identity(1).with_socket(socket.clone());
+    let own = Address::Node { address: node.address, node: 1, identity };
+    let _nodes_only = node.register(Access::Nodes, Limits::default());
+    // A daemon of an earlier release has no socket.
+    assert_eq!(call(&connect(&own).await.unwrap(), Request::Echo).await.unwrap().unwrap().0, Some(1));
+    tokio::spawn(node.port.clone().serve_mounts(tokio::net::UnixListener::bind(&socket).unwrap()));
+    assert!(refusal(&own).await.contains("only for nodes"));
+    let (_, service) = node.register(Access::Mounts, Limits::default());
+    assert!(refusal(&node.as_guest()).await.contains("only for nodes"));
+    let (client, payload) = (connect(&own).await.unwrap(), Bytes::from(vec![7; 1 << 20]));
+    assert!(client.call(Request::Echo, payload.clone(), None).await.unwrap() == (None, payload));
+    drop(service);
+    client.closed().await;
+}
+
+#[tokio::test]
 async fn either_end_can_close_and_so_does_the_port() {
     let node = Fixture::new().await;
     let (echo, _service) = node.register(Access::Nodes, Limits::default());

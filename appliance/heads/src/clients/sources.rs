@@ -87,7 +87,7 @@ impl Source for Mounts {
                     (process.map(|pid| format!("process {pid}")), Some(uid.to_string()))
                 }
                 Who::Guest(address) => (Some(address.to_string()), None),
-                Who::Node(node) => (Some(format!("node {node}")), None),
+                Who::Node(node) | Who::Mount(node) => (Some(format!("node {node}")), None),
                 Who::InProcess => (None, None),
             };
             let report = ClientReport { address, user, ..report("fuse", id.0, age, self.0.open_count(id)) };

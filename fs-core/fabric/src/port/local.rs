@@ -1,0 +1,153 @@
+//! The ways to a port from its own machine, which use neither TCP nor TLS.
+//!
+//! The node calls its own services in process. Its mounts use a Unix socket with the flow control and keep-alives of
+//! the TLS port, so a stopped daemon or mount is noticed as it is between machines.
+
+use super::{Inner, Membership, Port};
+use crate::channel::{channel, process_epoch};
+use crate::frame::Hello;
+use crate::in_process::{Dispatch, InProcess, Work};
+use crate::outbox::widen;
+use crate::server::{Gone, PAUSE};
+use crate::{Client, FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, tls};
+use bytes::Bytes;
+use env::SpawnOn;
+use std::any::Any;
+use std::io;
+use std::marker::PhantomData;
+use std::os::unix::net::UnixStream as DetachedStream;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+use tokio::io::BufReader;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+const READ_BYTES: usize = 64 << 10;
+
+/// How an [`Identity`] reaches the node that it names.
+#[derive(Clone)]
+pub(crate) struct LocalRoute(Transport);
+
+#[derive(Clone)]
+enum Transport {
+    InProcess(Weak<Inner>),
+    Socket(PathBuf),
+}
+
+impl LocalRoute {
+    pub(crate) fn socket(path: PathBuf) -> LocalRoute {
+        LocalRoute(Transport::Socket(path))
+    }
+
+    /// Returns `None` if no daemon listens on the socket, which earlier releases lack.
+    pub(crate) async fn connect<Q: Query, A: Message>(
+        &self,
+        service: &str,
+        limits: &Limits,
+    ) -> Result<Option<Client<Q, A>>, FabricError> {
+        let path = match &self.0 {
+            Transport::InProcess(port) => {
+                return port.upgrade().ok_or(FabricError::Closed)?.connect_in_process(service).map(Some);
+            }
+            Transport::Socket(path) => path,
+        };
+        let Ok(stream) = UnixStream::connect(path).await else { return Ok(None) };
+        let stream = stream.into_std()?;
+        let (hello, limits) = (Hello { service: service.to_owned(), token: None }, limits.clone());
+        let connecting = async move {
+            let (from, to, pump) = channel();
+            env::spawn(pump.run(attach(stream)?, process_epoch(), || true));
+            Client::<Q, A>::greet(from, to, hello, limits).await
+        };
+        let connecting = tls::runtime()?.spawn_boxed(connecting);
+        connecting.await.map_err(|_| FabricError::Closed)?.map(Some)
+    }
+}
+
+/// Ties a socket to the current runtime.
+fn attach(stream: DetachedStream) -> io::Result<BufReader<UnixStream>> {
+    let stream = UnixStream::from_std(stream)?;
+    widen(&stream);
+    Ok(BufReader::with_capacity(READ_BYTES, stream))
+}
+
+/// Opens an in-process connection to one service for an admitted peer.
+struct Connector<Q, A>(Box<dyn Fn(Membership) -> Client<Q, A> + Send + Sync>);
+
+/// The [`Connector`] of a handler that runs on the current runtime.
+pub(super) fn connector<Q: Query, A: Message, H: Handler<Q, A>>(
+    handler: Arc<H>,
+    limits: Limits,
+) -> Box<dyn Any + Send + Sync> {
+    // A client that outlives the service must not keep the handler's state alive.
+    let (runtime, weak) = (Handle::current(), Arc::downgrade(&handler));
+    let dispatch: Dispatch<Q, A> = Arc::new(move |peer: Peer, query: Q, payload: Bytes| -> Work<A> {
+        let weak = weak.clone();
+        Box::pin(async move {
+            let handler = weak.upgrade()?;
+            let reply = handler.handle(&peer, query, payload).await;
+            Some(reply)
+        })
+    });
+    Box::new(Connector::<Q, A>(Box::new(move |membership: Membership| {
+        let (handler, peer) = (handler.clone(), membership.peer.clone());
+        runtime.spawn_boxed(async move {
+            let membership = membership;
+            let _gone = Gone { handler: &*handler, peer: &membership.peer, form: PhantomData::<(Q, A)> };
+            membership.peer.disconnected().await;
+        });
+        Client::over(InProcess::new(peer, dispatch.clone(), Some(runtime.clone()), &limits))
+    })))
+}
+
+impl Inner {
+    fn connect_in_process<Q: Query, A: Message>(&self, name: &str) -> Result<Client<Q, A>, FabricError> {
+        let peer = Peer::new(Who::Node(self.identity.node()));
+        let service = self.admit(&peer, None, name).map_err(FabricError::Refused)?;
+        let membership = Membership { peer, service: Arc::downgrade(&service), ended_in_order: false };
+        let Some(Connector(connect)) = service.connector.downcast_ref::<Connector<Q, A>>() else {
+            return Err(FabricError::Protocol("the service has other message types"));
+        };
+        Ok(connect(membership))
+    }
+}
+
+impl Port {
+    /// The node's identity for its own calls. It reaches this port in process.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        self.0.identity.with_local_route(LocalRoute(Transport::InProcess(Arc::downgrade(&self.0))))
+    }
+
+    /// Admits processes of this user and of the superuser as mounts on this node. Their connections end when the
+    /// future is dropped. See [`Identity::with_socket`].
+    pub async fn serve_mounts(self, listener: UnixListener) {
+        let mut connections = JoinSet::new();
+        loop {
+            let accepted = listener.accept().await;
+            while connections.try_join_next().is_some() {}
+            if let Err(error) = accepted.and_then(|(stream, _)| self.start_mount(stream, &mut connections)) {
+                tracing::warn!(%error, "cannot accept a connection of a local mount");
+                sleep(PAUSE).await;
+            }
+        }
+    }
+
+    fn start_mount(&self, stream: UnixStream, connections: &mut JoinSet<()>) -> io::Result<()> {
+        let uid = stream.peer_cred()?.uid();
+        if uid != 0 && uid != rustix::process::geteuid().as_raw() {
+            return Err(io::Error::other(format!("user {uid} may not use this socket")));
+        }
+        let (port, stream) = (self.0.clone(), stream.into_std()?);
+        let connection = async move {
+            let Ok(stream) = attach(stream) else { return };
+            let peer = Peer::new(Who::Mount(port.identity.node()));
+            port.serve_stream(stream, peer, None, process_epoch(), &AtomicBool::new(false)).await;
+        };
+        connections.spawn_on(connection, &tls::runtime()?);
+        Ok(())
+    }
+}
