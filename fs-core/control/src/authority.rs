@@ -1,9 +1,9 @@
-//! The cluster's certificate authority, which issues the certificates of nodes (ECDSA P-256).
+//! The cluster's certificate authority, which issues the certificates of nodes and their mounts (ECDSA P-256).
 
-use fabric::Credentials;
+use fabric::{Credentials, endorsement};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -91,13 +91,37 @@ impl Authority {
         self.certify(node, &KeyPair::try_from(old.key.as_slice())?, now)
     }
 
+    /// Issues a new key for the mounts on `node`, endorsed by the node's credentials `own` and valid as long as they
+    /// are. No server can use it.
+    ///
+    /// # Errors
+    /// When `own` is damaged, or signing fails.
+    pub fn issue_for_mounts(&self, node: u32, own: &Credentials) -> Result<Credentials, AuthorityError> {
+        let key = KeyPair::generate()?;
+        let message = endorsement::message(&fabric::fingerprint(&key.subject_public_key_info()));
+        let signature = KeyPair::try_from(own.key.as_slice())?.sign(&message)?;
+        let mut params = CertificateParams::new([fabric::node_name(node)])?;
+        params
+            .subject_alt_names
+            .push(SanType::URI(endorsement::uri(&own.certificate, &signature).try_into()?));
+        params.distinguished_name = common_name(&format!("Plexus mounts on node {node}"));
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let (from, until) = validity(&own.certificate).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        set_validity(&mut params, from + BACKDATING, until - from)?;
+        self.sign(params, &key)
+    }
+
     fn certify(&self, node: u32, key: &KeyPair, now: i64) -> Result<Credentials, AuthorityError> {
         let mut params = CertificateParams::new([fabric::node_name(node)])?;
         params.distinguished_name = common_name(&format!("Plexus node {node}"));
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         set_validity(&mut params, now, NODE_VALIDITY)?;
+        self.sign(params, key)
+    }
+
+    fn sign(&self, mut params: CertificateParams, key: &KeyPair) -> Result<Credentials, AuthorityError> {
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         let issuer = Issuer::new(authority_params(&self.name), KeyPair::try_from(self.key.as_slice())?);
         let certificate = params.signed_by(key, &issuer)?.der().to_vec();
         Ok(Credentials { authority: self.certificate(), certificate, key: key.serialize_der() })
@@ -200,6 +224,21 @@ mod tests {
         assert!(Identity::new(&Credentials { key: second.key, ..first.clone() }).is_err());
         let other = Authority::create(&[1; 16], now).unwrap().certificate();
         assert!(Identity::new(&Credentials { authority: other, ..first }).is_err());
+    }
+
+    #[test]
+    fn only_the_key_of_a_node_endorses_its_mounts() {
+        let now = OffsetDateTime::now_utc().unix_timestamp();
+        let authority = Authority::create(&[1; 16], now).unwrap();
+        let own = authority.issue(7, now).unwrap();
+        let mounts = authority.issue_for_mounts(7, &own).unwrap();
+        assert_ne!(mounts.key, own.key);
+        assert_eq!(Identity::new(&mounts).unwrap().node(), 7);
+        assert_eq!(validity(&mounts.certificate).unwrap(), validity(&own.certificate).unwrap());
+        assert_eq!(endorsement::endorser(&own.certificate).unwrap(), None);
+        assert_eq!(endorsement::endorser(&mounts.certificate).unwrap(), Some(own.certificate.clone()));
+        let wrong = authority.issue_for_mounts(7, &Credentials { key: mounts.key, ..own }).unwrap();
+        assert!(endorsement::endorser(&wrong.certificate).is_err());
     }
 
     #[test]

@@ -17,14 +17,16 @@ fn the_keys_on_a_failed_drive_no_longer_open_the_cluster_port() {
     let (_, state) = NodeDirectory::open(discarded.path(), |_| Ok(())).unwrap();
     let (runtime, address) = (tokio::runtime::Runtime::new().unwrap(), fixture.cluster_address(1));
     // `None` if node 1 gives no answer in time.
-    let is_admitted = |credentials: &Credentials| {
+    let opens = |service: &str, credentials: &Credentials| {
         let port = Address::Node { address, node: 1, identity: Identity::new(credentials).unwrap() };
-        match runtime.block_on(port.connect::<ChunkCall, ChunkReply>("node/1", wire::limits())) {
+        match runtime.block_on(port.connect::<ChunkCall, ChunkReply>(service, wire::limits())) {
             Ok(_) => Some(true),
             Err(FabricError::Refused(why)) if why.contains("does not list this key") => Some(false),
+            Err(FabricError::Refused(why)) if why.contains("only for nodes") => Some(false),
             Err(_) => None,
         }
     };
+    let is_admitted = |credentials: &Credentials| opens("node/1", credentials);
     assert!(fixture.wait_for("an answer", || is_admitted(&state.credentials)).unwrap());
     let authority: Authority = state.snapshot.record("authority").unwrap().unwrap();
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
@@ -35,9 +37,14 @@ fn the_keys_on_a_failed_drive_no_longer_open_the_cluster_port() {
             "a new key for node {node}"
         );
     }
+    // The key of a node's mounts opens only their services, and only while the node's key is listed.
+    let mounts = authority.issue_for_mounts(2, &state.credentials).unwrap();
+    assert!(fixture.wait_for("an answer", || opens(wire::SERVICE, &mounts)).unwrap());
+    assert!(!fixture.wait_for("an answer", || is_admitted(&mounts)).unwrap());
 
     fixture.plexus(1, &["drive", "fail", "201"]).unwrap();
     fixture.wait_for("the revocation", || is_admitted(&state.credentials).filter(|it| !it)).unwrap();
+    assert!(!fixture.wait_for("an answer", || opens(wire::SERVICE, &mounts)).unwrap());
     drop(fixture.mount(2, &fixture.scratch.path().join("mount")).unwrap());
 
     // The drive that stays has the new key.
