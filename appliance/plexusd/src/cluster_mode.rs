@@ -1,8 +1,9 @@
 //! One run of the daemon as a node of a cluster.
 //!
 //! The node's drives, voter and protocol servers run for the whole time. The servers reach the owner through the
-//! cluster port, also when this node is the owner, so a change of owner is only a pause to them.
+//! client library, in process when this node is the owner, so a change of owner is only a pause to them.
 
+mod local_mounts;
 mod owner;
 
 use crate::args::Options;
@@ -10,8 +11,7 @@ use addresses::AddressStore;
 use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
-use control::documents::Documents;
-use env::{Random, SpawnIn, SystemRandom};
+use env::{Random, SystemRandom};
 use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::ClusterNode;
 use operations::{ClusterMember, MountTokenStore, NodeParts};
@@ -21,15 +21,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use types::Cred;
 use vfs::{Ctx, EndClient, Vfs};
 
 /// How long each step of a shutdown waits for an owner, which may be stopping too.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which local mounts get this node's renewed certificate.
-const ENDPOINT_REFRESH: Duration = Duration::from_secs(3600);
 
 /// What the parts of this run share.
 struct Context {
@@ -100,7 +97,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }
     crate::shape::warn_of_node_differences(&node, &config, &options);
-    write_endpoint(&config, &node)?;
+    let _local_mounts = local_mounts::start(&config.data, &node)?;
     let listeners =
         AdminListeners::open(&config.data, config.admin_listen).await?.offering(has_api, has_metrics);
     let management = management::Management::open(&config, Some(node.clone())).await?;
@@ -139,8 +136,6 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         Box::pin(async move { admin_stopped.fired().await }),
     ));
     let owner = env::spawn(owner::run(context.clone(), stopped));
-    let mut background = JoinSet::new();
-    background.spawn_boxed(keep_endpoint(context.clone()));
     // The service manager must not wait for other nodes.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
@@ -228,21 +223,4 @@ async fn start_heads(
     let settings = Settings::replicated(config, node.clone(), node.cluster(), random.clone())?;
     let identity = context.identity();
     listeners.serve(config, settings, files, &identity).await
-}
-
-/// Records how mounts on this machine reach the owner.
-fn write_endpoint(config: &Config, node: &ClusterNode) -> std::io::Result<()> {
-    let nodes: Vec<_> = node.topology().members().map(|member| (member.id, member.address)).collect();
-    rpc::ClusterEndpoint::write(&config.data, &node.credentials(), &nodes)
-}
-
-async fn keep_endpoint(context: Arc<Context>) {
-    // A new key of this node changes a document too.
-    let mut documents = context.node.changes();
-    loop {
-        if let Err(error) = write_endpoint(&context.config, &context.node) {
-            tracing::warn!(%error, "mounts on this machine may not learn of new nodes");
-        }
-        let _ = timeout(ENDPOINT_REFRESH, documents.changed()).await;
-    }
 }

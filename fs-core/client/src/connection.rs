@@ -133,7 +133,7 @@ pub(crate) async fn connect(
             None => fabric::Address::Unix(folder.join(rpc::SOCKET)),
             Some(cluster) => {
                 let (first, folder) = (cluster.addresses()?, folder.clone());
-                // The node's key and the nodes' addresses can change.
+                // The mounts' key and the nodes' addresses can change.
                 let current = move || ClusterEndpoint::read(&folder).ok()??.addresses().ok();
                 let nodes: Nodes = Arc::new(move || current().unwrap_or_else(|| first.clone()));
                 return owner::find(&nodes, None, hello, None).await;

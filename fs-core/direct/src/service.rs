@@ -132,6 +132,11 @@ impl ChunkService {
         match self.call(drive, DriveRequest::Read { key, first, count }).await? {
             DriveReply::Data(found) if found.info.shape == terms.place.shape() => {
                 metrics::CHUNKS_READ.add(found.data.len() as u64);
+                // This node's heads get the buffer itself, and their slow clients must not hold the service's memory.
+                let own = terms.target(index.into()).map(|target| target.node);
+                if matches!(peer.who, Who::Node(node) if Some(node) == own) {
+                    return Ok((ChunkReply::Blocks(found.crcs), found.data));
+                }
                 Ok((
                     ChunkReply::Blocks(found.crcs),
                     Bytes::from_owner(Charged { data: found.data, _memory: memory }),

@@ -169,6 +169,7 @@ impl ClusterNode {
         let known = topology.subscribe();
         // A node that this one has not heard of yet must not take itself for removed. Its key decides.
         let admits = move |id| known.borrow().node(id).is_none_or(|node| !node.removed);
+        let port = Port::new(identity, Arc::new(admits));
         let node = Arc::new(ClusterNode {
             id: state.node,
             run: random.next(),
@@ -182,8 +183,8 @@ impl ClusterNode {
             },
             roles,
             directory: Arc::new(directory),
-            port: Port::new(identity.clone(), Arc::new(admits)),
-            identity,
+            identity: port.identity(),
+            port,
             credentials: Mutex::new(state.credentials.clone()),
             renewing: AsyncMutex::default(),
             locator,
@@ -278,7 +279,7 @@ impl ClusterNode {
         self.topology.subscribe()
     }
 
-    /// How to reach the cluster port of `node`.
+    /// How to reach the cluster port of `node`. This node reaches its own in process.
     pub fn address_of(&self, node: u32) -> Option<Address> {
         let address = self.topology().node(node)?.address;
         Some(self.settings.platform.route(Address::Node { address, node, identity: self.identity.clone() }))

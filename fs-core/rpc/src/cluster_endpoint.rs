@@ -1,6 +1,6 @@
 //! The endpoint file in a cluster node's data directory, from which mounts learn how to reach the owner.
 //!
-//! The file has the line `plexus-vfs-cluster 1`; the authority's certificate, the node's certificate and its
+//! The file has the line `plexus-vfs-cluster 1`; the authority's certificate, the mounts' certificate and their
 //! key, each as one line of hexadecimal digits; and one line per node with its ID and cluster address. Only
 //! its owner can read it. It stays while the daemon is down.
 
@@ -9,7 +9,7 @@ use std::fmt::Write;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const NAME: &str = "vfs.cluster";
 const FIRST_LINE: &str = "plexus-vfs-cluster 1";
@@ -20,6 +20,8 @@ const BYTES_MAX: u64 = 1 << 20;
 pub struct ClusterEndpoint {
     credentials: Credentials,
     nodes: Vec<(u32, SocketAddr)>,
+    /// Where this node listens for its mounts.
+    socket: PathBuf,
 }
 
 impl ClusterEndpoint {
@@ -28,7 +30,8 @@ impl ClusterEndpoint {
     /// # Errors
     /// Any file system error.
     pub fn write(data_dir: &Path, credentials: &Credentials, nodes: &[(u32, SocketAddr)]) -> io::Result<()> {
-        let endpoint = ClusterEndpoint { credentials: credentials.clone(), nodes: nodes.to_vec() };
+        let socket = data_dir.join(crate::NODE_SOCKET);
+        let endpoint = ClusterEndpoint { credentials: credentials.clone(), nodes: nodes.to_vec(), socket };
         if ClusterEndpoint::read(data_dir).is_ok_and(|stored| stored.as_ref() == Some(&endpoint)) {
             return Ok(());
         }
@@ -47,7 +50,13 @@ impl ClusterEndpoint {
             Err(error) => return Err(error),
         };
         let unknown = || io::Error::new(ErrorKind::InvalidData, format!("{NAME} has an unknown format"));
-        ClusterEndpoint::parse(&text).map(Some).ok_or_else(unknown)
+        ClusterEndpoint::parse(&text, data_dir.join(crate::NODE_SOCKET)).map(Some).ok_or_else(unknown)
+    }
+
+    /// The mounts' certificate and key.
+    #[must_use]
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     /// The addresses of all nodes.
@@ -55,7 +64,8 @@ impl ClusterEndpoint {
     /// # Errors
     /// The credentials are unusable.
     pub fn addresses(&self) -> io::Result<Vec<Address>> {
-        let identity = Identity::new(&self.credentials).map_err(io::Error::other)?;
+        let identity =
+            Identity::new(&self.credentials).map_err(io::Error::other)?.with_socket(self.socket.clone());
         let address = |&(node, address)| Address::Node { address, node, identity: identity.clone() };
         Ok(self.nodes.iter().map(address).collect())
     }
@@ -73,7 +83,7 @@ impl ClusterEndpoint {
         text
     }
 
-    fn parse(text: &str) -> Option<ClusterEndpoint> {
+    fn parse(text: &str, socket: PathBuf) -> Option<ClusterEndpoint> {
         let mut lines = text.lines();
         lines.next().filter(|first| *first == FIRST_LINE)?;
         let mut bytes = || hex::decode(lines.next()?).ok();
@@ -82,7 +92,7 @@ impl ClusterEndpoint {
             let (node, address) = line.split_once(' ')?;
             Some((node.parse().ok()?, address.parse().ok()?))
         };
-        Some(ClusterEndpoint { credentials, nodes: lines.map(node).collect::<Option<_>>()? })
+        Some(ClusterEndpoint { credentials, nodes: lines.map(node).collect::<Option<_>>()?, socket })
     }
 }
 
@@ -103,7 +113,8 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let text = "plexus-vfs-cluster 1\n01ab\n02\n03\n1 127.0.0.11:7\n2 [::1]:8\n";
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
-        assert_eq!(ClusterEndpoint::read(dir.path()).unwrap(), Some(ClusterEndpoint { credentials, nodes }));
+        let endpoint = ClusterEndpoint { credentials, nodes, socket: dir.path().join("node.sock") };
+        assert_eq!(ClusterEndpoint::read(dir.path()).unwrap(), Some(endpoint));
         for (right, wrong) in [(" 1\n", " 2\n"), ("01ab", "01a"), ("01ab", "0é0"), (":7", ""), (text, "")] {
             fs::write(&path, text.replace(right, wrong)).unwrap();
             assert!(ClusterEndpoint::read(dir.path()).is_err(), "{wrong}");

@@ -16,5 +16,7 @@ pub mod wire;
 
 pub use cluster_endpoint::ClusterEndpoint;
 
-/// Name of the Unix socket for mounts in a daemon's data directory.
+/// Name of the Unix socket for mounts in a single node's data directory.
 pub const SOCKET: &str = "vfs.sock";
+/// The same for a node of a cluster, which offers the services of its cluster port there.
+pub const NODE_SOCKET: &str = "node.sock";

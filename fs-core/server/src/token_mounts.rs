@@ -86,7 +86,7 @@ pub trait MountTokens: Send + Sync + 'static {
 }
 
 impl ClusterHandler {
-    /// Serves the nodes of the cluster, and mounts that have one of `tokens`. Call on the runtime of the tenure.
+    /// Serves the nodes, their mounts, and mounts that have one of `tokens`. Call on the runtime of the tenure.
     pub fn serve_with_tokens(self, port: &Port, tokens: Arc<dyn MountTokens>) -> ClusterService {
         let (inner, vfs, instance) = self.for_mounts();
         let changes = tokens.changes();
@@ -101,7 +101,7 @@ impl ClusterHandler {
             subtrees: Subtrees::new(),
         });
         env::spawn(end_revoked(Arc::downgrade(&gate), changes));
-        let mut service = self.serve(port, Access::Nodes, |handler| handler);
+        let mut service = self.serve(port, Access::Mounts, |handler| handler);
         service.registrations.push(port.register(
             &token_mount::service(),
             Access::Anyone,

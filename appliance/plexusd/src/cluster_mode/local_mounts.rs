@@ -1,0 +1,78 @@
+//! Gives the mounts on this machine a socket to this node, and an endpoint file with which they reach the others.
+
+use control::documents::Documents;
+use env::SpawnIn;
+use fabric::{Credentials, endorsement};
+use node::cluster_node::ClusterNode;
+use rpc::ClusterEndpoint;
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// The interval at which the endpoint file follows a renewal of this node's certificate.
+const ENDPOINT_REFRESH: Duration = Duration::from_secs(3600);
+
+/// Serves the socket and keeps the endpoint file current, until the result is dropped.
+pub(super) fn start(data: &Path, node: &Arc<ClusterNode>) -> io::Result<JoinSet<()>> {
+    let (mut tasks, socket) = (JoinSet::new(), data.join(rpc::NODE_SOCKET));
+    match bind(&socket) {
+        Ok(listener) => drop(tasks.spawn_boxed(node.port().clone().serve_mounts(listener))),
+        Err(error) => {
+            tracing::warn!(%error, "cannot open {}; mounts on this machine use the cluster port", socket.display());
+        }
+    }
+    write_endpoint(data, node)?;
+    tasks.spawn_boxed(keep_endpoint(data.to_owned(), node.clone()));
+    Ok(tasks)
+}
+
+fn bind(socket: &Path) -> io::Result<UnixListener> {
+    match fs::remove_file(socket) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+fn write_endpoint(data: &Path, node: &ClusterNode) -> io::Result<()> {
+    let nodes: Vec<_> = node.topology().members().map(|member| (member.id, member.address)).collect();
+    ClusterEndpoint::write(data, &mount_credentials(data, node)?, &nodes)
+}
+
+/// The mounts' credentials. The stored ones stay until the node's certificate changes.
+fn mount_credentials(data: &Path, node: &ClusterNode) -> io::Result<Credentials> {
+    let own = node.credentials();
+    // Nodes of earlier releases know no endorsements.
+    if node.cluster_version() < namespace::VERSION_7 {
+        return Ok(own);
+    }
+    if let Ok(Some(stored)) = ClusterEndpoint::read(data)
+        && let Ok(Some(endorser)) = endorsement::endorser(&stored.credentials().certificate)
+        && endorser == own.certificate
+        && stored.credentials().authority == own.authority
+        && stored.addresses().is_ok()
+    {
+        return Ok(stored.credentials().clone());
+    }
+    let authority = node.authority().map_err(|error| io::Error::other(error.to_string()))?;
+    authority.issue_for_mounts(node.id(), &own).map_err(io::Error::other)
+}
+
+async fn keep_endpoint(data: PathBuf, node: Arc<ClusterNode>) {
+    // A new key of this node changes a document too.
+    let mut documents = node.changes();
+    loop {
+        if let Err(error) = write_endpoint(&data, &node) {
+            tracing::warn!(%error, "mounts on this machine may not learn of new nodes");
+        }
+        let _ = timeout(ENDPOINT_REFRESH, documents.changed()).await;
+    }
+}
