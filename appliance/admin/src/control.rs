@@ -50,15 +50,15 @@ crate::declare::operations! {
         node_maintenance_end(path id: u32) -> (), DELETE "/v1/nodes/{id}/maintenance", Admin, CLUSTER;
         /// What would be at risk if a node, given by its id, or a failure domain, given by its label, failed now.
         explain_failure(query target: String) -> FailureImpact, GET "/v1/failure-impact", ReadOnly, CLUSTER;
+        /// Where the chunks of a file are; the path begins with the filesystem's name.
+        placement(query path: String) -> ChunkPlaces,
+            GET "/v1/placement", ReadOnly, shared(&["/path"], &[]).reserved();
         /// The errors and latency of each drive that is open.
         drive_health() -> DrivesHealth, GET "/v1/drive-health", ReadOnly, CLUSTER;
     }
 
     /// Membership, floating addresses and mount tokens. The node that is asked answers.
     group Node: NodeHandler {
-        /// Where the chunks of a file are; the path begins with the filesystem's name.
-        placement(query path: String) -> ChunkPlaces,
-            GET "/v1/placement", ReadOnly, shared(&["/path"], &[]).reserved();
         /// Creates a drive in a directory of the node that is asked. It takes its share of the data in the
         /// background.
         drive_add(body request: AddDrive) -> Drive, POST "/v1/drives", Admin, CLUSTER;

@@ -286,7 +286,7 @@ pub struct ChunkPlace {
     pub index: u8,
     /// The drive.
     pub drive: u32,
-    /// The file on this machine that holds it.
+    /// The file that holds it, on the drive's node.
     pub file: String,
     /// Where in that file, in bytes.
     pub offset: u64,
