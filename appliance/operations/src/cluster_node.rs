@@ -44,14 +44,20 @@ pub struct NodeParts {
 pub struct ClusterMember {
     admin: Arc<NodeAdmin>,
     disks: DiskAdmin,
+    _placement: fabric::Registration,
 }
 
 impl ClusterMember {
     /// `data` is the data directory.
     pub fn new(parts: NodeParts, data: PathBuf) -> ClusterMember {
         let first_drive = parts.node.id() * u32::from(BAYS_MAX);
+        let _placement = crate::placement::serve(&parts.node);
         let admin = Arc::new(NodeAdmin { parts, started: Instant::now() });
-        ClusterMember { disks: DiskAdmin::new(admin.clone(), admin.clone(), data, first_drive), admin }
+        ClusterMember {
+            disks: DiskAdmin::new(admin.clone(), admin.clone(), data, first_drive),
+            admin,
+            _placement,
+        }
     }
 }
 
@@ -232,6 +238,10 @@ impl StorageHandler for NodeAdmin {
         self.forward(ControlCall::node_maintenance_end { id }).await
     }
 
+    async fn placement(&self, path: String) -> Result<admin::ChunkPlaces, ControlError> {
+        self.forward(ControlCall::placement { path }).await
+    }
+
     async fn explain_failure(&self, target: String) -> Result<admin::FailureImpact, ControlError> {
         self.forward(ControlCall::explain_failure { target }).await
     }
@@ -265,10 +275,6 @@ impl NodeHandler for NodeAdmin {
     /// Answered here, since the owner may run an older release.
     async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
         Ok(crate::owner::upgrade_status(&self.parts.node).await)
-    }
-
-    async fn placement(&self, _: String) -> Result<admin::ChunkPlaces, ControlError> {
-        Err(ControlError::not_yet("explain placement in a cluster"))
     }
 
     async fn mount_tokens(&self) -> Result<admin::MountTokens, ControlError> {

@@ -37,6 +37,16 @@ fn failed(why: impl std::fmt::Display) -> ControlError {
     ControlError::new(ErrorKind::Failed, why.to_string())
 }
 
+/// The fabric would drop a larger reply, and the caller would take that for a missing owner.
+fn within_limit(reply: String) -> Reply {
+    const FRAMING_BYTES: usize = 16;
+    let limit = limits().meta_bytes as usize;
+    if reply.len() + FRAMING_BYTES > limit {
+        return Err(failed(format!("the reply is larger than a cluster's limit of {} MiB", limit >> 20)));
+    }
+    Ok(reply)
+}
+
 /// Why no node serves.
 pub(super) fn no_owner(node: &ClusterNode) -> ControlError {
     let topology = node.topology();
@@ -136,7 +146,7 @@ impl Handler<Call, Reply> for Service {
             return (Err(ControlError::new(ErrorKind::Conflict, CHANGING)), Bytes::new());
         };
         let reply = match serde_json::from_str::<ControlCall>(&call) {
-            Ok(call) => self.control.call(call).await.map(|reply| reply.to_string()),
+            Ok(call) => self.control.call(call).await.and_then(|reply| within_limit(reply.to_string())),
             Err(error) => Err(failed(format!("the owner does not know this call: {error}"))),
         };
         while !(self.has_lease)() {

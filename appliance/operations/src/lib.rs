@@ -18,6 +18,7 @@ mod inconsistencies;
 mod layout;
 mod mount_tokens;
 mod owner;
+mod placement;
 mod quotas;
 mod recovery;
 mod single_node;

@@ -272,6 +272,11 @@ impl StorageHandler for OwnerAdmin {
         self.ownership.set_maintenance(id, 0, true).await.map(drop).map_err(control_error)
     }
 
+    async fn placement(&self, path: String) -> Result<admin::ChunkPlaces, ControlError> {
+        let chunks = crate::placement::chunks_of(&self.core, &self.ownership.store().map(), &path).await?;
+        crate::placement::locate(self.ownership.node(), &chunks).await
+    }
+
     async fn explain_failure(&self, target: String) -> Result<admin::FailureImpact, ControlError> {
         let nodes = self.ownership.node().topology().nodes_named(&target);
         self.impact(nodes.map_err(|error| control_error(error.into()))?).await

@@ -4,15 +4,12 @@ use crate::CoreParts;
 use crate::errors::drive_error;
 use crate::filesystems::{CoreAdmin, StorageStatus};
 use crate::layout::{require_upgrade, upgrade_status};
-use admin::errors::failed;
 use admin::{
-    Answer, ChunkPlace, ChunkPlaces, Control, ControlCall, ControlError, DeleteFilesystem, DriveState,
-    EnrolmentHandler, ErrorKind, NodeHandler, NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
+    Answer, ChunkPlaces, Control, ControlCall, ControlError, DeleteFilesystem, DriveState, EnrolmentHandler,
+    ErrorKind, NodeHandler, NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
 };
 use async_trait::async_trait;
-use control::topology::drive_number;
 use disks::commands::{DiskAdmin, DriveChecks};
-use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
 use heads::Heads;
 use node::bays::Bay;
@@ -20,8 +17,6 @@ use node::drives::{DriveChangeError, DriveFault, DriveManager};
 use node::headrooms::Headrooms;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use types::ChunkId;
-use types::limits::BLOCK_BYTES;
 
 /// Passes each call to its handler on a single node.
 pub struct SingleNode {
@@ -205,6 +200,13 @@ impl StorageHandler for Daemon {
         Err(not_a_cluster())
     }
 
+    async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
+        let chunks = crate::placement::chunks_of(&self.core, &self.drives.store().map(), &path).await?;
+        let current = self.drives.current();
+        let places = chunks.iter().filter_map(|chunk| chunk.at(current.bay(chunk.drive)?.locate(chunk.key)));
+        Ok(ChunkPlaces { chunks: places.collect() })
+    }
+
     async fn explain_failure(&self, _: String) -> Result<admin::FailureImpact, ControlError> {
         Err(not_a_cluster())
     }
@@ -244,33 +246,6 @@ impl NodeHandler for Daemon {
     async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
         let own = (1, true, Some(node::cluster_node::Release::own()));
         Ok(upgrade_status(self.core.files.cluster_version(), [own]))
-    }
-
-    async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
-        let file = self.core.find(&path).await.map_err(|e| failed(&path, e))?;
-        let stripes = self.core.files.stripes_of(file).await.map_err(|e| failed(&path, e))?;
-        let current = self.drives.current();
-        let mut chunks = Vec::new();
-        for stripe in stripes {
-            let Some(group) = current.layout.map.row(stripe.group, stripe.stripe) else { continue };
-            let cells = group.cells.iter().enumerate().filter(|(n, _)| stripe.cells >> n & 1 == 1);
-            for (index, (_, cell)) in (0u8..).zip(cells) {
-                let Some(bay) = current.bay(cell.drive) else { continue };
-                let Ok(open) = &bay.open else { continue };
-                let key = ChunkKey { group: stripe.group, chunk: ChunkId { stripe: stripe.stripe, index } };
-                let Some(header) = open.chunks.locate(key) else { continue };
-                let blocks = stripe.length.div_ceil(u32::from(stripe.data_chunks) * BLOCK_BYTES as u32);
-                chunks.push(ChunkPlace {
-                    stripe: stripe.stripe.0,
-                    index,
-                    drive: drive_number(cell.drive),
-                    file: bay.path.join("chunks").display().to_string(),
-                    offset: header + BLOCK_BYTES as u64,
-                    length: u64::from(blocks) * BLOCK_BYTES as u64,
-                });
-            }
-        }
-        Ok(ChunkPlaces { chunks })
     }
 
     async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {

@@ -123,6 +123,12 @@ impl Bay {
         self.open.as_ref().is_ok_and(|open| open.has_log() && open.has_store()) && self.serves()
     }
 
+    /// The file that holds a chunk on this drive, and the offset of the chunk's header in it.
+    pub fn locate(&self, key: drive::ChunkKey) -> Option<(String, u64)> {
+        let offset = self.open.as_ref().ok()?.chunks.locate(key)?;
+        Some((self.path.join("chunks").display().to_string(), offset))
+    }
+
     /// Whether the drive accepts reads and writes, as far as is known.
     pub(crate) fn serves(&self) -> bool {
         self.open.as_ref().is_ok_and(|open| !open.chunks.stat().failed)

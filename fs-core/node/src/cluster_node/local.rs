@@ -176,6 +176,11 @@ impl ClusterNode {
         self.converge_working_drives().await
     }
 
+    /// [`Bay::locate`] on one of this node's drives.
+    pub fn locate_chunk(&self, id: DriveId, key: drive::ChunkKey) -> Option<(String, u64)> {
+        self.local.bays.read().values().find(|bay| bay.drive == id)?.locate(key)
+    }
+
     /// Creates this node's next drive in the directory `path`, and adds it to the topology.
     pub(super) async fn create_drive(
         &self,

@@ -1,0 +1,116 @@
+//! `plexus explain placement`. The cluster map names the drive of each chunk, and that drive's node knows its offset.
+
+use crate::filesystems::CoreAdmin;
+use admin::errors::failed;
+use admin::{ChunkPlace, ChunkPlaces, ControlError, ErrorKind};
+use bytes::Bytes;
+use cluster::ClusterMap;
+use control::topology::{drive_number, node_of_drive};
+use drive::ChunkKey;
+use fabric::{Access, FabricError, Handler, Limits, Link, Peer, Query, Registration};
+use node::cluster_node::ClusterNode;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use types::limits::BLOCK_BYTES;
+use types::{ChunkId, DriveId};
+
+const SERVICE: &str = "placement/1";
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The chunks in one request. Its reply fits a message even with the longest paths.
+const BATCH: usize = 200;
+
+/// The file that holds a chunk, and the offset of its header; `None` if the drive is closed or lacks the chunk.
+type Location = Option<(String, u64)>;
+
+/// A chunk, with the drive that should hold it.
+pub(crate) struct Chunk {
+    pub(crate) drive: DriveId,
+    pub(crate) key: ChunkKey,
+    length: u64,
+}
+
+impl Chunk {
+    pub(crate) fn at(&self, location: Location) -> Option<ChunkPlace> {
+        location.map(|(file, header)| ChunkPlace {
+            stripe: self.key.chunk.stripe.0,
+            index: self.key.chunk.index,
+            drive: drive_number(self.drive),
+            file,
+            offset: header + BLOCK_BYTES as u64,
+            length: self.length,
+        })
+    }
+}
+
+/// The chunks of the file at `path`, in the order of its stripes.
+pub(crate) async fn chunks_of(
+    core: &CoreAdmin,
+    map: &ClusterMap,
+    path: &str,
+) -> Result<Vec<Chunk>, ControlError> {
+    let file = core.find(path).await.map_err(|error| failed(path, error))?;
+    let mut chunks = Vec::new();
+    for stripe in core.files.stripes_of(file).await.map_err(|error| failed(path, error))? {
+        let Some(group) = map.row(stripe.group, stripe.stripe) else { continue };
+        let blocks = stripe.length.div_ceil(u32::from(stripe.data_chunks) * BLOCK_BYTES as u32);
+        let cells = group.cells.iter().enumerate().filter(|(n, _)| stripe.cells >> n & 1 == 1);
+        for (index, (_, cell)) in (0u8..).zip(cells) {
+            let key = ChunkKey { group: stripe.group, chunk: ChunkId { stripe: stripe.stripe, index } };
+            chunks.push(Chunk { drive: cell.drive, key, length: u64::from(blocks) * BLOCK_BYTES as u64 });
+        }
+    }
+    Ok(chunks)
+}
+
+/// Asks the nodes where `chunks` are. Those of a node that is down are left out, like those of a missing drive.
+pub(crate) async fn locate(node: &ClusterNode, chunks: &[Chunk]) -> Result<ChunkPlaces, ControlError> {
+    let mut positions: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    for (position, chunk) in chunks.iter().enumerate() {
+        positions.entry(node_of_drive(chunk.drive)).or_default().push(position);
+    }
+    let mut places: Vec<Option<ChunkPlace>> = vec![None; chunks.len()];
+    for (id, positions) in positions {
+        let Some(address) = node.address_of(id).filter(|_| node.is_up(id)) else { continue };
+        let link: Link<Locate, Vec<Location>> = Link::new(address, SERVICE.to_owned(), Limits::default());
+        for batch in positions.chunks(BATCH) {
+            let request = Locate(batch.iter().map(|&at| (chunks[at].drive, chunks[at].key)).collect());
+            let reply = link.call(request, Bytes::new(), Some(TIMEOUT)).await;
+            for (&at, location) in batch.iter().zip(reply.map_err(|error| unanswered(id, &error))?.0) {
+                places[at] = chunks[at].at(location);
+            }
+        }
+    }
+    Ok(ChunkPlaces { chunks: places.into_iter().flatten().collect() })
+}
+
+fn unanswered(node: u32, error: &FabricError) -> ControlError {
+    let why = match error {
+        FabricError::Refused(why) if *why == fabric::not_offered(node, SERVICE) => {
+            "it is still starting, or runs an older release".to_owned()
+        }
+        error => format!("{error}; try again"),
+    };
+    ControlError::new(ErrorKind::Conflict, format!("node {node} does not report where its chunks are: {why}"))
+}
+
+/// Asks a node for the [`Location`] of each chunk.
+#[derive(Serialize, Deserialize)]
+struct Locate(Vec<(DriveId, ChunkKey)>);
+
+impl Query for Locate {}
+
+/// Answers for the drives of `node`, until the result is dropped.
+pub(crate) fn serve(node: &Arc<ClusterNode>) -> Registration {
+    node.port().register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), Limits::default())
+}
+
+struct Service(Arc<ClusterNode>);
+
+impl Handler<Locate, Vec<Location>> for Service {
+    async fn handle(&self, _: &Peer, Locate(chunks): Locate, _: Bytes) -> (Vec<Location>, Bytes) {
+        let found = chunks.into_iter().take(BATCH).map(|(drive, key)| self.0.locate_chunk(drive, key));
+        (found.collect(), Bytes::new())
+    }
+}
