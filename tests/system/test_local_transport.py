@@ -41,24 +41,22 @@ class LocalTransport(Nodes):
             return int(re.search(r"packets (\d+)", run("nft", "list table ip count"))[1])
 
         # A node that brings files serves them before other nodes have joined.
-        top, s3 = self.fuse(node), node.s3(node.s3_key())
+        s3 = node.s3(node.s3_key())
         s3.create_bucket(Bucket="bucket")
         node.plexus("cluster", "create")
         wait_for("the node", lambda: ready_count(node) == 2 and status(node))
+        top = self.fuse(node)
         write(top / "buckets/bucket/mount", SIZE)
         self.assertTrue(s3.get_object(Bucket="bucket", Key="mount")["Body"].read() == content("mount", SIZE))
-        # The mount may have tried the port while the daemon restarted.
-        before = packets()
         s3.put_object(Bucket="bucket", Key="head", Body=content("head", SIZE))
-        for mount in [top, self.fuse(node)]:
-            self.assertTrue((mount / "buckets/bucket/head").read_bytes() == content("head", SIZE))
+        self.assertTrue((top / "buckets/bucket/head").read_bytes() == content("head", SIZE))
         token = self.scratch / "token"
         token.write_text(node.plexus("mount-token", "create", "remote", "--filesystem", "default"))
-        self.assertEqual(packets() - before, 0)
+        self.assertEqual(packets(), 0)
         self.assertEqual((node.data / "node.sock").stat().st_mode & 0o777, 0o600)
 
         self.fuse(node, "default", "--cluster", f"127.0.0.1:{node.ports['cluster.']}", "--token-file", token)
-        self.assertGreater(packets(), before)
+        self.assertGreater(packets(), 0)
 
     def test_a_mount_outlives_its_node_and_any_node_explains_placement(self):
         nodes = dict(enumerate(self.form(3, ""), 1))
