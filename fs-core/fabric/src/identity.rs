@@ -81,6 +81,7 @@ pub(crate) type KeyCheck = Box<dyn Fn(u32, &[u8; 32]) -> bool + Send + Sync>;
 pub struct Identity {
     node: u32,
     fingerprint: [u8; 32],
+    connections: crate::KeyedConnections,
     configs: Arc<RwLock<Configs>>,
     accepts_server: Arc<OnceLock<KeyCheck>>,
     routes: Arc<RwLock<BTreeMap<u32, SocketAddr>>>,
@@ -112,6 +113,7 @@ impl Identity {
         Ok(Identity {
             node,
             fingerprint: fingerprint(&credentials.authority),
+            connections: crate::KeyedConnections::default(),
             configs,
             routes: Arc::default(),
             accepts_server: Arc::default(),
@@ -142,6 +144,12 @@ impl Identity {
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         self.fingerprint
+    }
+
+    /// The open connections with other nodes.
+    #[must_use]
+    pub fn connections(&self) -> &crate::KeyedConnections {
+        &self.connections
     }
 
     /// Connects to a node only if `accepts` its id and [`key_fingerprint`]. Only the first call counts.

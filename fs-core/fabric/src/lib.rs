@@ -15,6 +15,7 @@ mod frame;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod identity;
+mod keyed;
 mod link;
 mod outbox;
 mod over_rdma;
@@ -26,6 +27,7 @@ mod tls;
 
 pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_name};
+pub use keyed::{KeyedConnection, KeyedConnections};
 pub use link::{Address, Link};
 pub use over_rdma::{RdmaUsage, enable_rdma, rdma_usage};
 pub use peer::{Peer, Who};

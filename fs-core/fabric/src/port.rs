@@ -267,6 +267,9 @@ impl Inner {
             .transpose()?;
         let peer = Peer::new(node.map_or(Who::Guest(address), Who::Node));
         after_handshake(stream.get_mut().0, &peer);
+        let _tracked = node
+            .zip(key)
+            .map(|proven| self.identity.connections().track(stream.get_ref().1, proven, Some(peer.clone())));
         self.serve_stream(stream, peer, key, process_epoch(), admitted).await;
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::frame::Hello;
+use crate::identity::{key_fingerprint, node_of};
 use crate::{Client, FabricError, Identity, Limits, Message, Query, over_rdma};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
@@ -58,9 +59,11 @@ pub(crate) async fn connect<Q: Query, A: Message>(
         let rdma = over_rdma::connect(address, move |rdma| connector.connect(name, rdma)).await;
         if let Some(rdma) = rdma.filter(|rdma| is_listed(rdma.get_ref().1)) {
             drop(stream);
-            env::spawn(pump.run(rdma, process_epoch(), || true));
+            let is_open = track(identity.as_ref(), rdma.get_ref().1);
+            env::spawn(pump.run(rdma, process_epoch(), is_open));
         } else {
-            env::spawn(pump.run(stream, process_epoch(), || true));
+            let is_open = track(identity.as_ref(), stream.get_ref().1);
+            env::spawn(pump.run(stream, process_epoch(), is_open));
         }
         Client::<Q, A>::greet(from, to, hello, limits).await
     };
@@ -72,6 +75,17 @@ pub(crate) async fn connect<Q: Query, A: Message>(
         Some(Ok(outcome)) => outcome,
         _ => Err(FabricError::Closed),
     }
+}
+
+/// Lists the connection under the server's key. The result returns whether it may stay open.
+fn track(
+    own: Option<&Identity>,
+    session: &rustls::ClientConnection,
+) -> impl Fn() -> bool + Send + Sync + use<> {
+    let certificate = session.peer_certificates().and_then(|chain| chain.first());
+    let server = certificate.and_then(|leaf| node_of(leaf).zip(key_fingerprint(leaf)));
+    let tracked = own.zip(server).map(|(own, server)| own.connections().track(session, server, None));
+    move || tracked.as_ref().is_none_or(|connection| connection.is_open())
 }
 
 /// Separates certificate problems from network errors.
