@@ -242,6 +242,19 @@ class LostEntries(RecoveryCase):
 
 @long_run("recovery")
 class DiscardedDrive(RecoveryCase):
+    def test_a_new_key_ends_the_connections_of_a_mount_and_not_those_of_its_node(self):
+        first, second, third = self.cluster()
+        with (self.fuse(second) / "file").open("w+b", buffering=0) as file:
+            file.write(b"unsynced")
+            first.plexus("drive", "fail", 200)
+            closing = "closing a connection whose key is not listed"
+            wait_for("the revocation", lambda: closing in log(first))
+            first.plexus("drive", "replace", 200)
+            self.wait_until_healthy()
+            os.fsync(file.fileno())
+            self.assertEqual(os.pread(file.fileno(), 100, 0), b"unsynced")
+        self.assertNotIn(closing, log(third))
+
     def test_a_node_that_is_started_from_a_replaced_drive_is_refused(self):
         first, second, _ = self.cluster()
         old, current = self.scratch / "old", self.scratch / "current"

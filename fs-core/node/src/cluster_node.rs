@@ -19,6 +19,7 @@ mod peers;
 mod raft_links;
 mod recovery;
 mod resize;
+mod revocation;
 mod roles;
 mod tenure_start;
 mod upgrade;
@@ -231,6 +232,7 @@ impl ClusterNode {
             tasks.spawn_boxed(locator::run(node.clone()));
             tasks.spawn_boxed(witness::run(node.clone()));
             tasks.spawn_boxed(key_rotation::run(node.clone()));
+            tasks.spawn_boxed(revocation::run(node.clone()));
             tasks.spawn_boxed(documents::serve_while_forming(node.clone()));
             tasks.spawn_boxed(join::renew_certificate(node.clone()));
             tasks.spawn_boxed(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));

@@ -127,6 +127,7 @@ async fn rotate(node: &Arc<ClusterNode>, old: BTreeSet<[u8; 32]>) -> Result<BTre
     };
     node.update(DOCUMENT, list_both).await?;
     node.use_credentials(credentials).await?;
+    super::revocation::keep_connections(node).await;
     tracing::info!("this node has a new key; the one on its former drives is being revoked");
     Ok(new)
 }

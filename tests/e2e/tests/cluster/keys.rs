@@ -26,6 +26,9 @@ fn the_keys_on_a_failed_drive_no_longer_open_the_cluster_port() {
         }
     };
     assert!(fixture.wait_for("an answer", || is_admitted(&state.credentials)).unwrap());
+    let port = Address::Node { address, node: 1, identity: Identity::new(&state.credentials).unwrap() };
+    let connect = || runtime.block_on(port.connect::<ChunkCall, ChunkReply>("node/1", wire::limits())).ok();
+    let earlier = fixture.wait_for("a connection", connect).unwrap();
     let authority: Authority = state.snapshot.record("authority").unwrap().unwrap();
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
     for node in [3, 77] {
@@ -39,6 +42,8 @@ fn the_keys_on_a_failed_drive_no_longer_open_the_cluster_port() {
     fixture.plexus(1, &["drive", "fail", "201"]).unwrap();
     fixture.wait_for("the revocation", || is_admitted(&state.credentials).filter(|it| !it)).unwrap();
     drop(fixture.mount(2, &fixture.scratch.path().join("mount")).unwrap());
+
+    fixture.wait_for("the end of the old key's connection", || earlier.is_closed().then_some(())).unwrap();
 
     // The drive that stays has the new key.
     fixture.kill(2).unwrap();
