@@ -94,10 +94,10 @@ class RecoveryCase(Case):
         self.assertIn(message, log(node))
         self.assertNotIn("panicked", log(node))
 
-    def assert_no_election(self, doubtful, other):
+    def assert_no_election(self, doubtful, other, seconds=4):
         wait_for("a decision", lambda: ABSTAINS in log(doubtful) or has_owner(other))
         # Longer than an election takes.
-        deadline = time.monotonic() + 4
+        deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             self.assertFalse(has_owner(other), "elected with the vote of a voter that has lost entries")
             time.sleep(0.2)
@@ -209,6 +209,15 @@ class LostEntries(RecoveryCase):
             node.start()
         self.assert_nothing_is_lost()
         self.assertTrue(all(ABSTAINS in log(node) for node in self.nodes))
+
+    @long_run("recovery")
+    def test_a_voter_that_has_lost_a_synced_record_waits_longer_than_after_a_torn_one(self):
+        complete, doubtful, behind = self.cluster()
+        self.lose_entries(damage_last_record)
+        self.assert_no_election(doubtful, behind, 50)
+        self.assertIn("--yes", "".join(node.plexus("cluster", "recover", status=1) for node in [doubtful, behind]))
+        complete.start()
+        self.assert_nothing_is_lost()
 
     @long_run("recovery")
     def test_a_power_cut_that_kills_one_node_needs_no_administrator(self):

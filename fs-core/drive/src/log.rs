@@ -17,6 +17,7 @@ mod points;
 mod record;
 mod shard;
 pub mod sim;
+mod synced;
 #[cfg(test)]
 mod tests;
 mod verify;

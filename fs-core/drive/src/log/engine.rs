@@ -2,6 +2,7 @@
 
 use super::record::{self, CUT_KEY, FLOOR_KEY, LogRecord, Mark, NOWHERE};
 use super::shard::{LogBounds, LogWrite};
+use super::synced::SyncedEnd;
 use super::watched::{Failed, Watched};
 use super::{BODY_BYTES_MAX, LogError};
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::ShardId;
 
@@ -45,6 +47,7 @@ impl MessageExt for Records {
 pub(super) struct Files<F: FileSystem> {
     engine: Engine<Watched<F>>,
     failed: Failed,
+    synced: Arc<SyncedEnd>,
     /// Odd while files are freed.
     purges: AtomicU64,
 }
@@ -90,19 +93,18 @@ struct Tail {
 }
 
 impl<F: FileSystem> Files<F> {
-    /// Records in each shard of a cluster's voter that the log's last record was dropped.
-    pub(super) fn mark_voters_incomplete(&self) -> Result<(), String> {
-        let has = |shard, mark| self.mark(shard, mark).is_ok_and(|it| it.is_some_and(|it| !it.is_empty()));
-        let unmarked = |shard: &ShardId| has(*shard, Mark::Voter) && !has(*shard, Mark::Incomplete);
-        let write = |shard| {
-            (
-                shard,
-                LogWrite {
-                    marks: vec![(Mark::Incomplete, Mark::TAIL_DROPPED.into())],
-                    ..LogWrite::default()
-                },
-            )
+    fn has_mark(&self, shard: ShardId, mark: Mark) -> bool {
+        self.mark(shard, mark).is_ok_and(|it| it.is_some_and(|it| !it.is_empty()))
+    }
+
+    /// Records in each shard of a cluster's voter `why` it may lack entries. The graver reason stays.
+    pub(super) fn mark_voters_incomplete(&self, why: &'static [u8]) -> Result<(), String> {
+        let unmarked = |shard: &ShardId| {
+            self.has_mark(*shard, Mark::Voter)
+                && (why == Mark::REVERTED || !self.has_mark(*shard, Mark::Incomplete))
         };
+        let write =
+            |shard| (shard, LogWrite { marks: vec![(Mark::Incomplete, why.into())], ..LogWrite::default() });
         let writes: Vec<_> = self.shards().into_iter().filter(unmarked).map(write).collect();
         if writes.is_empty() {
             return Ok(());
@@ -110,8 +112,8 @@ impl<F: FileSystem> Files<F> {
         self.write_now(&writes)?.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())
     }
 
-    pub(super) fn new(engine: Engine<Watched<F>>, failed: Failed) -> Files<F> {
-        Files { engine, failed, purges: AtomicU64::new(0) }
+    pub(super) fn new(engine: Engine<Watched<F>>, failed: Failed, synced: Arc<SyncedEnd>) -> Files<F> {
+        Files { engine, failed, synced, purges: AtomicU64::new(0) }
     }
 
     fn tail(&self, shard: ShardId) -> Tail {
@@ -152,6 +154,9 @@ impl<F: FileSystem> Files<F> {
         }
         if !batch.is_empty() {
             self.guarded(|| self.engine.write(&mut batch, true))?;
+            if writes.iter().any(|(shard, _)| self.has_mark(*shard, Mark::Voter)) {
+                self.synced.store();
+            }
         }
         Ok(results)
     }

@@ -4,8 +4,9 @@ use super::commit::{self, Pressures, QUEUE, Request};
 use super::engine::{Files, Store};
 use super::giving_way::GivingWay;
 use super::shard::ShardLog;
+use super::synced::SyncedEnd;
 use super::watched::{Failed, Watched};
-use super::{LogError, LogOptions, verify};
+use super::{LogError, LogOptions, Mark, verify};
 use crate::headroom::Headroom;
 use env::Workers;
 use raft_engine::env::{DefaultFileSystem, FileSystem};
@@ -29,7 +30,7 @@ pub struct DriveLog {
 }
 
 impl DriveLog {
-    /// Opens or creates the log in `dir` and recovers it: a torn tail is cut off. It cannot be told from a
+    /// Opens or creates the log in `dir` and recovers it: a torn tail is cut off. It may also be a
     /// damaged last record, so a cluster's voter gets [`super::Mark::Incomplete`]. Blocks on the disk.
     ///
     /// # Errors
@@ -75,16 +76,18 @@ impl DriveLog {
             env::durable::forget_cached(last).map_err(|e| fail(e.to_string()))?;
         }
         let dropping = dir.join(DROPPING_FILE);
-        let mut drops_record = dropping.exists();
-        for queue in &listed {
-            drops_record |= verify::queue(&*files, queue, options.file_bytes)?;
-        }
+        let [appended, rewritten] = &listed;
+        let (is_torn, end) = verify::queue(&*files, appended, options.file_bytes)?;
+        verify::queue(&*files, rewritten, options.file_bytes)?;
+        let drops_record = is_torn || dropping.exists();
+        let synced = Arc::new(SyncedEnd::new(dir));
+        let has_lost_record = synced.read().is_some_and(|durable| end < durable);
         // The log must also open on a full file system.
         if drops_record && let Err(error) = fs::File::create(&dropping).and_then(|_| sync_dir(dir)) {
             tracing::warn!(%error, "cannot note that the log's last record is being dropped");
         }
         let failed = Failed::default();
-        let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat()));
+        let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat(), synced.clone()));
         let engine = catch_unwind(AssertUnwindSafe(|| Engine::open_with_file_system(config, watched)))
             .map_err(|_| fail("the log engine panicked in recovery".to_owned()))?
             .map_err(|e| fail(e.to_string()))?;
@@ -95,10 +98,15 @@ impl DriveLog {
         if let Some(reason) = failed.reason() {
             return Err(fail(reason));
         }
-        let store = Arc::new(Files::new(engine, failed));
+        let store = Arc::new(Files::new(engine, failed, synced.clone()));
+        if has_lost_record {
+            tracing::error!(dir = %dir.display(), "the log has lost a record that was durable; check the drive");
+            store.mark_voters_incomplete(Mark::REVERTED).map_err(fail)?;
+            synced.remove().map_err(|e| fail(e.to_string()))?;
+        }
         store.forget_purged().map_err(fail)?;
         if drops_record {
-            store.mark_voters_incomplete().map_err(fail)?;
+            store.mark_voters_incomplete(Mark::TAIL_DROPPED).map_err(fail)?;
             // If it stays, the voter compares its log once more.
             let _ = fs::remove_file(&dropping);
         }

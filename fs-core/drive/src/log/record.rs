@@ -44,7 +44,7 @@ pub enum Mark {
 impl Mark {
     /// The log's last record was unreadable. It was either torn or damaged after it had been synced.
     pub const TAIL_DROPPED: &[u8] = &[1];
-    /// The log is older than other nodes remember it.
+    /// The log is older than other nodes remember it, or than it has been synced.
     pub const REVERTED: &[u8] = &[2];
 
     /// The engine's key.

@@ -309,3 +309,29 @@ async fn a_cut_that_is_over_stays_so_when_only_a_copy_of_it_is_left() {
     let drive = DriveLog::open(&path, SMALL).unwrap();
     assert_eq!(drive.shard(ShardId(1)).bounds(), Some(LogBounds { first: 1, last: 14 }));
 }
+
+#[tokio::test]
+async fn a_voter_tells_a_damaged_last_record_from_a_torn_one() {
+    for (was_synced, expected) in [(true, Mark::REVERTED), (false, Mark::TAIL_DROPPED)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (synced, file) = (dir.path().join("synced"), dir.path().join("0000000000000001.raftlog"));
+        let voter = LogWrite { marks: vec![(Mark::Voter, Bytes::from_static(b"v"))], ..LogWrite::default() };
+        let mut before_last = Vec::new();
+        for write in [voter, entries(1..4, 1)] {
+            before_last = std::fs::read(&synced).unwrap_or_default();
+            let drive = DriveLog::open(dir.path(), SMALL).unwrap();
+            assert_eq!(drive.shard(ShardId(1)).mark(Mark::Incomplete).unwrap(), None);
+            drive.shard(ShardId(1)).write_durably(write).await.unwrap();
+            drive.close().await;
+        }
+        let mut bytes = std::fs::read(&file).unwrap();
+        let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        bytes[last - 6] ^= 0xff;
+        std::fs::write(&file, bytes).unwrap();
+        if !was_synced {
+            std::fs::write(&synced, before_last).unwrap();
+        }
+        let drive = DriveLog::open(dir.path(), SMALL).unwrap();
+        assert_eq!(drive.shard(ShardId(1)).mark(Mark::Incomplete).unwrap().as_deref(), Some(expected));
+    }
+}

@@ -5,6 +5,7 @@
 //! The layout and the rules are in docs/formats/log.md.
 
 use super::LogError;
+use super::synced::Position;
 use raft_engine::env::{FileSystem, Handle, Permission};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -23,9 +24,14 @@ const RECORD_BYTES_MAX: u64 = 1 << 32;
 const SECTOR_BYTES: usize = 512;
 
 /// Verifies the files of one of the engine's queues, and logs a torn tail. Returns whether that may be an
-/// acknowledged record that was damaged. Files are reused once they have reached `file_bytes`.
-pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf], file_bytes: u64) -> Result<bool, LogError> {
-    let mut drops_record = false;
+/// acknowledged record that was damaged, and where the valid records end. Files are reused once they have reached
+/// `file_bytes`.
+pub(super) fn queue<F: FileSystem>(
+    files: &F,
+    paths: &[PathBuf],
+    file_bytes: u64,
+) -> Result<(bool, Position), LogError> {
+    let (mut drops_record, mut valid_end) = (false, (0, 0));
     let number = |path: &PathBuf| Some((path.file_stem()?.to_str()?.parse().ok()?, path.clone()));
     let mut numbered: Vec<(u64, PathBuf)> = paths.iter().filter_map(number).collect();
     numbered.sort();
@@ -55,13 +61,14 @@ pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf], file_bytes: u64
             let part = if at == 0 { "file header" } else { "record" };
             LogError::Damaged(format!("{name}: bad {part} at byte {at}"))
         })?;
+        valid_end = (*sequence, end as u64);
         if !is_zero(&bytes[end..]) {
             tracing::warn!(file = %name, offset = end, "discarding a torn log tail, or old content of a reused file");
             let file = reading.unwrap_or(&readings[0]);
             drops_record |= !file.is_rewrite && !file.is_old_content(end, file_bytes);
         }
     }
-    Ok(drops_record)
+    Ok((drops_record, valid_end))
 }
 
 fn read<F: FileSystem>(files: &F, path: &Path) -> io::Result<Vec<u8>> {

@@ -13,6 +13,7 @@
 //! Files are used again, and what was in them has often left the system's memory. Where a record ends within a block, the system would
 //! read the rest of that block from the drive first. So the last block of a record is written whole.
 
+use super::synced::SyncedEnd;
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
@@ -41,11 +42,17 @@ pub(super) struct Watched<F> {
     failed: Failed,
     /// Files that are there, and that the engine has not opened yet.
     unseen: Mutex<Vec<PathBuf>>,
+    synced: Arc<SyncedEnd>,
 }
 
 impl<F> Watched<F> {
-    pub(super) fn new(inner: Arc<F>, failed: Failed, listed: Vec<PathBuf>) -> Watched<F> {
-        Watched { inner, failed, unseen: Mutex::new(listed) }
+    pub(super) fn new(
+        inner: Arc<F>,
+        failed: Failed,
+        listed: Vec<PathBuf>,
+        synced: Arc<SyncedEnd>,
+    ) -> Watched<F> {
+        Watched { inner, failed, unseen: Mutex::new(listed), synced }
     }
 
     fn has_seen_all(&self) -> Result<()> {
@@ -58,7 +65,14 @@ impl<F> Watched<F> {
     }
 }
 
+/// The number of a file to which new records are appended.
+fn append_number(path: &Path) -> Option<u64> {
+    path.extension().filter(|it| *it == "raftlog")?;
+    path.file_stem()?.to_str()?.parse().ok()
+}
+
 pub(super) struct WatchedHandle<H> {
+    append_number: Option<u64>,
     inner: Arc<H>,
     failed: Failed,
     /// A read of this file.
@@ -74,6 +88,8 @@ pub(super) struct WatchedWriter<W> {
     inner: W,
     /// Bytes that the file has.
     size: usize,
+    append_number: Option<u64>,
+    synced: Arc<SyncedEnd>,
 }
 
 impl<H: Handle> Handle for WatchedHandle<H> {
@@ -124,6 +140,9 @@ impl<W: Write + Seek> Write for WatchedWriter<W> {
     fn write_all(&mut self, buf: &[u8]) -> Result<()> {
         let begin = self.inner.stream_position()? as usize;
         let end = begin + buf.len();
+        if let Some(number) = self.append_number {
+            self.synced.note_write((number, end as u64));
+        }
         let last_block = (end / BLOCK_BYTES * BLOCK_BYTES).max(begin);
         let block_end = end.next_multiple_of(BLOCK_BYTES);
         if begin == 0 || block_end > self.size {
@@ -186,14 +205,16 @@ impl<F: FileSystem> FileSystem for Watched<F> {
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
         self.may_change()?;
+        let append_number = append_number(path.as_ref());
         let inner = Arc::new(self.inner.create(path)?);
-        Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
+        Ok(WatchedHandle { append_number, inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<Self::Handle> {
         self.unseen.lock().retain(|file| file != path.as_ref());
+        let append_number = append_number(path.as_ref());
         let inner = Arc::new(self.inner.open(path, perm)?);
-        Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
+        Ok(WatchedHandle { append_number, inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
@@ -216,6 +237,11 @@ impl<F: FileSystem> FileSystem for Watched<F> {
 
     fn new_writer(&self, handle: Arc<Self::Handle>) -> Result<Self::Writer> {
         let size = handle.inner.file_size()?;
-        Ok(WatchedWriter { inner: self.inner.new_writer(handle.inner.clone())?, size })
+        Ok(WatchedWriter {
+            inner: self.inner.new_writer(handle.inner.clone())?,
+            size,
+            append_number: handle.append_number,
+            synced: self.synced.clone(),
+        })
     }
 }
