@@ -90,14 +90,6 @@ pub(crate) struct OverwriteGuard<'a> {
 }
 
 impl OverwriteGuard<'_> {
-    /// The file and the range that it loses, if this is a truncate.
-    pub(crate) fn cuts(&self) -> Option<(FileId, ByteRange)> {
-        match self.bytes {
-            Overwrite::Of(range) if range.end == u64::MAX => Some((self.file, range)),
-            _ => None,
-        }
-    }
-
     /// The new bytes are durable, and `client` no longer keeps its earlier writes to that range.
     pub(crate) fn done(&self, client: ClientId) {
         if let Overwrite::Of(range) = self.bytes {

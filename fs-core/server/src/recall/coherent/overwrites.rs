@@ -20,22 +20,13 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_millis(20);
 
 impl Changing<'_> {
-    /// Call once the bytes have been replaced durably. Drops the replay data for them: that of the client of
-    /// `ctx` and, after a truncate, that of mounts whose writes could not be committed for lack of space.
+    /// Call once the bytes have been replaced durably. Drops the replay data that the client of `ctx` has for them.
     pub(super) async fn replaced(&mut self, ctx: &Ctx) {
         while let Some(hold) = self.foreign.pop() {
             hold.end(Outcome::Changed).await;
         }
         for replacing in &self.replacing {
             replacing.done(ctx.client);
-            let Some((file, range)) = replacing.cuts().filter(|_| !ctx.restores) else { continue };
-            for other in self.coherent.unsynced.kept_by_others(ctx.client, file, Overwrite::Of(range)) {
-                let patient = Ctx { impatient: false, ..ctx.clone() };
-                if let Err(error) = Box::pin(self.coherent.has_forgotten(&patient, other, file, range)).await
-                {
-                    tracing::warn!(%error, %file, "recall failed: a restart may bring back truncated data");
-                }
-            }
         }
     }
 }
@@ -68,8 +59,6 @@ impl Coherent {
             // Commit first, so that a mount that drops its replay data loses nothing if the overwrite fails.
             match Box::pin(self.inner.commit(ctx, Commit { file: *file, range })).await {
                 Ok(_) | Err(FsError::Stale) => {}
-                // Truncating is how space is freed on a full drive: the mounts drop their data afterwards.
-                Err(FsError::NoSpace) if range.end == u64::MAX => continue,
                 Err(error) => return Err(error),
             }
             for other in others {

@@ -235,7 +235,7 @@ async fn nobody_forgets_what_could_not_be_made_durable() {
 }
 
 #[tokio::test]
-async fn what_there_is_no_room_for_is_forgotten_only_once_it_is_cut_off() {
+async fn a_truncate_is_refused_until_the_writes_of_other_mounts_are_durable() {
     // The file is root's.
     for (uid, left) in [(0, ""), (7, "kept")] {
         let daemon = Daemon::start();
@@ -244,6 +244,7 @@ async fn what_there_is_no_room_for_is_forgotten_only_once_it_is_cut_off() {
         two.model.refuse_commit(FsError::NoSpace);
         let cutter = Ctx { cred: Cred { uid, ..Cred::root() }, ..ctx_of(2) };
         let cut = two.setting(SetAttr { size: Some(0), ..SetAttr::default() });
+        assert_eq!(cut.clone().run(&two.other, &cutter).await.err(), Some(FsError::NoSpace));
         assert_eq!(cut.run(&two.other, &cutter).await.is_ok(), uid == 0);
         let _daemon = daemon.reborn().await;
         assert_eq!(read(&two.one, &two.of_one).await, left.as_bytes());
