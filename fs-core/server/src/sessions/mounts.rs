@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::future::Future;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -313,7 +314,14 @@ impl MountRegistry {
         match &self.store {
             Store::File(path) => {
                 let path = path.clone();
-                off_runtime(move || durable::replace(&path, content(&known).as_bytes())).await
+                off_runtime(move || {
+                    durable::replace(&path, content(&known).as_bytes()).inspect_err(|_| {
+                        if let Err(error) = void_others(&path, &known) {
+                            tracing::error!(%error, "cannot change the list of mounts in place either");
+                        }
+                    })
+                })
+                .await
             }
             Store::Replicated(save) => {
                 let (save, text) = (save.clone(), cluster_content(&known, &self.heads.lock().all));
@@ -465,6 +473,20 @@ fn content(mounts: &Mounts) -> String {
     text
 }
 
+/// Overwrites the ids of all mounts but those in `known` with zeros, which needs no free space.
+fn void_others(path: &Path, known: &Mounts) -> io::Result<()> {
+    let file = std::fs::File::options().read(true).write(true).open(path)?;
+    let mut offset = 0;
+    for line in io::read_to_string(&file)?.split_inclusive('\n') {
+        let id = line.get(..32).and_then(|id| u128::from_str_radix(id, 16).ok());
+        if id.is_some_and(|id| !known.contains_key(&ClientId(id))) {
+            file.write_all_at(&[b'0'; 32], offset)?;
+        }
+        offset += line.len() as u64;
+    }
+    file.sync_data()
+}
+
 fn parse(text: &str) -> Option<Mounts> {
     let mut lines = text.lines();
     if lines.next() != Some(FIRST_LINE) {
@@ -519,6 +541,19 @@ mod tests {
         next.came_back(far);
         next.wait(&impatient(), BRIEF_WAIT).await.unwrap();
         assert!(!next.may_return(here));
+    }
+
+    #[tokio::test]
+    async fn a_fence_holds_although_the_list_cannot_be_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || MountRegistry::open(directory.path().join("mounts")).unwrap();
+        let (run, clients) = (open(), [1, 2].map(ClientId));
+        for client in clients {
+            run.enter(client, None, true).await.unwrap();
+        }
+        std::fs::create_dir(directory.path().join("mounts.new")).unwrap();
+        run.pass(clients[1]).await.unwrap_err();
+        assert_eq!(clients.map(|client| open().may_return(client)), [true, false]);
     }
 
     #[tokio::test]

@@ -74,7 +74,7 @@ impl DelegationTable {
             // Other clients have seen the writes that it sent, and it will not replay them.
             syncs(client).await;
             if let Err(error) = returning.pass(client).await {
-                tracing::warn!(%error, client = format!("{:032x}", client.0), "cannot record that a mount is fenced: the next run will not know");
+                tracing::warn!(%error, client = format!("{:032x}", client.0), "cannot record that a mount is fenced: the next run may not know");
             }
             notify(&returning, &listeners, client);
         });
