@@ -84,6 +84,20 @@ class Appends(Case):
         os.ftruncate(failing, 0)
         self.assertEqual((tops[1] / "log").read_bytes(), b"")
 
+    def test_a_large_append_that_fails_in_part_keeps_those_of_other_mounts(self):
+        daemon = self.daemon()
+        daemon.plexus("quota", "set", "default", "--bytes", "1536K")
+        tops = [self.fuse(daemon) for _ in range(2)]
+        failing, other = (self.open_log(top, os.O_DIRECT | os.O_SYNC) for top in tops)
+        os.write(other, b"kept")
+        # The requests of an asynchronous write whose first part ends before the second is sent.
+        self.assertLess(os.write(failing, bytes(2 << 20)), 2 << 20)
+        self.assertRaises(OSError, os.ftruncate, failing, 0)
+        self.assertEqual((tops[1] / "log").read_bytes()[:4], b"kept")
+        os.ftruncate(failing, 0)
+        self.assertLess(write_asynchronously(failing, bytes(3 << 20)), 0)
+        self.assertEqual((tops[1] / "log").stat().st_size, 0)
+
     def test_an_append_with_o_dsync_is_durable(self):
         daemon = self.daemon()
         top = self.fuse(daemon)

@@ -17,6 +17,8 @@ use vfs::OpenId;
 const GAP_TIMEOUT: Duration = Duration::from_millis(100);
 /// The kernel's truncate follows the failure at once. A later one is the program's own.
 const ROLLBACK_WINDOW: Duration = Duration::from_secs(2);
+/// A request of this length may be one part of a larger write.
+const PART_BYTES_MIN: u32 = 1020 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The appends to one open file. All offsets are the kernel's.
@@ -31,6 +33,10 @@ pub(crate) struct Appends {
     failed: Option<(OpenId, Instant)>,
     /// The end of the last append, if that has failed and the server may have kept its bytes.
     pub(crate) doubtful_end: Option<u64>,
+    /// Whether the kernel may have split an append.
+    has_parts: bool,
+    /// As `failed`, if the file `has_parts`. Later requests keep it, since they may belong to the same write.
+    failed_part: Option<(OpenId, Instant)>,
 }
 
 impl Appends {
@@ -38,6 +44,11 @@ impl Appends {
     pub(crate) fn is_rollback(&mut self, open: OpenId, size: u64) -> bool {
         self.failed.take().is_some_and(|(failed, at)| failed == open && at.elapsed() < ROLLBACK_WINDOW)
             && size == self.first
+    }
+
+    /// Whether a truncate may undo a write of which one part has failed. No request says where that write began.
+    pub(crate) fn may_be_rollback(&mut self, open: OpenId) -> bool {
+        self.failed_part.take().is_some_and(|(failed, at)| failed == open && at.elapsed() < ROLLBACK_WINDOW)
     }
 }
 
@@ -50,7 +61,7 @@ pub(crate) struct Append {
 }
 
 impl Append {
-    pub(crate) fn begin(pages: Arc<Pages>, file: FileId, open: OpenId, offset: u64) -> Append {
+    pub(crate) fn begin(pages: Arc<Pages>, file: FileId, open: OpenId, offset: u64, length: u32) -> Append {
         pages.with_appends(file, |appends, _| {
             if appends.pending.is_empty() {
                 (appends.first, appends.failed, appends.doubtful_end) = (offset, None, None);
@@ -60,6 +71,7 @@ impl Append {
                 // Another client has truncated the file.
                 appends.written_end = 0;
             }
+            appends.has_parts |= length >= PART_BYTES_MIN;
             appends.pending.push(offset);
         });
         Append { pages, file, unfinished: Some(open), offset }
@@ -93,6 +105,7 @@ impl Drop for Append {
         self.pages.with_appends(self.file, |appends, _| {
             appends.pending.retain(|other| *other != self.offset);
             appends.failed = self.unfinished.map(|open| (open, Instant::now())).or(appends.failed);
+            appends.failed_part = appends.failed.filter(|_| appends.has_parts).or(appends.failed_part);
         });
     }
 }

@@ -77,7 +77,10 @@ pub(crate) fn setattr(
     let open = open.filter(|_| set.size.is_some());
     let wanted = SetAttrOf { file, open, set, if_ctime: None };
     if let Some((open, size)) = open.zip(wanted.set.size)
-        && pages.with_appends(file, |appends, _| appends.is_rollback(open, size)) == Some(true)
+        && let Some((is_rollback, may_be_rollback, written_end)) = pages.with_appends(file, |it, _| {
+            (it.is_rollback(open, size), it.may_be_rollback(open), it.written_end)
+        })
+        && (is_rollback || may_be_rollback)
     {
         // The kernel holds back the file's pages until the reply, so they must not be invalidated as for a GETATTR.
         let ctx = head.ctx(request);
@@ -89,10 +92,15 @@ pub(crate) fn setattr(
                 Ok(async move {
                     let GetAttrReply { attr, .. } = vfs.getattr(&ctx, vfs::GetAttr { file }).await?;
                     // A truncate that removes only the failed append is right, whoever asks for it.
-                    if Some(attr.size) == own_end {
+                    if Some(attr.size) == own_end
+                        || (may_be_rollback && (attr.size == written_end || attr.size <= size))
+                    {
                         rights.setattr(wanted, kill_setid).await
-                    } else {
+                    } else if is_rollback {
                         Ok(attr)
+                    } else {
+                        // The kernel ignores the error, and a program can repeat its call.
+                        Err(FsError::Io)
                     }
                 })
             },

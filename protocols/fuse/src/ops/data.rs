@@ -74,7 +74,7 @@ pub(crate) fn write(
     let length = data.len() as u32;
     // The kernel's idea of the end may be old. Pages of a mapping have their place already.
     let appends = flags.contains(OFlags::APPEND) && how & WRITE_CACHE == 0;
-    let append = appends.then(|| Append::begin(head.pages.clone(), file, open, offset));
+    let append = appends.then(|| Append::begin(head.pages.clone(), file, open, offset, length));
     let end = offset.saturating_add(length.into());
     let offset = if appends { WriteOffset::End } else { WriteOffset::At(offset) };
     let durability = if flags.contains(OFlags::SYNC) {
