@@ -36,6 +36,7 @@ use cluster::{ClusterMap, DriveState, Rebalance};
 use control::topology::drive_number;
 use data::{Dispatcher, Strays};
 use frontend::Frontend;
+use parking_lot::Mutex;
 use returns::Returns;
 use std::error::Error;
 use std::num::NonZeroU64;
@@ -81,6 +82,8 @@ struct Worker {
     has_resumed: bool,
     /// Notified when stripes leave the record of lost ones.
     losses_resolved: Notify,
+    /// The epoch of a map whose former tables had no stripes but these lost ones.
+    reencoded: Mutex<Option<(u64, LostStripes)>>,
 }
 
 /// Works whenever there is something to do. It never ends, and may be dropped at any moment.
@@ -95,7 +98,15 @@ pub async fn run(
     join_stores(keeper.store(), files.owners());
     let dispatcher = Dispatcher::new(keeper.store().clone(), keeper.workers(), settings.rate);
     progress.dispatcher.get_or_init(|| dispatcher.clone());
-    let worker = Worker { keeper, files, progress, dispatcher, has_resumed, losses_resolved: Notify::new() };
+    let worker = Worker {
+        keeper,
+        files,
+        progress,
+        dispatcher,
+        has_resumed,
+        losses_resolved: Notify::new(),
+        reencoded: Mutex::default(),
+    };
     tokio::join!(
         worker.work(),
         worker.take_censuses(),
@@ -178,7 +189,7 @@ impl Worker {
             *planned = Some((map.epoch, self.files.workers().blocking(move || copy.plan_rebalance()).await?));
         }
         let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());
-        if plan.is_some() || !map.former_tables().is_empty() {
+        if plan.is_some() || self.awaits_reencoding(map) {
             if let Some(why) = self.obstacle(map) {
                 return Ok(Next::Wait(
                     if plan.is_some() { WorkKind::Rebalance } else { WorkKind::Reencode },
@@ -189,7 +200,7 @@ impl Worker {
             if let Some(plan) = plan {
                 match self.rebalance(map, plan).await {
                     // Re-encoding may free the space that it lacks.
-                    Err(_) if !map.former_tables().is_empty() && store.epoch() == map.epoch => {}
+                    Err(_) if self.awaits_reencoding(map) && store.epoch() == map.epoch => {}
                     Err(error) => {
                         // Copies for an earlier plan may be in the way.
                         if matches!(error.downcast_ref(), Some(data::DataError::NoSpace)) {

@@ -2,10 +2,11 @@
 //!
 //! A stripe keeps its id, its length and its pieces, so clones and snapshots need no attention. Its old chunks are
 //! freed only after its record names the new ones. A table is dropped only when the drives have no chunk of it.
+//! A stripe that is damaged beyond repair keeps its table, so that a returning drive can still repair it.
 
 use super::{Failure, Next, StripeWalk, Worker};
 use crate::WorkKind;
-use cluster::ClusterMap;
+use cluster::{ClusterMap, Table};
 use data::{DataError, Dispatcher, Purpose, StripePlace};
 use env::SpawnIn;
 use frontend::{Frontend, PlacedStripe, placed, stripe_place};
@@ -28,18 +29,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 type Superseded = VecDeque<(Instant, StripePlace)>;
 
 impl Worker {
+    /// Whether former tables may have stripes other than lost ones, or can be dropped.
+    pub(super) fn awaits_reencoding(&self, map: &ClusterMap) -> bool {
+        !map.former_tables().is_empty()
+            && *self.reencoded.lock() != Some((map.epoch, self.keeper.lost_stripes()))
+    }
+
     /// One pass over all stripes. It ends early if the map changes.
     pub(super) async fn reencode(&self, map: &ClusterMap) -> Result<Next, Failure> {
         // A write that picked its group under an older map.
         self.files.write_back().stripes_landed().await?;
-        let is_former = |stripe: &PlacedStripe| !map.table().has(stripe.group);
+        let (lost, mut empty) = (self.keeper.lost_stripes(), map.former_tables().to_vec());
         let (mut left, mut walk) = (0, StripeWalk::new(&self.files).await?);
         while let Some((_, stripes)) = walk.next().await? {
-            left += stripes.iter().filter(|stripe| is_former(stripe)).map(stored_bytes).sum::<u64>();
+            for stripe in stripes.iter().filter(|stripe| !map.table().has(stripe.group)) {
+                empty.retain(|table| !table.has(stripe.group));
+                left += if lost.contains(&stripe.stripe) { 0 } else { stored_bytes(stripe) };
+            }
         }
         self.progress.begin(WorkKind::Reencode, left);
-        if left == 0 {
-            return self.drop_former_tables(map).await;
+        if left == 0 && empty.is_empty() {
+            *self.reencoded.lock() = Some((map.epoch, lost));
+            return Ok(Next::Again);
+        } else if left == 0 {
+            return self.drop_tables(map, &empty).await;
         }
         let mut superseded = Superseded::new();
         let result = self.rewrite_all(map, &mut superseded).await;
@@ -50,11 +63,10 @@ impl Worker {
     /// Goes on after a stripe that cannot be rewritten, and returns the first such error.
     async fn rewrite_all(&self, map: &ClusterMap, superseded: &mut Superseded) -> Result<(), Failure> {
         let (store, mut result) = (self.keeper.store(), Ok(()));
-        let (lost, mut skipped) = (self.keeper.lost_stripes(), 0);
+        let lost = self.keeper.lost_stripes();
         let mut walk = StripeWalk::new(&self.files).await?;
         while let Some((fs, mut stripes)) = walk.next().await? {
-            stripes.retain(|stripe| !map.table().has(stripe.group));
-            skipped += stripes.extract_if(.., |stripe| lost.contains(&stripe.stripe)).count();
+            stripes.retain(|stripe| !map.table().has(stripe.group) && !lost.contains(&stripe.stripe));
             if !stripes.is_empty() && (store.epoch() != map.epoch || self.obstacle(map).is_some()) {
                 break;
             }
@@ -73,7 +85,7 @@ impl Worker {
                 result = result.and(Err(error));
             }
         }
-        if skipped > 0 { result.and(Err(crate::losses::beyond_repair(skipped).into())) } else { result }
+        result
     }
 
     /// Returns the stripes that stay as they are. No rewrite is abandoned halfway.
@@ -120,22 +132,22 @@ impl Worker {
     }
 
     /// No live stripe is left in them. Dead ones may be, and chunks that a crash has left.
-    async fn drop_former_tables(&self, map: &ClusterMap) -> Result<Next, Failure> {
+    async fn drop_tables(&self, map: &ClusterMap, empty: &[Table]) -> Result<Next, Failure> {
         // Copies of an abandoned move are on drives that no free reaches.
         self.delete_strays(map).await;
         let deadline = Instant::now() + GARBAGE_WAIT;
-        while Instant::now() < deadline && self.has_former_chunks(map).await? {
+        while Instant::now() < deadline && self.has_chunks(empty).await? {
             sleep(POLL_INTERVAL).await;
         }
-        let needs_audit = self.has_former_chunks(map).await?;
+        let needs_audit = self.has_chunks(empty).await?;
         if needs_audit {
             // It frees orphans.
             self.files.maintenance().audit_usage().await?;
-            if self.has_former_chunks(map).await? {
+            if self.has_chunks(empty).await? {
                 return Err("chunks of deleted files have yet to be freed".into());
             }
         }
-        self.keeper.edit(&|now| now.drop_tables(map.former_tables())).await?;
+        self.keeper.edit(&|now| now.drop_tables(empty)).await?;
         tracing::info!(protection = %map.scheme, "all stripes are re-encoded");
         if self.has_resumed && !needs_audit {
             // A crash leaves a few new chunks for good if their stripe dies before it is rewritten.
@@ -144,8 +156,8 @@ impl Worker {
         Ok(Next::Again)
     }
 
-    async fn has_former_chunks(&self, map: &ClusterMap) -> Result<bool, DataError> {
-        for table in map.former_tables() {
+    async fn has_chunks(&self, tables: &[Table]) -> Result<bool, DataError> {
+        for table in tables {
             if self.keeper.store().has_chunks(*table).await? {
                 return Ok(true);
             }

@@ -189,7 +189,7 @@ impl Worker {
                 tracing::debug!(%error, "some duplicate chunks stay on a full drive");
             }
         }
-        if !map.former_tables().is_empty() && self.obstacle(map).is_none() {
+        if self.awaits_reencoding(map) && self.obstacle(map).is_none() {
             self.progress.begin_copying().await;
             if let Ok(next) = self.reencode(map).await {
                 return Ok(next);
