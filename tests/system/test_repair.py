@@ -126,6 +126,31 @@ class ReturningNode(Repair):
 
 @long_run("scaling")
 class Stuck(Repair):
+    def test_a_full_record_of_lost_stripes_stands_for_further_ones(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        self.put(daemon, 3)
+        places = daemon.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"]
+        daemon.plexus("drive", "fail", places[2]["drive"])
+        daemon.kill()
+        with open(places[0]["file"], "r+b") as file:
+            file.seek(places[0]["offset"])
+            file.write(bytes(16))
+        # The count and the ids of stripes whose files have just been deleted, as varints.
+        numbers = [20_000, *range(100_000, 120_000)]
+        record = b"".join(bytes([it & 127 | 128, it >> 7 & 127 | 128, it >> 14]) for it in numbers)
+        (daemon.data / "lost-stripes").write_bytes(b"\1" + record)
+        daemon.start()
+        now = until(daemon, "the review", lambda now: now["background"]["scrubbed"]["lost"] < 20_000)
+        self.assertEqual(now["background"]["scrubbed"]["lost"], 1)
+        daemon.kill()
+        (daemon.data / "lost-stripes").write_bytes(b"\1" + record)
+        shutil.rmtree(daemon.data / f"drive-{places[2]['drive']}")
+        daemon.start()
+        daemon.plexus("drive", "replace", places[2]["drive"])
+        wait_for("the rebuild", lambda: set(drives(daemon).values()) == {"serving"})
+        self.assertNotIn("cannot move or rebuild", (daemon.directory / "log").read_text())
+        until(daemon, "the review", lambda now: now["background"]["scrubbed"]["lost"] == 1)
+
     def test_a_new_drive_ends_a_rebuild_that_lacks_space(self):
         daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
         self.put(daemon, 64, 2 * MIB)

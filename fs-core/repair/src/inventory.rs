@@ -81,7 +81,7 @@ async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(),
                 rewritten += repaired.written;
                 if repaired.is_lost && lost.len() < losses::LOST_MAX {
                     lost.insert(stripe.stripe);
-                } else {
+                } else if !(repaired.is_lost && losses::may_overflow(files)) {
                     lacking += u64::from(repaired.away.contains(&index));
                 }
             }
@@ -94,7 +94,7 @@ async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(),
             "rewrote chunks that the node had lost; was it restored from an older copy?"
         );
     }
-    if !losses::record(ownership, &lost).await? {
+    if !losses::record(ownership, files, &lost).await? {
         return Err(losses::beyond_repair(lost.len()).into());
     }
     if lacking > 0 { Err(format!("{lacking} of them cannot be rebuilt now").into()) } else { Ok(()) }

@@ -1,25 +1,36 @@
 //! Keeps the record of the stripes that are damaged beyond repair.
 //!
 //! A recorded stripe holds up no rebuild. It is reported until its files are deleted, or until a drive returns with
-//! its chunks and it is repaired.
+//! its chunks and it is repaired. A full record stands for further stripes, so it shrinks only after a search for them.
 
-use crate::{Failure, LostStripes, MapKeeper, Worker};
+use crate::stripes::repair;
+use crate::{Failure, LostStripes, MapKeeper, StripeWalk, Worker, cells_of};
 use data::{DataError, StripePlace};
-use frontend::stripe_place;
+use frontend::{Frontend, stripe_place};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use types::StripeId;
 
-/// The most stripes in the record, which must fit a document. Further ones keep their cells incomplete.
-pub const LOST_MAX: usize = 20_000;
+/// The most stripes in the record, which must fit a document.
+pub const LOST_MAX: usize = data::StripeStore::LOST_MAX;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often recorded stripes are read again while the drives stay the same.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// A review is followed by a pause this many times as long.
 const REST_FACTOR: u32 = 4;
+const REST_MAX: Duration = Duration::from_secs(600);
 
-/// Adds stripes to the record. Returns whether it has taken all of them.
-pub(crate) async fn record(keeper: &dyn MapKeeper, stripes: &LostStripes) -> Result<bool, Failure> {
+/// Whether work goes on without the stripes that a full record cannot take. Earlier releases would forget them.
+pub(crate) fn may_overflow(files: &Frontend) -> bool {
+    files.cluster_version() >= namespace::VERSION_7
+}
+
+/// Adds stripes to the record. Returns whether it stands for all of them.
+pub(crate) async fn record(
+    keeper: &dyn MapKeeper,
+    files: &Frontend,
+    stripes: &LostStripes,
+) -> Result<bool, Failure> {
     if stripes.is_empty() {
         return Ok(true);
     }
@@ -28,7 +39,8 @@ pub(crate) async fn record(keeper: &dyn MapKeeper, stripes: &LostStripes) -> Res
         lost.extend(new.into_iter().take(LOST_MAX.saturating_sub(lost.len())));
     };
     keeper.edit_lost(&add).await?;
-    Ok(stripes.is_subset(&keeper.lost_stripes()))
+    let recorded = keeper.lost_stripes();
+    Ok(stripes.is_subset(&recorded) || (recorded.len() >= LOST_MAX && may_overflow(files)))
 }
 
 /// Why work on so many stripes cannot end.
@@ -48,7 +60,7 @@ impl Worker {
                 Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "cannot update the record of lost stripes; will retry"),
             }
-            sleep(start.elapsed() * REST_FACTOR).await;
+            sleep((start.elapsed() * REST_FACTOR).min(REST_MAX)).await;
         }
     }
 
@@ -78,7 +90,7 @@ impl Worker {
                 lost.insert(place.stripe);
             }
         }
-        record(&*self.keeper, &lost).await?;
+        record(&*self.keeper, &self.files, &lost).await?;
         suspects.clear();
         for stripe in recorded {
             if self.is_resolved(stripe, retries).await? {
@@ -86,10 +98,42 @@ impl Worker {
             }
         }
         if !resolved.is_empty() {
-            self.keeper.edit_lost(&|lost| lost.retain(|stripe| !resolved.contains(stripe))).await?;
+            let before = self.keeper.lost_stripes();
+            let further = self.find_unrecorded(&before, resolved.len()).await?;
+            let replace = |lost: &mut LostStripes| {
+                // It may have overflowed meanwhile.
+                if lost.len() < LOST_MAX || *lost == before {
+                    *lost = &(&*lost - &resolved) | &further;
+                }
+            };
+            self.keeper.edit_lost(&replace).await?;
             self.losses_resolved.notify_one();
         }
         Ok(())
+    }
+
+    /// Up to `most` lost stripes that did not fit the record. Repairs the others that it passes.
+    async fn find_unrecorded(&self, recorded: &LostStripes, most: usize) -> Result<LostStripes, Failure> {
+        let (store, mut found) = (self.keeper.store(), LostStripes::new());
+        if recorded.len() < LOST_MAX {
+            return Ok(found);
+        }
+        let (epoch, mut walk) = (store.epoch(), StripeWalk::new(&self.files).await?);
+        while let Some((fs, mut stripes)) = walk.next().await? {
+            stripes.retain(|stripe| !recorded.contains(&stripe.stripe));
+            for stripe in stripes {
+                let repaired = repair(store, &self.files, fs, stripe).await;
+                if repaired.is_lost {
+                    found.insert(stripe.stripe);
+                } else if repaired.away.len() == cells_of(&stripe).count() || store.epoch() != epoch {
+                    return Err("drives are away or have changed during the search for further ones".into());
+                }
+                if found.len() >= most {
+                    return Ok(found);
+                }
+            }
+        }
+        Ok(found)
     }
 
     async fn is_resolved(&self, stripe: StripeId, retries: bool) -> Result<bool, Failure> {

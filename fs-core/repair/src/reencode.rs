@@ -5,7 +5,7 @@
 //! A stripe that is damaged beyond repair keeps its table, so that a returning drive can still repair it.
 
 use super::{Failure, Next, StripeWalk, Worker};
-use crate::WorkKind;
+use crate::{WorkKind, losses};
 use cluster::{ClusterMap, Table};
 use data::{DataError, Dispatcher, Purpose, StripePlace};
 use env::SpawnIn;
@@ -57,18 +57,22 @@ impl Worker {
         let mut superseded = Superseded::new();
         let result = self.rewrite_all(map, &mut superseded).await;
         self.free(&mut superseded, true).await;
-        result.map(|()| Next::Again)
+        if result? {
+            *self.reencoded.lock() = Some((map.epoch, lost));
+        }
+        Ok(Next::Again)
     }
 
-    /// Goes on after a stripe that cannot be rewritten, and returns the first such error.
-    async fn rewrite_all(&self, map: &ClusterMap, superseded: &mut Superseded) -> Result<(), Failure> {
-        let (store, mut result) = (self.keeper.store(), Ok(()));
+    /// Goes on after a stripe that cannot be rewritten, and returns the first such error. Otherwise returns whether it has
+    /// passed all stripes, and has left lost ones that do not fit the record.
+    async fn rewrite_all(&self, map: &ClusterMap, superseded: &mut Superseded) -> Result<bool, Failure> {
+        let (store, mut result) = (self.keeper.store(), Ok::<bool, Failure>(false));
         let lost = self.keeper.lost_stripes();
         let mut walk = StripeWalk::new(&self.files).await?;
         while let Some((fs, mut stripes)) = walk.next().await? {
             stripes.retain(|stripe| !map.table().has(stripe.group) && !lost.contains(&stripe.stripe));
             if !stripes.is_empty() && (store.epoch() != map.epoch || self.obstacle(map).is_some()) {
-                break;
+                return result.map(|_| false);
             }
             let mut failed = self.rewrite_some(fs, stripes, Purpose::Ordinary, superseded).await?;
             let is_full = |error: &Failure| matches!(error.downcast_ref(), Some(DataError::NoSpace));
@@ -77,6 +81,11 @@ impl Worker {
                 self.free(superseded, true).await;
                 let again = failed.into_iter().map(|(stripe, _)| stripe).collect();
                 failed = self.rewrite_some(fs, again, Purpose::Promised, superseded).await?;
+            }
+            if lost.len() >= losses::LOST_MAX && losses::may_overflow(&self.files) {
+                let count = failed.len();
+                failed.retain(|(_, error)| !matches!(error.downcast_ref(), Some(DataError::Lost(_))));
+                result = result.map(|has_left| has_left || failed.len() < count);
             }
             if let Some((_, error)) = failed.into_iter().next() {
                 if is_full(&error) {

@@ -150,7 +150,9 @@ impl Worker {
             None if self.files.cluster_version() < namespace::VERSION_6 && self.progress.has_met_loss() => {
                 "stripes are damaged beyond repair; `plexus fsck` names the files".to_owned()
             }
-            None if self.keeper.lost_stripes().len() >= losses::LOST_MAX => {
+            None if self.keeper.lost_stripes().len() >= losses::LOST_MAX
+                && !losses::may_overflow(&self.files) =>
+            {
                 losses::beyond_repair(losses::LOST_MAX)
             }
             None => format!(
@@ -236,7 +238,7 @@ impl Worker {
             self.end_repairs(pass, &mut repairs, 0).await?;
         }
         // A cell counts as complete without a stripe only if the record has that.
-        if !losses::record(&*self.keeper, &repairs.lost).await? {
+        if !losses::record(&*self.keeper, &self.files, &repairs.lost).await? {
             repairs.lacking.append(&mut repairs.with_losses);
         }
         Ok(Some(repairs.lacking))
@@ -263,8 +265,9 @@ impl Worker {
             let (cells, bytes) = (pass.cells_of(&stripe), chunk_bytes(&stripe));
             self.progress.written.fetch_add(written * bytes, Ordering::Relaxed);
             self.progress.advance(cells.len() as u64 * bytes);
-            if is_lost && lost.len() < losses::LOST_MAX {
-                lost.insert(stripe.stripe);
+            let fits = lost.len() < losses::LOST_MAX;
+            if is_lost && (fits || losses::may_overflow(&self.files)) {
+                lost.extend(fits.then_some(stripe.stripe));
                 with_losses.extend(cells.into_iter().map(|(cell, _)| cell));
             } else {
                 lacking.extend(

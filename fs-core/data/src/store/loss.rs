@@ -21,6 +21,9 @@ impl Inner {
 }
 
 impl StripeStore {
+    /// The most stripes that are named as lost. With so many, any other may be lost too.
+    pub const LOST_MAX: usize = 20_000;
+
     /// Names the live stripes whose chunks may be absent from complete cells. A move must not take them for freed.
     pub fn set_lost(&self, stripes: BTreeSet<StripeId>) {
         *self.inner.lost.lock() = stripes;

@@ -339,7 +339,10 @@ async fn delete_copy(inner: &Inner, step: CellMove, key: ChunkKey) -> Result<(),
     let to = inner.drive(step.to)?;
     let found = to.list(key, 1).await?.into_iter().find(|chunk| chunk.key == key);
     let cell = found.and_then(|chunk| place(&chunk)?.positions().nth(usize::from(key.chunk.index)));
-    let is_lost = inner.lost.lock().contains(&key.chunk.stripe);
+    let is_lost = {
+        let lost = inner.lost.lock();
+        lost.len() >= super::StripeStore::LOST_MAX || lost.contains(&key.chunk.stripe)
+    };
     if cell == Some(step.cell) && !is_lost {
         inner.delete(&to, &[key]).await?;
     }
