@@ -177,6 +177,25 @@ class Stuck(Repair):
 
 @long_run("scaling")
 class Outages(Repair):
+    def test_narrow_stripes_that_only_a_snapshot_holds_are_widened(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"', "64M")
+        self.restart(daemon, without=[2])
+        self.put(daemon, 4, MIB)
+        daemon.plexus("snapshot", "create", "default", "narrow")
+        keys = list(self.objects)
+        for key in keys:
+            self.delete(key)
+        self.assertGreater(status(daemon)["capacity"]["live"], 8 * MIB)
+        self.restart(daemon, again=[2])
+        # Compaction has a head start of a minute.
+        time.sleep(55)
+        settled(daemon, lambda now: now["capacity"]["live"] < 6.2 * MIB)
+        daemon.plexus("fsck")
+        self.restart(daemon, without=[0])
+        bucket = self.fuse(daemon, "default@narrow") / "buckets/bucket"
+        for key in keys:
+            self.assertTrue((bucket / key).read_bytes() == content(key, MIB), key)
+
     def test_all_reports_agree_on_a_scrubbed_loss_until_its_file_is_deleted(self):
         nodes = self.form(3, "", size="64M")
         first, data = nodes[0], content("file-000", SIZE)

@@ -49,6 +49,13 @@ impl Table {
         GroupId(self.first_group + (mix(stripe.0, 2) % u64::from(self.groups)) as u16)
     }
 
+    /// The group that takes a narrow stripe of `group` when it is widened; `None` unless this table has `group` and another.
+    #[must_use]
+    pub fn group_after(&self, group: GroupId) -> Option<GroupId> {
+        (self.has(group) && self.groups > 1)
+            .then(|| GroupId(self.first_group + (group.0 - self.first_group + 1) % self.groups))
+    }
+
     pub(crate) fn row_count(&self) -> usize {
         usize::from(self.groups) * usize::from(self.parts)
     }

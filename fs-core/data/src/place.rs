@@ -23,6 +23,13 @@ pub struct StripePlace {
 }
 
 impl StripePlace {
+    /// The group into which it is re-encoded, if it is a stripe of `table` with fewer data chunks than it could have.
+    #[must_use]
+    pub fn widening_group(&self, table: &cluster::Table) -> Option<GroupId> {
+        let full = data_chunks(self.length, table.scheme, table.scheme.width());
+        table.group_after(self.group).filter(|_| self.scheme.data() < full)
+    }
+
     /// Bytes of each chunk: length / D, rounded up to whole blocks.
     #[must_use]
     pub fn chunk_length(&self) -> u32 {

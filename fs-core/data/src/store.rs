@@ -225,8 +225,14 @@ impl StripeStore {
         self.inner.view().map.table().has(group)
     }
 
-    /// Writes a copy of a stripe of a former table into the current one, under the same id. Every attempt goes to
-    /// the same chunks, so the metadata must not name that copy yet.
+    /// [`StripePlace::widening_group`] in the current table.
+    #[must_use]
+    pub fn widening_group(&self, place: &StripePlace) -> Option<GroupId> {
+        place.widening_group(&self.inner.view().map.table())
+    }
+
+    /// Writes a copy of a narrow stripe, or of one of a former table, into the current table under the same id.
+    /// Every attempt goes to the same chunks, so the metadata must not name that copy yet.
     ///
     /// # Errors
     /// Those of [`StripeStore::read`] and [`StripeStore::write`].

@@ -267,6 +267,10 @@ impl Stripes for DataPlane {
         group != namespace::tier::records::TIERED_GROUP && !self.store.is_current(group)
     }
 
+    fn widening_group(&self, stripe: PlacedStripe) -> Option<types::GroupId> {
+        self.store.widening_group(&crate::stripe_place(stripe).ok()?)
+    }
+
     fn narrow_stripes(&self) -> Option<u64> {
         self.store.has_full_width().then(|| self.store.narrow_stripes())
     }

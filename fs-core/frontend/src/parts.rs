@@ -333,6 +333,11 @@ pub trait Stripes: Send + Sync + 'static {
         false
     }
 
+    /// The group into which a narrow stripe is re-encoded. Its chunks there must not be freed as leftovers either.
+    fn widening_group(&self, _stripe: PlacedStripe) -> Option<GroupId> {
+        None
+    }
+
     /// How many stripes this run has written with fewer data chunks because drives were away. `None` while drives
     /// are away or being rebuilt.
     fn narrow_stripes(&self) -> Option<u64> {

@@ -24,6 +24,7 @@ mod siblings;
 mod stripes;
 mod targets;
 mod watchdog;
+mod widen;
 
 pub use census::{Census, census, is_readable_beyond_parity};
 pub use keeper::{MapEdit, MapKeeper, bytes_needed};
@@ -120,6 +121,7 @@ impl Worker {
     async fn work(&self) {
         let (store, mut backoff, mut planned) = (self.keeper.store(), PAUSE, None);
         let mut returns = Returns::new(&store.map());
+        let mut widening = widen::Schedule::default();
         loop {
             let map = store.map();
             let pause = match self.step(&map, &mut planned, &mut returns).await {
@@ -141,7 +143,8 @@ impl Worker {
                 Ok(Next::Idle) => {
                     self.progress.finish(map.epoch);
                     backoff = PAUSE;
-                    if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { Duration::MAX }
+                    let pause = self.widen_if_due(&map, &mut widening).await;
+                    if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { pause }
                 }
             };
             tokio::select! {

@@ -26,7 +26,7 @@ const GARBAGE_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The old places of rewritten stripes, each with the time at which it may be freed.
-type Superseded = VecDeque<(Instant, StripePlace)>;
+pub(super) type Superseded = VecDeque<(Instant, StripePlace)>;
 
 impl Worker {
     /// Whether former tables may have stripes other than lost ones, or can be dropped.
@@ -98,7 +98,7 @@ impl Worker {
     }
 
     /// Returns the stripes that stay as they are. No rewrite is abandoned halfway.
-    async fn rewrite_some(
+    pub(super) async fn rewrite_some(
         &self,
         fs: FsId,
         stripes: Vec<PlacedStripe>,
@@ -129,7 +129,7 @@ impl Worker {
     }
 
     /// Frees the old places whose time has come, or waits for `all`. The usage audit finds what this cannot free.
-    async fn free(&self, superseded: &mut Superseded, all: bool) {
+    pub(super) async fn free(&self, superseded: &mut Superseded, all: bool) {
         if let Some((last, _)) = superseded.back().filter(|_| all) {
             sleep_until(*last).await;
         }

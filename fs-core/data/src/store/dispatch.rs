@@ -137,7 +137,7 @@ impl Dispatcher {
     pub async fn reencode(&self, purpose: Purpose, old: &StripePlace) -> Result<StripePlace, DataError> {
         let (group, drive) = {
             let map = &self.0.store.inner.view().map;
-            let group = map.table().group_for(old.stripe);
+            let group = old.widening_group(&map.table()).unwrap_or(map.table().group_for(old.stripe));
             let cells = map.row(group, old.stripe).map_or(&[][..], |row| &row.cells);
             (group, cells.get(old.stripe.0 as usize % cells.len().max(1)).map(|cell| cell.drive))
         };

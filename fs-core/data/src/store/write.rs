@@ -113,10 +113,11 @@ pub(super) async fn reencode(
 ) -> Result<StripePlace, DataError> {
     let view = inner.view();
     let table = view.map.table();
-    if table.has(old.group) {
+    let wider = old.widening_group(&table);
+    if table.has(old.group) && wider.is_none() {
         return Err(DataError::Invalid(format!("stripe {} needs no re-encoding", old.stripe.0)));
     }
-    let group = table.group_for(old.stripe);
+    let group = wider.unwrap_or(table.group_for(old.stripe));
     // It can wait for a drive.
     if (usable(&view, cells_of(&view, group, old.stripe)).count_ones() as usize) < table.scheme.width() {
         return Err(DataError::Unavailable(format!("too few for {}", table.scheme)));

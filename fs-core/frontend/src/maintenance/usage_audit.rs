@@ -291,6 +291,9 @@ async fn look_again(
         None if this.write_back().in_flight.has(place.stripe) => {}
         None => orphans.unknown.push(*place),
         Some(known) if this.stripes.is_reencoding(known.record.group) => {}
+        Some(known)
+            if this.stripes.widening_group(PlacedStripe::of(place.stripe, &known.record))
+                == Some(place.group) => {}
         Some(known) if known.record.group != place.group => orphans.elsewhere.push(*place),
         Some(_) => {}
     }
