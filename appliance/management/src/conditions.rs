@@ -80,7 +80,10 @@ fn protection(status: &Status) -> Option<Alert> {
     match status.health {
         Health::Healthy => None,
         Health::Degraded => {
-            let message = format!("protection is reduced; further failures that are survived: {left}");
+            let is_full = status.capacity.metadata_left == Some(0);
+            let cause =
+                if is_full { "the file system under a drive is full" } else { "protection is reduced" };
+            let message = format!("{cause}; further failures that are survived: {left}");
             Some(alert("degraded", "storage", left == 0, message))
         }
         Health::Lost => Some(alert(

@@ -119,7 +119,7 @@ impl CoreAdmin {
         background.scrubbed.lost = scrubbed.max(lost.len() as u64);
         let health = match (damage, metadata) {
             _ if background.scrubbed.lost > 0 => Health::Lost,
-            (0, Some(left)) if left >= parity => Health::Healthy,
+            (0, Some(left)) if left >= parity && storage.metadata_left > 0 => Health::Healthy,
             (n, Some(_)) if n <= parity => Health::Degraded,
             _ => Health::Lost,
         };

@@ -85,6 +85,13 @@ impl Daemon {
         });
         let metadata = metadata.await.unwrap_or_else(|error| Err(error.into()));
         let report = |DriveFault { drive, reason, repaired }| admin::DriveFault { drive, reason, repaired };
+        let full = current.bays.iter().filter(|bay| self.headrooms.is_full(bay.drive)).map(|bay| {
+            admin::DriveFault {
+                drive: control::topology::drive_number(bay.drive),
+                reason: format!("the file system of {} is full", bay.path.display()),
+                repaired: false,
+            }
+        });
         Ok(StorageStatus {
             parity: current.layout.map.scheme.parity(),
             damage: current.worst_damage(),
@@ -99,7 +106,7 @@ impl Daemon {
                 .iter()
                 .map(|bay| (bay.damage.len() + bay.store_damage().len()) as u64)
                 .sum(),
-            faults: self.drives.faults().into_iter().map(report).collect(),
+            faults: self.drives.faults().into_iter().map(report).chain(full).collect(),
         })
     }
 }

@@ -146,6 +146,12 @@ impl Headrooms {
             .fold(SpaceStatus::ABSENT, SpaceStatus::worst)
     }
 
+    /// Whether the file system of `drive` has no space for new metadata.
+    pub fn is_full(&self, drive: DriveId) -> bool {
+        let status = self.pollers.lock().get(&drive).and_then(|poller| poller.status(self.stale_after));
+        status.is_some_and(|status| status.left == 0)
+    }
+
     /// Replaces the set of polled drives.
     fn update(&self, drives: BTreeMap<DriveId, Headroom>) {
         let mut pollers = self.pollers.lock();

@@ -135,6 +135,8 @@ fn a_full_disk_refuses_what_is_new_and_lets_remove() {
         assert_eq!(daemon.status().unwrap().capacity.metadata_left, Some(0));
         let text = daemon.plexus(&["status"]).unwrap().stdout;
         assert!(String::from_utf8_lossy(&text).contains("metadata space exhausted"));
+        assert!(String::from_utf8_lossy(&text).contains("drive-0 is full"));
+        assert_eq!(daemon.status().unwrap().health, admin::Health::Degraded);
         daemon = daemon.restart().unwrap();
     }
 
