@@ -24,6 +24,7 @@ mod roles;
 mod setup;
 mod size;
 mod smb;
+pub mod text_file;
 mod transport;
 mod upgrade;
 mod value;

@@ -45,7 +45,9 @@ impl S3Certificate {
 
 /// Chain and key, both in PEM.
 fn files(config: &Config) -> Result<(Vec<u8>, Vec<u8>), Box<dyn Error>> {
-    let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+    let read = |path: &PathBuf| {
+        config::text_file::read(path).map_err(|error| format!("{}: {error}", path.display()))
+    };
     if let (Some(chain), Some(key)) = (&config.s3_tls_certificate, &config.s3_tls_key) {
         return Ok((read(chain)?, read(key)?));
     }

@@ -27,7 +27,8 @@ fn webhook(own: &Webhook, system: &System) -> Result<s3::Webhook, Box<dyn Error>
     let failed = |error: &dyn Error| format!("the webhook {name}: {error}");
     let authorities = match (url.scheme_str(), ca) {
         (Some("https"), Some(path)) => {
-            let pem = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+            let pem =
+                config::text_file::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
             Some(Authorities::new(&pem).map_err(|error| failed(&error))?)
         }
         (Some("https"), None) => Some(system.as_ref().map_err(|error| failed(error))?.clone()),

@@ -70,7 +70,7 @@ pub(super) fn expiry_of(pem: &[u8]) -> Option<i64> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+    config::text_file::read(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Signs a certificate for this machine's name and its present addresses.

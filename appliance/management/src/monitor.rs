@@ -135,7 +135,7 @@ fn local_alerts(state: &State) -> Vec<Alert> {
     let s3_file = config.s3_tls_listen.and(config.s3_tls_certificate.as_ref());
     let expiries = [
         ("administration", state.certificate.as_ref().and_then(|certificate| certificate.expiry())),
-        ("S3", s3_file.and_then(|path| expiry_of(&std::fs::read(path).ok()?))),
+        ("S3", s3_file.and_then(|path| expiry_of(&config::text_file::read(path).ok()?))),
         ("cluster", node.and_then(|node| control::authority::expiry(&node.credentials().certificate))),
     ];
     let of_node = node.map(|node| format!(" of node {}", node.id())).unwrap_or_default();

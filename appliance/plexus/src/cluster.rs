@@ -8,7 +8,7 @@ use crate::text::{table, word};
 use admin::{Client, CreateCluster, JoinCluster, NodeReport, Nodes, OwnerReport, OwnersReport, SetOwners};
 use clap::{Args, Subcommand};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -188,16 +188,8 @@ pub(crate) async fn restarted(client: &Client, id: u32) -> io::Result<NodeReport
 }
 
 pub(crate) fn read_token(path: &Path) -> io::Result<String> {
-    let failed =
-        |why: String| io::Error::other(format!("cannot read a token from {}: {why}", path.display()));
-    let mut token = String::new();
-    File::open(path)
-        .and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut token))
-        .map_err(|error| failed(error.to_string()))?;
-    if token.len() as u64 > TOKEN_BYTES_MAX {
-        return Err(failed("the file is too large".to_owned()));
-    }
-    Ok(token)
+    let token = File::open(path).and_then(|file| config::text_file::read_text(file, TOKEN_BYTES_MAX));
+    token.map_err(|why| io::Error::other(format!("cannot read a token from {}: {why}", path.display())))
 }
 
 /// The node's address, with its cluster port if it has one.

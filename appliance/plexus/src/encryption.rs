@@ -233,7 +233,7 @@ pub(crate) fn columns(report: Option<&EncodingReport>) -> [String; 2] {
 }
 
 fn pem(path: Option<PathBuf>) -> io::Result<Option<String>> {
-    let read = |path: &Path| io::read_to_string(std::fs::File::open(path)?.take(PEM_BYTES_MAX));
+    let read = |path: &Path| config::text_file::read_text(std::fs::File::open(path)?, PEM_BYTES_MAX);
     let named =
         |path: PathBuf| read(&path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())));
     path.map(named).transpose()

@@ -88,10 +88,8 @@ pub(crate) enum ObjectStoreCommand {
 }
 
 fn read_text(input: impl Read, what: &str) -> io::Result<String> {
-    let mut text = String::new();
-    match input.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text) {
-        Ok(length) if length as u64 <= TEXT_BYTES_MAX => Ok(text.trim().to_owned()),
-        Ok(_) => Err(io::Error::other(format!("{what} is longer than 16 KiB"))),
+    match config::text_file::read_text(input, TEXT_BYTES_MAX) {
+        Ok(text) => Ok(text.trim().to_owned()),
         Err(error) => Err(io::Error::other(format!("cannot read {what}: {error}"))),
     }
 }

@@ -35,7 +35,9 @@ impl Remote {
             ));
         }
         let trust = match (self.ca_file.clone().map(with_home), &self.fingerprint) {
-            (Some(path), _) => Trust::Authorities(crate::backup::read_file(&path)?),
+            (Some(path), _) => {
+                Trust::Authorities(config::text_file::to_utf8(crate::backup::read_file(&path)?))
+            }
             (None, Some(fingerprint)) => Trust::Fingerprint(fingerprint.clone()),
             (None, None) => Trust::System,
         };

@@ -68,10 +68,20 @@ pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> 
 }
 
 /// The first line, without its line ending.
-pub(crate) fn read_password(input: impl BufRead) -> io::Result<Password> {
-    let line = input.take(LINE_BYTES_MAX).lines().next().transpose();
-    let line = line.map_err(|error| io::Error::other(format!("cannot read the password: {error}")))?;
-    Ok(Password(line.unwrap_or_default()))
+pub(crate) fn read_password(mut input: impl BufRead) -> io::Result<Password> {
+    let failed = |error: io::Error| io::Error::other(format!("cannot read the password: {error}"));
+    // In UTF-16, the byte of a line feed can be half of another character.
+    let text = if matches!(input.fill_buf().map_err(failed)?, [0xfe | 0xff, ..]) {
+        config::text_file::read_text(input, LINE_BYTES_MAX)
+    } else {
+        input.take(LINE_BYTES_MAX).lines().next().transpose().map(Option::unwrap_or_default)
+    };
+    let text = text.map_err(failed)?;
+    let line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim_end_matches('\r');
+    if line != line.trim() {
+        eprintln!("plexus: warning: the password begins or ends with a space, which is part of it");
+    }
+    Ok(Password(line.to_owned()))
 }
 
 fn list(users: &Users) -> String {
