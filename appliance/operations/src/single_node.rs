@@ -87,7 +87,7 @@ impl Daemon {
         let report = |DriveFault { drive, reason, repaired }| admin::DriveFault { drive, reason, repaired };
         let full = current.bays.iter().filter(|bay| self.headrooms.is_full(bay.drive)).map(|bay| {
             admin::DriveFault {
-                drive: control::topology::drive_number(bay.drive),
+                drive: u32::from(bay.number),
                 reason: format!("the file system of {} is full", bay.path.display()),
                 repaired: false,
             }

@@ -89,9 +89,14 @@ async fn free_uncommitted(
             let known = known.map_err(|error| error.to_string())?;
             // A write that ended up elsewhere may have left chunks where it was first tried. Within one
             // group, chunks have the same names wherever they are, so those are kept.
-            let is_elsewhere = |group| group != place.group && !frontend.stripes.is_reencoding(group);
+            let is_elsewhere = |recorded: crate::PlacedStripe| {
+                recorded.group != place.group
+                    && !frontend.stripes.is_reencoding(recorded.group)
+                    && frontend.stripes.widening_group(recorded) != Some(place.group)
+            };
             if (old || frontend.maintenance().frees_early)
-                && known.is_none_or(|known| is_elsewhere(known.record.group))
+                && known
+                    .is_none_or(|known| is_elsewhere(crate::PlacedStripe::of(place.stripe, &known.record)))
             {
                 unknown.push(*place);
             }
