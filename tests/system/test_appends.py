@@ -95,7 +95,10 @@ class Appends(Case):
         self.assertRaises(OSError, os.ftruncate, failing, 0)
         self.assertEqual((tops[1] / "log").read_bytes()[:4], b"kept")
         os.ftruncate(failing, 0)
-        self.assertLess(write_asynchronously(failing, bytes(3 << 20)), 0)
+        # Without records of others, a program removes its partial one at the first attempt.
+        buffered = self.open_log(tops[0])
+        self.assertLess(os.write(buffered, bytes(3 << 20)), 3 << 20)
+        os.ftruncate(buffered, 0)
         self.assertEqual((tops[1] / "log").stat().st_size, 0)
 
     def test_an_append_with_o_dsync_is_durable(self):

@@ -428,7 +428,9 @@ impl Vfs for Model {
             return Ok(WriteReply { offset: u64::MAX, durability: Durability::File, verifier });
         }
         let volatile = request.durability == Durability::Unstable;
-        self.change_or(ctx, volatile, |state| state.write(ctx, &request), |_, reply| Ok(reply))
+        let reply =
+            self.change_or(ctx, volatile, |state| state.write(ctx, &request), |_, reply| Ok(reply))?;
+        self.state().refused_commit.take_if(|_| !volatile).map_or(Ok(reply), Err)
     }
 
     async fn commit(&self, _ctx: &Ctx, request: Commit) -> FsResult<CommitReply> {

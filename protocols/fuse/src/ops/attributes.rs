@@ -92,10 +92,10 @@ pub(crate) fn setattr(
                 Ok(async move {
                     let GetAttrReply { attr, .. } = vfs.getattr(&ctx, vfs::GetAttr { file }).await?;
                     // A truncate that removes only the failed append is right, whoever asks for it.
-                    if Some(attr.size) == own_end
-                        || (may_be_rollback && (attr.size == written_end || attr.size <= size))
-                    {
-                        rights.setattr(wanted, kill_setid).await
+                    let is_own = attr.size == written_end || attr.size <= size;
+                    if Some(attr.size) == own_end || (is_own && !is_rollback) {
+                        // Another mount may append meanwhile.
+                        rights.setattr(SetAttrOf { if_ctime: Some(attr.ctime), ..wanted }, kill_setid).await
                     } else if is_rollback {
                         Ok(attr)
                     } else {

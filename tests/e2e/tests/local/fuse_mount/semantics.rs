@@ -460,3 +460,20 @@ for lock in flock, ofd:
 "#,
     );
 }
+
+#[test]
+fn a_program_removes_its_append_whose_flush_has_failed() {
+    let mounted = Mounted::new();
+    fs::write(mounted.path("log"), b"kept").unwrap();
+    File::open(mounted.path("log")).unwrap().sync_all().unwrap();
+    mounted.model.refuse_commit(types::FsError::Io);
+    mounted.python(
+        r#"
+import os, unittest
+log = os.open("log", os.O_WRONLY | os.O_APPEND | os.O_SYNC)
+unittest.TestCase().assertRaises(OSError, os.write, log, b"failed")
+os.ftruncate(log, 4)
+"#,
+    );
+    assert_eq!(fs::read(mounted.path("log")).unwrap(), b"kept");
+}
