@@ -157,6 +157,30 @@ class Providers(StoreCase):
 
 @long_run("archives")
 class Slow(StoreCase):
+    def test_an_archive_is_pruned_between_long_uploads(self):
+        def rule(request):
+            if "/packs/" in request.path and request.command in ["PUT", "DELETE"]:
+                requests.append(request.command)
+                if len(requests) == 1:
+                    # Longer than the result of a check for copies holds.
+                    time.sleep(65)
+
+        requests, provider = [], self.provider()
+        top, _, _ = self.archive_at("busy", provider.endpoint)
+        for name in ["one", "two", "three", "four"]:
+            (top / "file").write_bytes(os.urandom(MIB))
+            self.node.plexus("snapshot", "create", "busy", name)
+        for name in ["one", "two"]:
+            self.node.plexus("archive", "upload", f"busy@{name}")
+        provider.rule = rule
+        for name in ["three", "four"]:
+            self.node.plexus("archive", "upload", f"busy@{name}", "--background")
+        wait_for("the long upload", lambda: requests)
+        self.node.plexus("archive", "delete", "busy@one")
+        time.sleep(60)
+        wait_for("both uploads", lambda: "four" in archived(self.node, "busy"))
+        self.assertIn("DELETE PUT", " ".join(requests))
+
     def test_a_slow_store_is_waited_for_and_one_that_hangs_is_reported(self):
         def slow(request):
             if request.path.endswith("-00000001") and request.command == "PUT":
