@@ -15,11 +15,11 @@ mod frame;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod identity;
-mod keyed;
 mod link;
 mod outbox;
 mod over_rdma;
 mod peer;
+mod peer_keys;
 mod port;
 mod server;
 pub mod sim;
@@ -27,10 +27,10 @@ mod tls;
 
 pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_name};
-pub use keyed::{KeyedConnection, KeyedConnections};
 pub use link::{Address, Link};
 pub use over_rdma::{RdmaUsage, enable_rdma, rdma_usage};
 pub use peer::{Peer, Who};
+pub use peer_keys::{KeyedConnection, KeyedConnections};
 pub use port::{Access, Port, Registration, not_a_member, not_offered};
 pub use server::serve_unix;
 
