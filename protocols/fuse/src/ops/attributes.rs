@@ -95,7 +95,7 @@ pub(crate) fn setattr(
                     let is_own = attr.size == written_end || attr.size <= size;
                     if Some(attr.size) == own_end || (is_own && !is_rollback) {
                         // Another mount may append meanwhile. The guard flushes, which a doubtful append cannot.
-                        let if_ctime = own_end.is_none().then_some(attr.ctime);
+                        let if_ctime = (own_end != Some(attr.size)).then_some(attr.ctime);
                         rights.setattr(SetAttrOf { if_ctime, ..wanted }, kill_setid).await
                     } else if is_rollback {
                         Ok(attr)
