@@ -94,10 +94,10 @@ class RecoveryCase(Case):
         self.assertIn(message, log(node))
         self.assertNotIn("panicked", log(node))
 
-    def assert_no_election(self, doubtful, other):
+    def assert_no_election(self, doubtful, other, seconds=4):
         wait_for("a decision", lambda: ABSTAINS in log(doubtful) or has_owner(other))
         # Longer than an election takes.
-        deadline = time.monotonic() + 4
+        deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             self.assertFalse(has_owner(other), "elected with the vote of a voter that has lost entries")
             time.sleep(0.2)
@@ -211,6 +211,15 @@ class LostEntries(RecoveryCase):
         self.assertTrue(all(ABSTAINS in log(node) for node in self.nodes))
 
     @long_run("recovery")
+    def test_a_voter_that_has_lost_a_synced_record_waits_longer_than_after_a_torn_one(self):
+        complete, doubtful, behind = self.cluster()
+        self.lose_entries(damage_last_record)
+        self.assert_no_election(doubtful, behind, 50)
+        self.assertIn("--yes", "".join(node.plexus("cluster", "recover", status=1) for node in [doubtful, behind]))
+        complete.start()
+        self.assert_nothing_is_lost()
+
+    @long_run("recovery")
     def test_a_power_cut_that_kills_one_node_needs_no_administrator(self):
         dead, *others = self.cluster()
         self.create_filesystem(dead, "acknowledged")
@@ -242,6 +251,19 @@ class LostEntries(RecoveryCase):
 
 @long_run("recovery")
 class DiscardedDrive(RecoveryCase):
+    def test_a_new_key_ends_the_connections_of_a_mount_and_not_those_of_its_node(self):
+        first, second, third = self.cluster()
+        with (self.fuse(second) / "file").open("w+b", buffering=0) as file:
+            file.write(b"unsynced")
+            first.plexus("drive", "fail", 200)
+            closing = "closing a connection whose key is not listed"
+            wait_for("the revocation", lambda: closing in log(first))
+            first.plexus("drive", "replace", 200)
+            self.wait_until_healthy()
+            os.fsync(file.fileno())
+            self.assertEqual(os.pread(file.fileno(), 100, 0), b"unsynced")
+        self.assertNotIn(closing, log(third))
+
     def test_a_node_that_is_started_from_a_replaced_drive_is_refused(self):
         first, second, _ = self.cluster()
         old, current = self.scratch / "old", self.scratch / "current"

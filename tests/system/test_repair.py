@@ -87,6 +87,9 @@ class OneNode(Repair):
         daemon.plexus("drive", "add", self.scratch / "new")
         daemon.plexus("drive", "remove", places[0]["drive"])
         wait_for("the drain", lambda: places[0]["drive"] not in drives(daemon))
+        daemon.plexus("drive", "add", self.scratch / "fourth")
+        daemon.plexus("protection", "set", "3+1")
+        until(daemon, "the new protection", lambda now: now["layout"]["work"] is None)
         rest = self.s3.get_object(Bucket="bucket", Key="file-000", Range="bytes=65536-")["Body"].read()
         self.assertTrue(rest == content("file-000", SIZE)[65536:], "the intact blocks have moved")
         self.assertRegex("".join(losses(daemon)), "it has data of default/buckets/bucket/file-000$")
@@ -123,6 +126,31 @@ class ReturningNode(Repair):
 
 @long_run("scaling")
 class Stuck(Repair):
+    def test_a_full_record_of_lost_stripes_stands_for_further_ones(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        self.put(daemon, 3)
+        places = daemon.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"]
+        daemon.plexus("drive", "fail", places[2]["drive"])
+        daemon.kill()
+        with open(places[0]["file"], "r+b") as file:
+            file.seek(places[0]["offset"])
+            file.write(bytes(16))
+        # The count and the ids of stripes whose files have just been deleted, as varints.
+        numbers = [20_000, *range(100_000, 120_000)]
+        record = b"".join(bytes([it & 127 | 128, it >> 7 & 127 | 128, it >> 14]) for it in numbers)
+        (daemon.data / "lost-stripes").write_bytes(b"\1" + record)
+        daemon.start()
+        now = until(daemon, "the review", lambda now: now["background"]["scrubbed"]["lost"] < 20_000)
+        self.assertEqual(now["background"]["scrubbed"]["lost"], 1)
+        daemon.kill()
+        (daemon.data / "lost-stripes").write_bytes(b"\1" + record)
+        shutil.rmtree(daemon.data / f"drive-{places[2]['drive']}")
+        daemon.start()
+        daemon.plexus("drive", "replace", places[2]["drive"])
+        wait_for("the rebuild", lambda: set(drives(daemon).values()) == {"serving"})
+        self.assertNotIn("cannot move or rebuild", (daemon.directory / "log").read_text())
+        until(daemon, "the review", lambda now: now["background"]["scrubbed"]["lost"] == 1)
+
     def test_a_new_drive_ends_a_rebuild_that_lacks_space(self):
         daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
         self.put(daemon, 64, 2 * MIB)
@@ -149,6 +177,25 @@ class Stuck(Repair):
 
 @long_run("scaling")
 class Outages(Repair):
+    def test_narrow_stripes_that_only_a_snapshot_holds_are_widened(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"', "64M")
+        self.restart(daemon, without=[2])
+        self.put(daemon, 4, MIB)
+        daemon.plexus("snapshot", "create", "default", "narrow")
+        keys = list(self.objects)
+        for key in keys:
+            self.delete(key)
+        self.assertGreater(status(daemon)["capacity"]["live"], 8 * MIB)
+        self.restart(daemon, again=[2])
+        # Compaction has a head start of a minute.
+        time.sleep(55)
+        settled(daemon, lambda now: now["capacity"]["live"] < 6.2 * MIB)
+        daemon.plexus("fsck")
+        self.restart(daemon, without=[0])
+        bucket = self.fuse(daemon, "default@narrow") / "buckets/bucket"
+        for key in keys:
+            self.assertTrue((bucket / key).read_bytes() == content(key, MIB), key)
+
     def test_all_reports_agree_on_a_scrubbed_loss_until_its_file_is_deleted(self):
         nodes = self.form(3, "", size="64M")
         first, data = nodes[0], content("file-000", SIZE)

@@ -80,6 +80,13 @@ impl Daemon {
         });
         let metadata = metadata.await.unwrap_or_else(|error| Err(error.into()));
         let report = |DriveFault { drive, reason, repaired }| admin::DriveFault { drive, reason, repaired };
+        let full = current.bays.iter().filter(|bay| self.headrooms.is_full(bay.drive)).map(|bay| {
+            admin::DriveFault {
+                drive: u32::from(bay.number),
+                reason: format!("the file system of {} is full", bay.path.display()),
+                repaired: false,
+            }
+        });
         Ok(StorageStatus {
             parity: current.layout.map.scheme.parity(),
             damage: current.worst_damage(),
@@ -94,7 +101,7 @@ impl Daemon {
                 .iter()
                 .map(|bay| (bay.damage.len() + bay.store_damage().len()) as u64)
                 .sum(),
-            faults: self.drives.faults().into_iter().map(report).collect(),
+            faults: self.drives.faults().into_iter().map(report).chain(full).collect(),
         })
     }
 }

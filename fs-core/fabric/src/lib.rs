@@ -21,6 +21,7 @@ mod link;
 mod outbox;
 mod over_rdma;
 mod peer;
+mod peer_keys;
 mod port;
 mod server;
 pub mod sim;
@@ -31,6 +32,7 @@ pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_nam
 pub use link::{Address, Link};
 pub use over_rdma::{RdmaUsage, enable_rdma, rdma_usage};
 pub use peer::{Peer, Who};
+pub use peer_keys::{KeyedConnection, KeyedConnections};
 pub use port::{Access, Port, Registration, not_a_member, not_offered};
 pub use server::serve_unix;
 

@@ -24,6 +24,7 @@ mod siblings;
 mod stripes;
 mod targets;
 mod watchdog;
+mod widen;
 
 pub use census::{Census, census, is_readable_beyond_parity};
 pub use keeper::{MapEdit, MapKeeper, bytes_needed};
@@ -36,6 +37,7 @@ use cluster::{ClusterMap, DriveState, Rebalance};
 use control::topology::drive_number;
 use data::{Dispatcher, Strays};
 use frontend::Frontend;
+use parking_lot::Mutex;
 use returns::Returns;
 use std::error::Error;
 use std::num::NonZeroU64;
@@ -81,6 +83,8 @@ struct Worker {
     has_resumed: bool,
     /// Notified when stripes leave the record of lost ones.
     losses_resolved: Notify,
+    /// The epoch of a map whose former tables had no stripes but these lost ones.
+    reencoded: Mutex<Option<(u64, LostStripes)>>,
 }
 
 /// Works whenever there is something to do. It never ends, and may be dropped at any moment.
@@ -95,7 +99,15 @@ pub async fn run(
     join_stores(keeper.store(), files.owners());
     let dispatcher = Dispatcher::new(keeper.store().clone(), keeper.workers(), settings.rate);
     progress.dispatcher.get_or_init(|| dispatcher.clone());
-    let worker = Worker { keeper, files, progress, dispatcher, has_resumed, losses_resolved: Notify::new() };
+    let worker = Worker {
+        keeper,
+        files,
+        progress,
+        dispatcher,
+        has_resumed,
+        losses_resolved: Notify::new(),
+        reencoded: Mutex::default(),
+    };
     tokio::join!(
         worker.work(),
         worker.take_censuses(),
@@ -109,6 +121,7 @@ impl Worker {
     async fn work(&self) {
         let (store, mut backoff, mut planned) = (self.keeper.store(), PAUSE, None);
         let mut returns = Returns::new(&store.map());
+        let mut widening = widen::Schedule::default();
         loop {
             let map = store.map();
             let pause = match self.step(&map, &mut planned, &mut returns).await {
@@ -130,7 +143,8 @@ impl Worker {
                 Ok(Next::Idle) => {
                     self.progress.finish(map.epoch);
                     backoff = PAUSE;
-                    if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { Duration::MAX }
+                    let pause = self.widen_if_due(&map, &mut widening).await;
+                    if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { pause }
                 }
             };
             tokio::select! {
@@ -178,7 +192,7 @@ impl Worker {
             *planned = Some((map.epoch, self.files.workers().blocking(move || copy.plan_rebalance()).await?));
         }
         let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());
-        if plan.is_some() || !map.former_tables().is_empty() {
+        if plan.is_some() || self.awaits_reencoding(map) {
             if let Some(why) = self.obstacle(map) {
                 return Ok(Next::Wait(
                     if plan.is_some() { WorkKind::Rebalance } else { WorkKind::Reencode },
@@ -189,7 +203,7 @@ impl Worker {
             if let Some(plan) = plan {
                 match self.rebalance(map, plan).await {
                     // Re-encoding may free the space that it lacks.
-                    Err(_) if !map.former_tables().is_empty() && store.epoch() == map.epoch => {}
+                    Err(_) if self.awaits_reencoding(map) && store.epoch() == map.epoch => {}
                     Err(error) => {
                         // Copies for an earlier plan may be in the way.
                         if matches!(error.downcast_ref(), Some(data::DataError::NoSpace)) {
