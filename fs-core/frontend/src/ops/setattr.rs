@@ -9,7 +9,7 @@ use crate::propose::unexpected;
 use map::OrderedMap;
 use namespace::queries::inode::changes_nothing;
 use namespace::{Action, Command, Reply};
-use types::{Attr, Cred, FileId, Flags, FsError, RequestId, SetAttr, Time};
+use types::{Attr, Cred, FileId, Flags, FsError, RequestId, SetAttr, SetTime, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
 
 pub(crate) async fn setattr(fe: &Frontend, ctx: &Ctx, request: SetAttrOf) -> Result<GetAttrReply, FsError> {
@@ -104,7 +104,9 @@ async fn change(
         set.flags.is_some_and(|change| change.values.has(Flags::PROTECTING.union(Flags::BACKED_UP)));
     let _still = if orders_writes || settles { Some(active.gate.write().await) } else { None };
     let _one = active.flushing.lock().await;
-    if if_ctime.is_some() || settles {
+    // A write-back carries the new mtime, and would move the ctime to one in the future.
+    let is_ahead = matches!(set.mtime, Some(SetTime::At(mtime)) if mtime > fe.clock.now());
+    if if_ctime.is_some() || settles || is_ahead {
         fe.write_back().flush_held(active).await?;
     }
     if if_ctime.is_none() && has_already(fe, ctx, active, &set).await? {
@@ -158,7 +160,9 @@ async fn change(
                 fe.write_back().resize_dirty(&mut state, size);
             }
             if orders_writes {
-                state.dirty.written = None;
+                // Without a time, the write-back would not count as a change of the content.
+                state.dirty.written =
+                    state.dirty.written.and((attr.mtime <= attr.ctime).then_some(attr.mtime));
             }
             lay_over(&mut attr, &state);
             Ok(attr)

@@ -16,7 +16,7 @@ pub(crate) struct Dirty {
     bytes: u64,
     /// One past the last byte written.
     pub(crate) end: u64,
-    /// Time of the last write, unless the times have been set since.
+    /// Time of the last write, or the mtime that was set after it. A truncation clears it.
     pub(crate) written: Option<Time>,
     /// When an attribute was last set to its existing value, unless the file has changed in the metadata
     /// store since.
