@@ -72,7 +72,7 @@ impl Frontend {
             create.set.mode_before_umask = None;
         }
         let windows_rules = self.cluster_version() >= namespace::VERSION_7;
-        if !windows_rules && action.has_extended_acl() {
+        if !windows_rules && action.needs_windows_rules() {
             return Err(FsError::NotSupported);
         }
         let command = Command {

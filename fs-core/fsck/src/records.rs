@@ -99,6 +99,7 @@ fn extended_inode(fields: &[u8]) -> Result<Inode, Unreadable> {
         match (tag, &inode.body) {
             (1, Body::Directory { .. }) => inode.is_split = all_of::<Option<Time>>(&bytes).map(|_| true)?,
             (2, _) => inode.permissions.2 = all_of::<Acl>(&bytes).map(|_| Some(bytes.clone()))?,
+            (3, _) => all_of::<Time>(&bytes).map(|_| ())?,
             _ => return Err(Unreadable(format!("unknown extension {tag}"))),
         }
     }

@@ -126,7 +126,7 @@ pub(crate) fn has_any(map: &dyn OrderedMap, from: &[u8], to: &[u8]) -> Result<bo
 
 /// What the inode says of itself.
 pub(crate) fn attr(file: FileId, inode: &Inode) -> Attr {
-    Attr {
+    let mut attr = Attr {
         file,
         kind: inode.kind,
         mode: inode.mode,
@@ -145,7 +145,9 @@ pub(crate) fn attr(file: FileId, inode: &Inode) -> Attr {
         flags: inode.extension.flags,
         project: inode.extension.project,
         acl: inode.extension.acl.clone(),
-    }
+    };
+    attr.set_windows_ctime(inode.extension.windows_ctime);
+    attr
 }
 
 /// The caller's right to `mask`, or [`FsError::AccessDenied`].
@@ -197,6 +199,14 @@ impl Inode {
     pub(crate) fn touch(&mut self, now: Time) {
         self.ctime = now;
         self.change = now.next_change(self.change);
+        self.extension.windows_ctime = None;
+    }
+
+    /// Records a change at `time`, unless there is a later one.
+    pub(crate) fn advance_ctime(&mut self, time: Time) {
+        if time > self.ctime {
+            (self.ctime, self.extension.windows_ctime) = (time, None);
+        }
     }
 
     /// The content of a file changed, by what [`Self::touch`] or [`Self::modify`] has counted.

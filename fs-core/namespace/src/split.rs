@@ -144,7 +144,7 @@ impl Reader<'_> {
             inode.size = inode.size.saturating_add(part.size);
             inode.links = inode.links.saturating_add(part.links.saturating_sub(2));
             inode.change = inode.change.saturating_add(part.change);
-            inode.ctime = inode.ctime.max(part.ctime);
+            inode.advance_ctime(part.ctime);
             modified = modified.max(part.split().and_then(|split| split.modified));
         }
         inode.mtime = modified.unwrap_or(inode.mtime);

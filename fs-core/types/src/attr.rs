@@ -51,7 +51,7 @@ pub struct Attr {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Of a device node; zero otherwise.
+    /// Holds [`Attr::rdev`] or [`Attr::windows_ctime`].
     pub device: Device,
     /// Bytes; of a symlink the length of its target, of a directory the number of its entries.
     pub size: u64,

@@ -20,6 +20,7 @@ mod sacl;
 mod sid;
 mod snapshot;
 mod time;
+mod windows_ctime;
 
 pub use acl::{Ace, Acl, AclChange, Who, right};
 pub use attr::{Attr, Device, FileKind, Mode, SetAttr, SetTime};

@@ -107,12 +107,12 @@ pub(crate) fn lay_over(attr: &mut Attr, state: &State) {
         |of: fn(&Dirty) -> Option<Time>| of(&state.dirty).or_else(|| state.in_flight.as_ref().and_then(of));
     if let Some(written) = last(|dirty| dirty.written) {
         attr.mtime = written;
-        attr.ctime = attr.ctime.max(written);
+        attr.advance_ctime(written);
         attr.content = attr.change;
         attr.flags = attr.flags.without(types::Flags::BACKED_UP);
     }
     if let Some(touched) = last(|dirty| dirty.touched) {
-        attr.ctime = attr.ctime.max(touched);
+        attr.advance_ctime(touched);
     }
     attr.used = attr.used.max(state.dirty.bytes());
 }

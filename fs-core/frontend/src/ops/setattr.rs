@@ -106,7 +106,7 @@ async fn change(
     let _one = active.flushing.lock().await;
     // A write-back carries the new mtime, and would move the ctime to one in the future.
     let is_ahead = matches!(set.mtime, Some(SetTime::At(mtime)) if mtime > fe.clock.now());
-    if if_ctime.is_some() || settles || is_ahead {
+    if (if_ctime.is_some() && !set.sets_windows_ctime()) || settles || is_ahead {
         fe.write_back().flush_held(active).await?;
     }
     if if_ctime.is_none() && has_already(fe, ctx, active, &set).await? {

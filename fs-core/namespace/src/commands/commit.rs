@@ -46,7 +46,7 @@ pub(crate) fn commit(work: &mut Work<'_>, action: Action) -> Step<Reply> {
     if let Some(written) = written {
         // The times that readers of the unwritten data saw, not those of the write-back.
         inode.mtime = written;
-        inode.ctime = inode.ctime.max(written);
+        inode.advance_ctime(written);
         if change_at_least <= inode.change {
             inode.change = work.now.next_change(inode.change);
         }

@@ -20,6 +20,23 @@ pub(crate) fn setattr(
     may_write: bool,
     if_ctime: Option<Time>,
 ) -> Step<Reply> {
+    if let Some(time) = if_ctime.filter(|_| work.windows_rules && set.sets_windows_ctime()) {
+        // It needs the rights that setting the creation time needs, and counts as a change like that.
+        let btime = Some(set.btime.unwrap_or(work.read().inode(ino)?.btime));
+        let set = SetAttr { btime, flags: set.flag_change(), ..set.clone() };
+        return change(work, ino, &set, may_write, None, Some(time));
+    }
+    change(work, ino, set, may_write, if_ctime, None)
+}
+
+fn change(
+    work: &mut Work<'_>,
+    ino: InodeId,
+    set: &SetAttr,
+    may_write: bool,
+    if_ctime: Option<Time>,
+    windows_ctime: Option<Time>,
+) -> Step<Reply> {
     let mut inode = work.read().inode(ino)?;
     let before = inode.change;
     if set.size.is_some() {
@@ -56,6 +73,7 @@ pub(crate) fn setattr(
         apply(work, &mut inode, set)?;
         inode.touch(work.now);
         work.tell_parts(ino, &mut inode, set.mtime.is_some())?;
+        inode.extension.windows_ctime = windows_ctime;
         if set.size.is_some() {
             inode.mark_content();
             // The archive attribute that comes with the new size counts.
@@ -82,7 +100,7 @@ pub(crate) fn note_read(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
 pub(crate) fn touch(work: &mut Work<'_>, ino: InodeId, at: Time, change_at_least: u64) -> Step<Reply> {
     let mut inode = work.read().inode(ino)?;
     let before = inode.change;
-    inode.ctime = inode.ctime.max(at);
+    inode.advance_ctime(at);
     inode.change = inode.change.max(change_at_least);
     work.keep_changed(ino, &inode, before)
 }

@@ -5,12 +5,13 @@ use crate::stored::{decode_acl, encode_acl};
 use bytes::Bytes;
 use map::MapError;
 use std::sync::Arc;
-use types::{Acl, Flags, InodeId};
+use types::{Acl, Flags, InodeId, Time};
 
 pub(super) const VERSION: u8 = 6;
 /// Tags of the extensions, which are stored in this order.
 const SPLIT: u8 = 1;
 const ACL: u8 = 2;
+const WINDOWS_CTIME: u8 = 3;
 
 /// What version 6 adds. An inode without any of it is stored in an older version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub struct Extension {
     pub project: u32,
     /// The ACL, if there is more than the mode.
     pub acl: Option<Arc<Acl>>,
+    /// The change time that an SMB client has set since the last change.
+    pub windows_ctime: Option<Time>,
 }
 
 impl Inode {
@@ -39,11 +42,12 @@ impl Inode {
 }
 
 pub(super) fn encode(inode: &Inode) -> Bytes {
-    let Extension { flags, parent, project, acl } = &inode.extension;
+    let Extension { flags, parent, project, acl, windows_ctime } = &inode.extension;
     // Without the version byte of a record.
     let split = inode.split().map(|split| (SPLIT, encode_as(0, &split).slice(1..)));
     let acl = acl.as_ref().map(|acl| (ACL, Bytes::from(encode_acl(acl))));
-    let tagged: Vec<(u8, Bytes)> = split.into_iter().chain(acl).collect();
+    let windows_ctime = windows_ctime.map(|time| (WINDOWS_CTIME, encode_as(0, &time).slice(1..)));
+    let tagged: Vec<(u8, Bytes)> = split.into_iter().chain(acl).chain(windows_ctime).collect();
     encode_as(VERSION, &(inode, flags.0, parent.map_or(0, |parent| parent.0), project, tagged))
 }
 
@@ -52,7 +56,7 @@ pub(super) fn decode(value: &[u8]) -> Result<Inode, MapError> {
     let (mut inode, flags, parent, project, tagged): (Inode, u32, u64, u32, Vec<(u8, Bytes)>) =
         decode_as(VERSION, value)?;
     let parent = (parent != 0).then_some(InodeId(parent));
-    inode.extension = Extension { flags: Flags(flags), parent, project, acl: None };
+    inode.extension = Extension { flags: Flags(flags), parent, project, acl: None, windows_ctime: None };
     for (tag, bytes) in tagged {
         match (tag, &mut inode.body) {
             (SPLIT, Body::Directory(directory)) => {
@@ -60,6 +64,10 @@ pub(super) fn decode(value: &[u8]) -> Result<Inode, MapError> {
                 directory.split = Some(split.map_err(|error| broken(error.to_string()))?);
             }
             (ACL, _) => inode.extension.acl = Some(decode_acl(&bytes).map_err(broken)?),
+            (WINDOWS_CTIME, _) => {
+                let time = postcard::from_bytes::<Time>(&bytes);
+                inode.extension.windows_ctime = Some(time.map_err(|error| broken(error.to_string()))?);
+            }
             _ => return Err(broken(format!("unknown extension {tag}"))),
         }
     }

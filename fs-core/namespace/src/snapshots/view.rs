@@ -94,7 +94,8 @@ impl<'a> SnapshotView<'a> {
         inode.mode.0 &= 0o555;
         // One link says that the number of subdirectories is unknown.
         (inode.links, inode.size, inode.xattrs) = (inode.links.min(1), 0, 0);
-        (inode.mtime, inode.ctime) = (changed, inode.ctime.max(changed));
+        inode.mtime = changed;
+        inode.advance_ctime(changed);
         inode.change = inode.change.saturating_add(changed.next_change(0));
         Ok(Some(inode.encode()))
     }

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use types::{Ace, Acl, AclChange, Attr, FlagChange, Flags, SetAttr, Sid, Who};
 
 impl Action {
-    /// Whether it sets an ACL that needs cluster version 7.
+    /// Whether it sets an ACL or a time that needs cluster version 7.
     #[must_use]
-    pub fn has_extended_acl(&self) -> bool {
-        set_of(self).and_then(SetAttr::new_acl).is_some_and(Acl::is_extended)
+    pub fn needs_windows_rules(&self) -> bool {
+        set_of(self)
+            .is_some_and(|set| set.sets_windows_ctime() || set.new_acl().is_some_and(Acl::is_extended))
     }
 
     /// Whether it has fields or values that only a command of version 4 can carry.

@@ -19,7 +19,7 @@ pub struct SetAttrOf {
     /// What to change.
     pub set: SetAttr,
     /// Change only while the status change time is this one, else [`types::FsError::Busy`] (the guard
-    /// of NFSv3 SETATTR).
+    /// of NFSv3 SETATTR). [`SetAttr::with_windows_ctime`] gives it another meaning.
     pub if_ctime: Option<Time>,
 }
 
@@ -51,9 +51,12 @@ fn describe(set: &SetAttr) -> String {
         set.uid.map(|uid| format!("uid={uid}")),
         set.gid.map(|gid| format!("gid={gid}")),
         set.size.map(|size| format!("size={size}")),
-        named("times", set.atime.is_some() || set.mtime.is_some() || set.btime.is_some()),
+        named(
+            "times",
+            set.atime.is_some() || set.mtime.is_some() || set.btime.is_some() || set.sets_windows_ctime(),
+        ),
         named("acl", set.acl.is_some()),
-        named("flags", set.flags != SetAttr::default().flags),
+        named("flags", set.flag_change().is_some()),
         set.project.map(|project| format!("project={project}")),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")

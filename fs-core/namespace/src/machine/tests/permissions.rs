@@ -179,3 +179,31 @@ fn only_the_superuser_changes_a_system_acl_whose_bytes_are_frozen() {
     run(&mut map, 0, change(&types::Sacl::default())).unwrap();
     assert_eq!(stored(&map, InodeId::ROOT), None);
 }
+
+fn logged_in_version_7(cred: Cred, action: Action) -> Command {
+    Command { cred, windows_rules: true, ..command(action) }
+}
+
+fn outcome_of(map: &mut MemoryMap, command: &Command) -> Outcome {
+    reply_of(&Namespace.apply(map, &command.encode().unwrap()).unwrap()).unwrap()
+}
+
+#[test]
+fn a_windows_change_time_lasts_until_the_next_change_and_its_bytes_are_frozen() {
+    let (mut map, ino, time) = (filesystem(), InodeId::ROOT, types::Time { seconds: -3, nanoseconds: 100 });
+    let marked = SetAttr::default().with_windows_ctime();
+    let action = Action::SetAttr { ino, set: marked, may_write: false, if_ctime: Some(time) };
+    assert_eq!(run_as(&mut map, 0, action.clone()), Err(FsError::Busy.into()));
+    assert_eq!(outcome_of(&mut map, &logged_in_version_7(Cred::user(5, 5), action.clone())), REFUSED);
+
+    let (logged, before) = (logged_in_version_7(Cred::root(), action), inode(&map, ino).change);
+    let expected = "07 0000 000000 00 01 0801 00000000000000 00 010564 01808080800800 000000";
+    assert_eq!(hex::encode(logged.encode().unwrap()), expected.replace(' ', ""));
+    let Ok(Reply::Attr { attr, .. }) = outcome_of(&mut map, &logged) else { panic!("refused") };
+    assert_eq!((attr.windows_ctime(), attr.ctime, attr.flags), (time, logged.now, Flags(0)));
+    assert!(attr.change > before && attr.rdev() == types::Device::default());
+    assert!(hex::encode(inode(&map, ino).encode()).ends_with("0103020564"));
+
+    made(run_as(&mut map, 0, create(name("f"), NodeSpec::File)));
+    assert_eq!(inode(&map, ino).extension.windows_ctime, None);
+}
