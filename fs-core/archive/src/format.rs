@@ -184,7 +184,7 @@ impl Stamp {
             links,
             uid,
             gid,
-            device: (attr.device.major, attr.device.minor),
+            device: (attr.rdev().major, attr.rdev().minor),
             size,
             used,
             atime,

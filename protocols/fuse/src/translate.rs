@@ -59,7 +59,7 @@ impl Numbers {
     }
 
     pub(crate) fn attr(self, attr: &Attr) -> Stat {
-        let Attr { size, atime, mtime, ctime, btime, links, uid, gid, device, .. } = *attr;
+        let Attr { size, atime, mtime, ctime, btime, links, uid, gid, .. } = *attr;
         let narrow = self.idmap.then(|| access::narrow_posix_acl(&attr.into())).flatten();
         let bits = narrow.map_or(attr.mode.0, |acl| attr.mode.0 & !0o777 | acl.mode().0);
         let (node, mode) = (self.ino(attr.file), type_bits(attr.kind) | u32::from(bits));
@@ -76,7 +76,7 @@ impl Numbers {
             links,
             uid,
             gid,
-            device,
+            device: attr.rdev(),
         }
     }
 }
