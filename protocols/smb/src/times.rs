@@ -3,33 +3,54 @@
 //! The core follows POSIX: every write moves the times of the inode that it writes, and no others. Windows keeps a
 //! time that the writer has pinned, and moves a file's times when one of its streams is written. A correction after
 //! each write would cost a durable command, so it waits in [`Corrections`], where all opens of this server see it,
-//! until the writer flushes or closes.
+//! until the writer asks for durability, or for a second at most.
 //!
-//! A pinned change time is shown but never stored. Backup programs on NFS and FUSE find new files by it.
+//! A client's change time is stored beside the real one, by which other protocols and backups still see every change.
 
 use crate::attrs::getattr;
 use crate::call::Call;
-use crate::open::{Open, set_granted};
+use crate::open::{Open, change_granted, set_granted};
 use crate::server::Server;
 use crate::status::status;
+use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use smb_wire::SmbResult;
 use smb_wire::set_info::{Basic, TimeChange};
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex as AsyncMutex;
 use types::{Attr, FileId, FileKind, FlagChange, Flags, FsError, SetAttr, SetTime, Time};
-use vfs::{Ctx, FsResult, GetAttr, NoteRead};
+use vfs::{Ctx, FsResult, GetAttr, NoteRead, SetAttrOf};
 
 const DAY_SECONDS: i64 = 86_400;
 const SET_ARCHIVE: FlagChange = FlagChange::of(Flags::BACKED_UP, false);
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
+/// Files share this many locks.
+const STORE_LOCKS: u64 = 251;
 
 /// The corrections that the core does not have yet. Each has a writer that is still open.
-pub(crate) type Corrections = Mutex<HashMap<FileId, Correction>>;
+pub(crate) struct Corrections {
+    pending: Mutex<HashMap<FileId, Correction>>,
+    /// Held while a correction is stored, so that it does not replace times that are set later.
+    storing: Vec<AsyncMutex<()>>,
+}
+
+impl Default for Corrections {
+    fn default() -> Corrections {
+        Corrections {
+            pending: Mutex::default(),
+            storing: (0..STORE_LOCKS).map(|_| AsyncMutex::new(())).collect(),
+        }
+    }
+}
 
 /// What the latest write means for the times of its file.
-#[derive(Clone, Copy)]
-pub(crate) struct Correction {
+#[derive(Clone)]
+struct Correction {
     written: Time,
     pinned: Pinned,
+    writer: Ctx,
 }
 
 impl Correction {
@@ -53,6 +74,35 @@ pub(crate) struct Times {
     /// The access time at the open, as long as I/O has to advance it.
     outdated_atime: Option<Time>,
     has_corrected: bool,
+}
+
+impl Times {
+    /// The pinned times as a persistent handle stores them (`docs/formats/smb-handles.md`), if there are any.
+    pub(crate) fn encode(&self) -> Option<Bytes> {
+        let mut out: Vec<u8> = Vec::new();
+        for (tag, time) in [(1, self.pinned.atime), (2, self.pinned.mtime), (3, self.pinned.ctime)] {
+            if let Some(time) = time {
+                out.put_u8(tag);
+                out.put_i64(time.seconds);
+                out.put_u32(time.nanoseconds);
+            }
+        }
+        (!out.is_empty()).then(|| Bytes::from(out))
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Times> {
+        let mut pinned = Pinned::default();
+        while let Ok(tag) = bytes.try_get_u8() {
+            let time = Time { seconds: bytes.try_get_i64().ok()?, nanoseconds: bytes.try_get_u32().ok()? };
+            match tag {
+                1 => pinned.atime = Some(time),
+                2 => pinned.mtime = Some(time),
+                3 => pinned.ctime = Some(time),
+                _ => return None,
+            }
+        }
+        Some(Times { pinned, ..Times::default() })
+    }
 }
 
 /// Decides whether a new open will advance the access time. The rule is that of Linux's `relatime`.
@@ -88,10 +138,11 @@ pub(crate) fn note_written(server: &Server, open: &Open) {
     let (file, mut state) = (open.of_file().file, open.state.lock());
     let pinned = state.times.pinned;
     if open.extra.base.is_none() && pinned.mtime.or(pinned.ctime).is_none() {
-        server.time_corrections.lock().remove(&file);
+        server.time_corrections.pending.lock().remove(&file);
     } else if !state.closed {
         state.times.has_corrected = true;
-        server.time_corrections.lock().insert(file, Correction { written: server.clock.now(), pinned });
+        let correction = Correction { written: server.clock.now(), pinned, writer: open.ctx.clone() };
+        server.time_corrections.pending.lock().insert(file, correction);
     }
 }
 
@@ -113,6 +164,35 @@ pub(crate) async fn note_changed(call: &Call<'_>, open: &Open) {
             tracing::warn!(file = %file.file, %error, "cannot set the archive attribute of a changed file");
         }
     }
+    keep_ctime(call, open).await;
+}
+
+/// Stores the open's pinned change time, if a change through the open has replaced it. A failure is only logged.
+pub(crate) async fn keep_ctime(call: &Call<'_>, open: &Open) {
+    let file = open.of_file().shown();
+    let pinned = open.state.lock().times.pinned.ctime;
+    if let Some(ctime) = pinned
+        && getattr(call, file).await.is_ok_and(|attr| attr.windows_ctime() != ctime)
+        && let Err(error) = set_with_ctime(call.server, call.ctx, file, SetAttr::default(), ctime).await
+    {
+        tracing::debug!(%file, %error, "cannot keep the change time");
+    }
+}
+
+/// Sets times and flags that a handle's rights allow, together with the change time. Before cluster version 7 it
+/// changes nothing and returns false.
+pub(crate) async fn set_with_ctime(
+    server: &Server,
+    ctx: &Ctx,
+    file: FileId,
+    set: SetAttr,
+    ctime: Time,
+) -> FsResult<bool> {
+    let change = SetAttrOf { file, open: None, set: set.with_windows_ctime(), if_ctime: Some(ctime) };
+    match change_granted(&*server.vfs, ctx, change).await {
+        Err(FsError::NotSupported | FsError::Busy | FsError::Invalid) => Ok(false),
+        result => result.map(|()| true),
+    }
 }
 
 /// Follows a FileBasicInformation. `before` has the times that the client saw until then.
@@ -127,19 +207,23 @@ pub(crate) fn pin(open: &Open, basic: &Basic, before: &Attr) {
     *pinned = Pinned {
         atime: next(pinned.atime, basic.last_access, before.atime),
         mtime: next(pinned.mtime, basic.last_write, before.mtime),
-        ctime: next(pinned.ctime, basic.change, before.ctime),
+        ctime: next(pinned.ctime, basic.change, before.windows_ctime()),
     };
 }
 
 /// The attributes of the open's file as its client sees them.
 pub(crate) fn corrected(server: &Server, open: &Open, mut attr: Attr) -> Attr {
-    let correction = server.time_corrections.lock().get(&attr.file).copied();
+    let correction = server.time_corrections.pending.lock().get(&attr.file).cloned();
+    let mut ctime = open.state.lock().times.pinned.ctime;
     if let Some(correction) = correction {
         attr.mtime = correction.mtime(&attr);
-        attr.ctime = correction.pinned.ctime.unwrap_or(attr.ctime.max(correction.written));
+        attr.advance_ctime(correction.written);
+        ctime = ctime.or(correction.pinned.ctime);
         attr.flags = SET_ARCHIVE.apply(attr.flags);
     }
-    attr.ctime = open.state.lock().times.pinned.ctime.unwrap_or(attr.ctime);
+    if ctime.is_some() {
+        attr.set_windows_ctime(ctime);
+    }
     attr
 }
 
@@ -151,27 +235,69 @@ pub(crate) async fn flush(server: &Server, open: &Open) -> SmbResult<()> {
 
 /// Stores the correction of the open's file, whichever open has made it.
 pub(crate) async fn flush_file(server: &Server, open: &Open) -> SmbResult<()> {
-    let file = open.of_file().file;
-    let Some(correction) = server.time_corrections.lock().get(&file).copied() else { return Ok(()) };
-    let stored = match store(server, &open.ctx, file, correction).await {
+    let is_closed = open.state.lock().closed;
+    store_pending(server, open.of_file().file, is_closed).await.map_err(status)
+}
+
+/// Stores the corrections of writers that neither flush nor close.
+pub(crate) async fn store_periodically(server: Arc<Server>) {
+    loop {
+        tokio::time::sleep(STORE_INTERVAL).await;
+        let files: Vec<FileId> = server.time_corrections.pending.lock().keys().copied().collect();
+        for file in files {
+            if let Err(error) = store_pending(&server, file, false).await {
+                tracing::debug!(%file, %error, "cannot store the times of a written file yet");
+            }
+        }
+    }
+}
+
+async fn store_pending(server: &Server, file: FileId, is_last_attempt: bool) -> FsResult<()> {
+    let Corrections { pending, storing } = &server.time_corrections;
+    let _storing = storing[(file.ino.0 % STORE_LOCKS) as usize].lock().await;
+    let Some(correction) = pending.lock().get(&file).cloned() else { return Ok(()) };
+    let stored = match Box::pin(store(server, file, &correction)).await {
         Err(FsError::Stale) => Ok(()),
-        stored => stored.map_err(status),
+        stored => stored,
     };
-    let is_final = stored.is_ok() || open.state.lock().closed;
-    let mut corrections = server.time_corrections.lock();
+    let mut pending = pending.lock();
     // A write may have replaced it meanwhile.
-    if is_final && corrections.get(&file).is_some_and(|now| now.written == correction.written) {
-        corrections.remove(&file);
+    if (stored.is_ok() || is_last_attempt)
+        && pending.get(&file).is_some_and(|now| now.written == correction.written)
+    {
+        pending.remove(&file);
     }
     stored
 }
 
-async fn store(server: &Server, ctx: &Ctx, file: FileId, correction: Correction) -> FsResult<()> {
+async fn store(server: &Server, file: FileId, correction: &Correction) -> FsResult<()> {
+    let ctx = &correction.writer;
     let stored = server.vfs.getattr(ctx, GetAttr { file }).await?.attr;
     let set = SetAttr {
         mtime: Some(correction.mtime(&stored)).filter(|mtime| *mtime != stored.mtime).map(SetTime::At),
         flags: stored.flags.has(Flags::BACKED_UP).then_some(SET_ARCHIVE),
         ..SetAttr::default()
     };
+    if let Some(ctime) = correction.pinned.ctime
+        && set_with_ctime(server, ctx, file, set.clone(), ctime).await?
+    {
+        return Ok(());
+    }
     if set == SetAttr::default() { Ok(()) } else { set_granted(&*server.vfs, ctx, file, set).await }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_pinned_times_are_frozen() {
+        let stored =
+            hex::decode(concat!("02fffffffffffffffe00000064", "03000000000000000500000000")).unwrap();
+        let times = Times::decode(&stored).unwrap();
+        assert_eq!(times.pinned.mtime, Some(Time { seconds: -2, nanoseconds: 100 }));
+        assert_eq!(times.pinned.ctime, Some(Time { seconds: 5, nanoseconds: 0 }));
+        assert_eq!(times.encode().unwrap(), stored);
+        assert!(Times::decode(&stored[..20]).is_none() && Times::default().encode().is_none());
+    }
 }
