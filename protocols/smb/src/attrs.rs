@@ -27,7 +27,7 @@ pub(crate) fn file_info(attr: &Attr, root: FileId, name: Option<&Name>) -> FileI
         creation: attr.btime.into(),
         last_access: attr.atime.into(),
         last_write: attr.mtime.into(),
-        change: attr.ctime.into(),
+        change: attr.windows_ctime().into(),
         // Only a file that is reported as sparse may take less space than its size.
         allocation: if attributes & attribute::SPARSE == 0 { size } else { attr.used }
             .next_multiple_of(BLOCK_BYTES as u64)

@@ -203,7 +203,11 @@ pub(crate) fn granted(user: &Ctx) -> Ctx {
 
 /// Sets times and flags that a handle's rights allow. The user tries first, so that audit records have their id.
 pub(crate) async fn set_granted(vfs: &dyn Vfs, user: &Ctx, file: FileId, set: SetAttr) -> FsResult<()> {
-    let change = SetAttrOf { file, open: None, set, if_ctime: None };
+    change_granted(vfs, user, SetAttrOf { file, open: None, set, if_ctime: None }).await
+}
+
+/// Like [`set_granted`], for a whole request.
+pub(crate) async fn change_granted(vfs: &dyn Vfs, user: &Ctx, change: SetAttrOf) -> FsResult<()> {
     match vfs.setattr(user, change.clone()).await {
         Err(FsError::NotPermitted | FsError::AccessDenied) => {
             vfs.setattr(&granted(user), change).await.map(drop)

@@ -9,6 +9,7 @@ use crate::continuity::{Origin, Survival};
 use crate::open::{Open, OpenState};
 use crate::server::Server;
 use crate::status::status;
+use crate::times::Times;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use record::Record;
@@ -113,13 +114,20 @@ pub(crate) async fn record(server: &Server, open: &Open) -> SmbResult<()> {
         };
         let source = PutSource::Content { data: record.encode(), mode: Mode(0o600) };
         let (name, retention) = (record_name(origin.id)?, Retention::default());
-        let put = Put { dir, name, source, values: Vec::new(), only: PutIf::Any, keep: None, retention };
+        let times = open.state.lock().times.encode();
+        let values = Vec::from_iter(times_name().zip(times));
+        let put = Put { dir, name, source, values, only: PutIf::Any, keep: None, retention };
         server.vfs.put(&server.ctx(Cred::root()), put).await.map(drop)
     };
     // The request has had its effect, and must not be run again.
     writing
         .await
         .map_err(|error| Some(status(error)).filter(|it| *it != Status::RETRY).unwrap_or(Status::IO_TIMEOUT))
+}
+
+/// The system attribute of a record that holds the pinned times. Older releases resume the handle without them.
+fn times_name() -> Option<Name> {
+    Name::new("smb.times").ok()
 }
 
 fn record_name(id: u64) -> FsResult<Name> {
@@ -171,7 +179,7 @@ async fn restore_filesystem(server: &Server, filesystem: &str) -> FsResult<()> {
     let (dir, mut from) = (find_directory(server, fs, false).await?, Bytes::new());
     loop {
         let page = vfs
-            .list(&ctx, List { dir, from: from.clone(), past: true, limit: LISTED_MAX, value: None })
+            .list(&ctx, List { dir, from: from.clone(), past: true, limit: LISTED_MAX, value: times_name() })
             .await?;
         for entry in page.entries {
             from = Bytes::copy_from_slice(entry.name.as_bytes());
@@ -196,7 +204,8 @@ async fn restore_filesystem(server: &Server, filesystem: &str) -> FsResult<()> {
                 remove(server, dir, entry.name).await;
                 continue;
             }
-            match resume(server, (dir, id), record).await {
+            let times = entry.value.and_then(|it| Times::decode(&it.value)).unwrap_or_default();
+            match resume(server, (dir, id), record, times).await {
                 Err(error @ (FsError::Stale | FsError::ShareConflict | FsError::LockConflict)) => {
                     tracing::warn!(%error, "a persistent SMB handle is lost: another client has taken its file");
                     remove(server, dir, entry.name).await;
@@ -213,7 +222,7 @@ async fn restore_filesystem(server: &Server, filesystem: &str) -> FsResult<()> {
 }
 
 /// Opens a recorded handle. Its lease allows nothing, because the file may have changed unnoticed.
-async fn resume(server: &Server, (dir, id): (FileId, u64), record: Record) -> FsResult<()> {
+async fn resume(server: &Server, (dir, id): (FileId, u64), record: Record, times: Times) -> FsResult<()> {
     let Record { file, name, handle, locks, client_guid, create_guid, .. } = record;
     let ctx: Ctx = server.ctx(record.cred);
     let key = record.lease.map(|(key, _)| CacheKey::Lease { client: client_guid, key });
@@ -229,7 +238,7 @@ async fn resume(server: &Server, (dir, id): (FileId, u64), record: Record) -> Fs
         core: reply.open,
         access: record.access,
         ctx,
-        state: Mutex::new(OpenState { entry, mode: record.mode, ..OpenState::default() }),
+        state: Mutex::new(OpenState { entry, mode: record.mode, times, ..OpenState::default() }),
         locks: locks.into(),
         released: server.released(file),
         scan: None.into(),

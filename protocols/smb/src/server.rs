@@ -64,7 +64,7 @@ impl Server {
             random,
             watches: Default::default(),
             copy_sources: Arc::default(),
-            time_corrections: Mutex::default(),
+            time_corrections: Default::default(),
             released,
             sessions: Mutex::default(),
             connections: Mutex::default(),
@@ -111,6 +111,7 @@ impl Server {
         background.spawn_boxed(crate::breaks::relay(server.clone()));
         background.spawn_boxed(durable::expire(server.clone()));
         background.spawn_boxed(persistent::restore(server.clone()));
+        background.spawn_boxed(crate::times::store_periodically(server.clone()));
         let serving = server.clone();
         let watching = server.clone();
         let watches = env::spawn(async move { watching.serve_watches().await });

@@ -38,6 +38,7 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
         FileChange::Basic(basic) => {
             let before = set_basic(call, open.of_file(), basic).await?;
             times::pin(open, &basic, &before);
+            times::keep_ctime(call, open).await;
         }
         FileChange::Rename(target) => Box::pin(rename::rename(call, open, &target)).await?,
         FileChange::Link(target) => Box::pin(rename::link(call, open, &target)).await?,
@@ -119,6 +120,13 @@ async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<Attr
         mtime: time(basic.last_write).map(SetTime::At),
         ..if keeps { SetAttr::default() } else { dos::change(&call.ctx.cred, &attr, basic.attributes) }
     };
+    if let (Some(ctime), None) = (time(basic.change), set.mode)
+        && times::set_with_ctime(call.server, call.ctx, attr.file, set.clone(), ctime)
+            .await
+            .map_err(status)?
+    {
+        return Ok(attr);
+    }
     if set != SetAttr::default() {
         match open.set_attributes(call.vfs, call.ctx, set.clone()).await {
             Err(FsError::NotSupported) => {

@@ -37,6 +37,9 @@ pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbR
     }
     if length > 0 {
         times::note_written(call.server, open);
+        if write_through {
+            times::flush(call.server, open).await?;
+        }
         times::note_accessed(call, open).await;
     }
     telemetry::SMB.wrote(request.data.len());
