@@ -10,11 +10,11 @@ pub fn administrator_rights(cred: &Cred, object: &Object<'_>) -> u32 {
     rights(cred, object) | rights(&Cred::root(), object) & privileged
 }
 
-/// Whether a share that bypasses traverse checks lets the caller use the names in `dir`, for an operation that also
-/// needs the rights `needed` there. A mode or POSIX ACL is never bypassed, as it often is all that protects a tree.
+/// Whether the caller may use the names in `dir` without the right to search it. A mode or POSIX ACL is never bypassed,
+/// as it often is all that protects a tree. Logged commands call this, so its result is part of the stored format.
 #[must_use]
-pub fn may_bypass_traverse(cred: &Cred, dir: &Object<'_>, needed: u32) -> bool {
-    dir.kind == FileKind::Directory && dir.unmasked_acl().is_some() && needed & !rights(cred, dir) == 0
+pub fn may_bypass_traverse(cred: &Cred, dir: &Object<'_>) -> bool {
+    cred.bypasses_traverse() && dir.kind == FileKind::Directory && dir.unmasked_acl().is_some()
 }
 
 /// Whether an audit entry selects the caller's successful use of one of the rights `used`. Every entry applies to

@@ -223,7 +223,7 @@ impl Machine for Namespace {
             meter,
             fs,
             now,
-            cred,
+            cred: if windows_rules { cred } else { cred.with_traverse_bypass(false) },
             keeps_parents,
             windows_rules,
             accounts: Accounts::default(),

@@ -35,7 +35,8 @@ pub(crate) fn refuse_flags(inode: &Inode, flags: Flags) -> Step<()> {
 
 /// Fails unless the caller has all of `rights`.
 pub(crate) fn allow_rights(cred: &Cred, inode: &Inode, rights: u32) -> Step<()> {
-    let missing = rights & !access::rights(cred, &inode.object());
+    let bypassed = if access::may_bypass_traverse(cred, &inode.object()) { right::EXECUTE } else { 0 };
+    let missing = rights & !bypassed & !access::rights(cred, &inode.object());
     if missing & (right::WRITE_DATA | right::APPEND_DATA | right::WRITE_XATTRS) != 0 {
         refuse_flags(inode, Flags::IMMUTABLE)?;
     }

@@ -14,6 +14,10 @@ pub struct Cred {
     pub groups: Arc<[u32]>,
 }
 
+/// The end of the groups of a caller that bypasses traverse checks. The id is invalid, and is there twice so that the
+/// mark can be removed without changing any membership.
+const TRAVERSE_MARK: [u32; 2] = [u32::MAX; 2];
+
 impl Cred {
     /// The superuser with its own group only.
     #[must_use]
@@ -31,6 +35,27 @@ impl Cred {
     #[must_use]
     pub fn in_group(&self, gid: u32) -> bool {
         self.gid == gid || self.groups.contains(&gid)
+    }
+
+    /// Whether the caller comes through an SMB share that bypasses traverse checks.
+    #[must_use]
+    pub fn bypasses_traverse(&self) -> bool {
+        self.groups.ends_with(&TRAVERSE_MARK)
+    }
+
+    /// Gives or takes that privilege. It must be taken wherever a client chooses its own groups.
+    #[must_use]
+    pub fn with_traverse_bypass(mut self, bypasses: bool) -> Cred {
+        if bypasses != self.bypasses_traverse() {
+            let mut groups = self.groups.to_vec();
+            if bypasses {
+                groups.extend(TRAVERSE_MARK);
+            } else {
+                groups.dedup();
+            }
+            self.groups = groups.into();
+        }
+        self
     }
 }
 

@@ -244,7 +244,7 @@ impl Shared {
             root,
             file,
             path_tag: 0,
-            cred,
+            cred: cred.with_traverse_bypass(false),
             origin: caller.origin(),
             tenant: self.vfs.tenant(),
         })

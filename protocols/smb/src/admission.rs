@@ -146,8 +146,13 @@ impl SmbConfig {
         Ok(self.users.directory().group(group).await.map_err(|_| Status::RETRY)?.map(|group| group.gid))
     }
 
-    /// The ids with which a user acts in a share: a forced group becomes the primary one.
-    pub(crate) async fn cred_in(&self, share: &Share, mut cred: Cred) -> SmbResult<Cred> {
+    /// The credentials with which a user acts in a share.
+    pub(crate) async fn cred_in(&self, share: &Share, cred: Cred) -> SmbResult<Cred> {
+        Ok(self.with_forced_group(share, cred).await?.with_traverse_bypass(share.options.bypass_traverse))
+    }
+
+    /// A forced group becomes the primary one.
+    async fn with_forced_group(&self, share: &Share, mut cred: Cred) -> SmbResult<Cred> {
         if share.options.force_group.is_empty() {
             return Ok(cred);
         }

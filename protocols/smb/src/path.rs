@@ -30,13 +30,7 @@ pub(crate) async fn find(call: &Call<'_>, entry: &EntryPath) -> SmbResult<Option
         return Ok(None);
     }
     let lookup = LookupFolded { dir: entry.dir, name: entry.name.clone() };
-    let mut found = call.vfs.lookup_folded(call.ctx, lookup.clone()).await;
-    if matches!(found, Err(FsError::AccessDenied))
-        && let Some(ctx) = Box::pin(crate::privileges::traversing(call, entry.dir)).await
-    {
-        found = call.vfs.lookup_folded(&ctx, lookup).await;
-    }
-    let found = match found {
+    let found = match call.vfs.lookup_folded(call.ctx, lookup).await {
         Ok(found) => found,
         Err(FsError::NotFound) => return Ok(None),
         Err(FsError::Stale) => return Err(Status::OBJECT_PATH_NOT_FOUND),

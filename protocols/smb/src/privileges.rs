@@ -1,7 +1,7 @@
-//! Access that Windows gives beside the ACL: administrators' privileges, the bypass of traverse checks, and the
-//! allowances for files that a mode governs.
+//! Access that Windows gives beside the ACL: administrators' privileges, and the allowances for files that a mode
+//! governs.
 //!
-//! Credentials carry no privileges to the core. The `access` crate decides, and this head then sends the one request
+//! Credentials do not carry these to the core. The `access` crate decides, and this head then sends the one request
 //! as the superuser. Flags, object lock and read-only shares bind such a request like any other.
 
 use crate::attrs::{getattr, is_read_only, maximal_access};
@@ -17,8 +17,8 @@ use smb_wire::request::{Create, SetInfo};
 use smb_wire::set_info::{FileChange, TimeChange};
 use smb_wire::{Request, SmbResult, Status};
 use std::borrow::Cow;
-use types::{Attr, Cred, FileId, FileKind, FsError, right};
-use vfs::{Ctx, EntryPath, HandleTarget, OpenHandle, OpenHandleReply, SetAttrOf};
+use types::{Attr, Cred, FsError, right};
+use vfs::{Ctx, HandleTarget, OpenHandle, OpenHandleReply, SetAttrOf};
 
 /// The group id under which entries for `BUILTIN\Administrators` are stored.
 pub(crate) const ADMINISTRATORS_GID: u32 = 4_294_966_544;
@@ -144,70 +144,17 @@ pub(crate) async fn change_as_superuser(call: &Call<'_>, attr: &Attr, set: types
     }
 }
 
-/// The attributes of `dir`, if the share bypasses traverse checks and nothing else keeps the caller from an operation
-/// that needs the rights `needed` there.
-async fn passable(call: &Call<'_>, dir: FileId, needed: u32) -> Option<Attr> {
-    if !call.tree.disk.as_ref()?.share.options.bypass_traverse {
-        return None;
-    }
-    let attr = getattr(call, dir).await.ok()?;
-    let (cred, object) = (&call.ctx.cred, Object::from(&attr));
-    let is_allowed = (needed | right::EXECUTE) & !access::rights(cred, &object) == 0;
-    // The list of snapshots has no ACL of its own.
-    let passes =
-        dir.fs.listed().is_none() && (is_allowed || access::may_bypass_traverse(cred, &object, needed));
-    passes.then_some(attr)
-}
-
-fn right_to_add(is_directory: bool) -> u32 {
-    if is_directory { right::APPEND_DATA } else { right::WRITE_DATA }
-}
-
-/// The context in which to repeat a refused lookup in `dir`, if any.
-pub(crate) async fn traversing(call: &Call<'_>, dir: FileId) -> Option<Ctx> {
-    passable(call, dir, 0).await.map(|_| superuser(call.ctx))
-}
-
-/// The context in which to repeat a refused rename of `file` from the directory `from`, if any. Links get none.
-pub(crate) async fn naming(
-    call: &Call<'_>,
-    file: FileId,
-    from: Option<FileId>,
-    to: &EntryPath,
-) -> Option<Ctx> {
-    let source = passable(call, from?, 0).await?;
-    let moved = getattr(call, file).await.ok()?;
-    let is_directory = moved.kind == FileKind::Directory;
-    let target = passable(call, to.dir, right_to_add(is_directory)).await?;
-    let replaced = crate::path::find(call, to).await.ok()?;
-    let cred = &call.ctx.cred;
-    let may_remove = |dir: &Attr, child: &Attr| {
-        access::may_delete(cred, &dir.into(), &child.into())
-            && access::sticky_allows(cred, dir.mode, dir.uid, child.uid)
-    };
-    let changes_parent = is_directory && source.file != target.file;
-    let is_allowed = may_remove(&source, &moved)
-        && replaced.is_none_or(|(_, replaced)| may_remove(&target, &replaced))
-        && (!changes_parent || access::rights(cred, &Object::from(&moved)) & right::WRITE_DATA != 0);
-    is_allowed.then(|| superuser(call.ctx))
-}
-
 /// Opens a handle in the core. An inode that is created with a privilege still belongs to the user.
 pub(crate) async fn open_handle(
     call: &Call<'_>,
     ctx: &Ctx,
     mut request: OpenHandle,
 ) -> SmbResult<OpenHandleReply> {
-    let (cred, mut privileged) = (&ctx.cred, None);
-    if let HandleTarget::New { entry, directory, set, .. } = &mut request.target {
-        if cred.uid == 0 && is_member(cred) {
-            set.uid = set.uid.or(Some(Box::pin(call.session.cred(&call.server.config)).await?.uid));
-        } else if let Some(dir) = passable(call, entry.dir, right_to_add(*directory)).await
-            && access::rights(cred, &Object::from(&dir)) & right::EXECUTE == 0
-            && set.gid.is_none_or(|gid| cred.in_group(gid))
-        {
-            (set.uid, privileged) = (Some(cred.uid), Some(superuser(ctx)));
-        }
+    if let HandleTarget::New { set, .. } = &mut request.target
+        && ctx.cred.uid == 0
+        && is_member(&ctx.cred)
+    {
+        set.uid = set.uid.or(Some(Box::pin(call.session.cred(&call.server.config)).await?.uid));
     }
-    call.vfs.open_handle(privileged.as_ref().unwrap_or(ctx), request).await.map_err(handle_status)
+    call.vfs.open_handle(ctx, request).await.map_err(handle_status)
 }

@@ -16,7 +16,7 @@ pub(crate) fn callers() -> impl Iterator<Item = Cred> {
     users.flat_map(move |uid| (0..8).map(move |set| Cred { uid, gid: 19, groups: groups(set) }))
 }
 
-pub(crate) fn mask() -> impl Strategy<Value = u32> {
+fn mask() -> impl Strategy<Value = u32> {
     (any::<u32>(), any::<u32>()).prop_map(|(one, other)| one & (other | 0x27) & right::ALL)
 }
 

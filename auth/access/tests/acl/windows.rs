@@ -1,6 +1,6 @@
 //! The view of Windows, privileges, system ACLs, and the rules of cluster version 7.
 
-use super::properties::{callers, inode, list, mask};
+use super::properties::{callers, inode, list};
 use super::{Inode, OWNER, model};
 use access::{Object, PosixKind, entries, posix_acl, rights, set_entries, windows_entries};
 use proptest::prelude::*;
@@ -82,7 +82,7 @@ proptest! {
     }
 
     #[test]
-    fn privileges_add_only_what_they_name(inode in inode(), needed in mask()) {
+    fn privileges_add_only_what_they_name(inode in inode()) {
         let (object, changes) = (inode.object(), right::WRITE_ACL | right::WRITE_OWNER);
         let immutable = Object { flags: Flags::IMMUTABLE, ..object };
         let is_windows_directory = inode.kind == FileKind::Directory && inode.acl.as_ref().is_some_and(|acl| !acl.masked);
@@ -90,10 +90,11 @@ proptest! {
             let expected = rights(&cred, &object) | changes | right::READ_ACL;
             prop_assert_eq!(access::administrator_rights(&cred, &object), expected);
             prop_assert_eq!(access::administrator_rights(&cred, &immutable) & changes, 0);
-            for needed in [0, needed & 6] {
-                let expected = is_windows_directory && model::ordered(&cred, &entries(&object), needed);
-                prop_assert_eq!(access::may_bypass_traverse(&cred, &object, needed), expected);
-            }
+            let marked = cred.clone().with_traverse_bypass(true);
+            prop_assert!(!access::may_bypass_traverse(&cred, &object));
+            prop_assert_eq!(access::may_bypass_traverse(&marked, &object), is_windows_directory);
+            prop_assert_eq!(rights(&marked, &object), rights(&cred, &object));
+            prop_assert!(!access::may_bypass_traverse(&marked.with_traverse_bypass(false), &object));
         }
     }
 

@@ -100,10 +100,8 @@ async fn existing(
     let active = fe.inodes.get(file);
     // While the gate is held, no link of a file can be removed.
     let _pass = active.gate.read().await;
-    // The head has looked the name up, perhaps bypassing the right to search its directory.
-    let root = Ctx::new(Cred::root());
     if let Some(entry) = &entry
-        && !leads_to(fe, &root, (entry.dir, &entry.name), file).await?
+        && !leads_to(fe, ctx, (entry.dir, &entry.name), file).await?
     {
         return Err(FsError::Stale);
     }

@@ -52,7 +52,7 @@ impl Session {
         if let Some(id) = &mut ctx.request {
             id.client = self.client.0;
         }
-        ctx.cred = self.grant.user.map(ctx.cred.clone());
+        ctx.cred = self.grant.user.map(ctx.cred.clone()).with_traverse_bypass(false);
         Ok(())
     }
 }

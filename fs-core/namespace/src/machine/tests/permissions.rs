@@ -207,3 +207,21 @@ fn a_windows_change_time_lasts_until_the_next_change_and_its_bytes_are_frozen() 
     made(run_as(&mut map, 0, create(name("f"), NodeSpec::File)));
     assert_eq!(inode(&map, ino).extension.windows_ctime, None);
 }
+
+#[test]
+fn only_commands_of_version_7_bypass_the_traverse_check_and_no_other() {
+    let mut map = filesystem();
+    run_as(&mut map, 0, set(InodeId::ROOT, acl(vec![Ace::allow(Who::User(5), right::WRITE_DATA)]))).unwrap();
+    let marked = Cred::user(5, 5).with_traverse_bypass(true);
+    assert_eq!(marked.groups.to_vec(), [u32::MAX; 2]);
+    let file = || logged_in_version_7(marked.clone(), create(name("f"), NodeSpec::File));
+    for refused in [
+        Command { windows_rules: false, ..file() },
+        Command { cred: Cred::user(5, 5), ..file() },
+        Command { action: create(name("d"), NodeSpec::Directory), ..file() },
+    ] {
+        assert_eq!(outcome_of(&mut map, &refused), Err(FsError::AccessDenied.into()));
+    }
+    let ino = made(outcome_of(&mut map, &file()));
+    assert_eq!(inode(&map, ino).uid, 5);
+}
