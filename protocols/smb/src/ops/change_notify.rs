@@ -61,10 +61,11 @@ pub(super) async fn change_notify(call: &Call<'_>, open: &Open, request: &Change
     loop {
         let (changed, released) = (watch.changed.notified(), open.released.notified());
         // The share may have begun to hide names since the watch began.
-        let hides_more =
-            call.server.config.shares.get(&call.tree.disk()?.share.name).is_none_or(|now| {
-                now.options.access_based_enumeration || now.options.veto != watch.subject.veto
-            });
+        let hides_more = call.server.config.shares.get(&call.tree.disk()?.share.name).is_none_or(|now| {
+            now.options.access_based_enumeration
+                || now.options.veto != watch.subject.veto
+                || (watch.subject.cred.bypasses_traverse() && !now.options.bypass_traverse)
+        });
         let output_max = if hides_more { 0 } else { request.output_max };
         let report = {
             let mut state = watch.state.lock();

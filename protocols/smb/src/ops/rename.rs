@@ -78,14 +78,7 @@ async fn give_name(
         NameHandle { file: open.file, open: open.core, from, to: to.clone(), replace, despite_opens };
     // While other clients close their cached handles, the request waits in a way that can be cancelled.
     let ctx = vfs::Ctx { impatient: true, ..call.ctx.clone() };
-    let mut named = call.vfs.name_handle(&ctx, request.clone()).await;
-    let source = request.from.as_ref().map(|(dir, _)| *dir);
-    if matches!(named, Err(FsError::AccessDenied))
-        && let Some(ctx) = Box::pin(crate::privileges::naming(call, open.file, source, to)).await
-    {
-        named = call.vfs.name_handle(&vfs::Ctx { impatient: true, ..ctx }, request).await;
-    }
-    named.map(|now| open.follow(&now))
+    call.vfs.name_handle(&ctx, request).await.map(|now| open.follow(&now))
 }
 
 async fn destination(call: &Call<'_>, target: &Target) -> SmbResult<EntryPath> {
