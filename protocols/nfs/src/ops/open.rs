@@ -80,6 +80,9 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
     })?;
 
     let file = plan.dir.sibling(reply.attr.file);
+    if reply.created && matches!(args.how, OpenHow::Create(WireHow::Exclusive(_))) {
+        c.shared.first_modes.note_created(file.file, plan.dir.file);
+    }
     let opened = Opened { id: reply.open, access, deny };
     let (wrote, entered) = {
         let mut state = client.state();

@@ -26,6 +26,6 @@ pub(super) async fn setattr(c: &mut Compound<'_>, args: SetattrArgs) -> Result<S
         None => None,
     };
     let request = SetAttrOf { file: file.file, open, set, if_ctime: None };
-    c.vfs().setattr(&c.change(&file, 0)?, request).await.or_status()?;
+    c.shared.first_modes.setattr(c.vfs(), &c.change(&file, 0)?, request).await.or_status()?;
     Ok(SetattrOk { attrsset: args.attrs.mask })
 }

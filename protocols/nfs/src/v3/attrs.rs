@@ -77,8 +77,13 @@ impl Procedure<'_> {
         let file = self.enter(&args.object).await?.writable()?;
         let (ctx, set) = (context(&file), settable(&args.attrs)?);
         let if_ctime = args.guard.as_ref().map(time).transpose()?;
-        let change =
-            |open| self.vfs().setattr(&ctx, SetAttrOf { file: file.file, open, set: set.clone(), if_ctime });
+        let change = |open| {
+            self.shared.first_modes.setattr(
+                self.vfs(),
+                &ctx,
+                SetAttrOf { file: file.file, open, set: set.clone(), if_ctime },
+            )
+        };
         let changed =
             if set.size.is_some() { self.stateless(&file, WRITE, change).await } else { change(None).await };
         if if_ctime.is_some() && changed == Err(FsError::Busy) {

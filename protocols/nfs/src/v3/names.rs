@@ -108,6 +108,9 @@ impl Procedure<'_> {
             Err(FsError::IsSymlink | FsError::WrongKind) => return Err(Status::Exist),
             reply => reply.or_status()?,
         };
+        if matches!(args.how, v3::CreateHow::Exclusive(_)) {
+            self.shared.first_modes.note_created(reply.attr.file, dir.file);
+        }
         self.close(&dir.sibling(reply.attr.file), reply.open).await;
         Ok(self.created(&dir, &reply.attr).await)
     }
