@@ -158,7 +158,9 @@ fn change(
         }
         Some((Who::User(uid), _)) => (object.uid, acl.foreign_owner) = (uid, None),
         // The former owner must not keep the right to change the ACL.
-        Some((_, sid)) if sid == administrators() && privileges::is_member(cred) => {
+        Some((who, sid))
+            if (matches!(who, Who::Group(_)) || sid == administrators()) && privileges::is_member(cred) =>
+        {
             (object.uid, acl.foreign_owner) = (0, Some(sid));
         }
         Some((_, sid)) => acl.foreign_owner = Some(sid),
@@ -259,10 +261,25 @@ async fn store(call: &Call<'_>, open: &Open, new: &Descriptor, parts: u32) -> Sm
     }
     let mut now = attr.clone();
     if set != SetAttr::default() {
-        let changed =
-            call.vfs.setattr(&ctx, SetAttrOf { file: open.file, open: None, set, if_ctime: None }).await;
+        let is_own_group = set.gid.is_none_or(|gid| ctx.cred.in_group(gid));
+        let request = SetAttrOf { file: open.file, open: None, set, if_ctime: None };
+        let mut changed = call.vfs.setattr(&ctx, request.clone()).await;
+        // The handle's rights decide (MS-FSA 2.1.5.17), except for a program that runs with its owner's or group's.
+        let is_setid = attr.kind == FileKind::File && attr.mode.0 & (access::SETUID | access::SETGID) != 0;
+        if matches!(changed, Err(FsError::NotPermitted))
+            && is_own_group
+            && !is_setid
+            && object.unmasked_acl().is_some()
+        {
+            let request = SetAttrOf { if_ctime: Some(attr.ctime), ..request };
+            changed = call.vfs.setattr(&privileges::superuser(&ctx), request).await;
+        }
         now = changed
-            .map_err(|error| if error == FsError::Invalid { Status::INVALID_ACL } else { status(error) })?
+            .map_err(|error| match error {
+                FsError::Invalid => Status::INVALID_ACL,
+                FsError::Busy => Status::RETRY,
+                error => status(error),
+            })?
             .attr;
     }
     // The core takes a user's label only from the superuser.
