@@ -197,11 +197,12 @@ pub(crate) async fn resolve_create<'a>(
 /// Whether a request is to create, delete or rename a name, which must not happen to a link's target.
 fn concerns_name(request: &Create) -> bool {
     let wanted = access::expand_generic(request.desired_access);
-    let uses_target = wanted & (access::ANY_READ | access::ANY_WRITE) != 0
-        && request.options & option::OPEN_REPARSE_POINT == 0;
+    let means_link = request.options & option::OPEN_REPARSE_POINT != 0;
+    let uses_target = wanted & (access::ANY_READ | access::ANY_WRITE) != 0 && !means_link;
     request.disposition == Disposition::Create
         || request.options & option::DELETE_ON_CLOSE != 0
         || (wanted & access::DELETE != 0 && !uses_target)
+        || (wanted & access::MAXIMUM_ALLOWED != 0 && means_link)
 }
 
 /// Whether the path of a request, without its stream, leads to `entry` by any spelling or link.
