@@ -1,7 +1,7 @@
 //! What Windows decides beside the ACL: an administrator's rights, the bypass of traverse checks, and auditing.
 
 use crate::decision::{Matches, Object, rights};
-use types::{Ace, Acl, Cred, FileKind, SystemAce, right};
+use types::{Ace, Acl, Cred, FileKind, SystemAce, Who, right};
 
 /// The rights of an administrator without backup intent: the caller's own, and those to the ACL and the owner.
 #[must_use]
@@ -21,11 +21,17 @@ pub fn may_bypass_traverse(cred: &Cred, dir: &Object<'_>) -> bool {
 /// the superuser, as whom a backup runs.
 #[must_use]
 pub fn is_audited(cred: &Cred, object: &Object<'_>, used: u32) -> bool {
+    // An inherited entry keeps CREATOR OWNER or CREATOR GROUP.
+    let callers = |who: &Who| match who {
+        Who::Sid(sid) if sid.is(3, &[0]) => Matches::Owner,
+        Who::Sid(sid) if sid.is(3, &[1]) => Matches::OwningGroup,
+        who => Matches::of(who, false),
+    };
     let selects = |ace: &SystemAce| {
         !ace.is_label
             && ace.flags & (SystemAce::SUCCESS | Ace::INHERIT_ONLY) == SystemAce::SUCCESS
             && ace.mask & used != 0
-            && (cred.uid == 0 || Matches::of(&ace.who, false).includes(cred, object))
+            && (cred.uid == 0 || callers(&ace.who).includes(cred, object))
     };
     object.acl.and_then(Acl::sacl).is_some_and(|sacl| sacl.entries.iter().any(selects))
 }

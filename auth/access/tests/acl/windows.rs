@@ -4,7 +4,7 @@ use super::properties::{callers, inode, list};
 use super::{Inode, OWNER, model};
 use access::{Object, PosixKind, entries, posix_acl, rights, set_entries, windows_entries};
 use proptest::prelude::*;
-use types::{Ace, Acl, FileKind, Flags, Mode, Sacl, SystemAce, right};
+use types::{Ace, Acl, FileKind, Flags, Mode, Sacl, Sid, SystemAce, Who, right};
 
 fn with_entries(kind: FileKind, list: Vec<Ace>) -> Inode {
     let inode = Inode::plain(kind, 0o700);
@@ -42,7 +42,53 @@ fn a_mode_and_its_descriptor_grant_the_same() {
     }
 }
 
+#[test]
+fn an_audit_entry_for_the_creator_selects_the_owner() {
+    let (flags, who) =
+        (SystemAce::SUCCESS | Ace::FILE_INHERIT | Ace::INHERIT_ONLY, Who::Sid(Sid::new(3, &[0])));
+    let entries = vec![SystemAce { is_label: false, flags, mask: right::READ_DATA, who }];
+    let parent = access::with_sacl(None, Some(Sacl { control: 0, entries })).unwrap();
+    let file = Inode::plain(FileKind::File, 0o644);
+    let file = file.with(access::inherit_permissions(&parent, &file.object(), file.mode));
+    for cred in callers() {
+        assert_eq!(access::is_audited(&cred, &file.object(), right::READ_DATA), cred.uid == OWNER);
+    }
+}
+
 proptest! {
+    #[test]
+    fn the_views_hold_after_inheritance_and_chmod(inode in inode(), list in list(), mode in 0..0o1000u16) {
+        let (parent, new) = (Acl { entries: list, ..Acl::default() }, Inode::plain(inode.kind, mode));
+        let inherited = new.with(access::inherit_permissions(&parent, &new.object(), Mode(mode)));
+        for inode in [chmod(&inode, mode), inherited] {
+            let (object, list) = (inode.object(), entries(&inode.object()));
+            let view = posix_acl(&object, PosixKind::Access).unwrap_or(access::PosixAcl::of_mode(inode.mode));
+            prop_assert!(object.acl.is_none_or(Acl::is_valid));
+            for cred in callers() {
+                for (bit, wanted) in [(4, right::READ_DATA), (2, right::WRITE_DATA)] {
+                    let is_granted = rights(&cred, &object) & wanted != 0;
+                    prop_assert_eq!(model::ordered(&cred, &list, wanted), is_granted);
+                    prop_assert!(!is_granted || model::posix(&cred, &view, bit));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn audit_entries_are_inherited_like_access_entries(list in list(), is_file in any::<bool>(), control in 0..2u8) {
+        let audit = |ace: &Ace| {
+            SystemAce { is_label: ace.allow, flags: ace.flags | SystemAce::SUCCESS, mask: ace.mask, who: ace.who.clone() }
+        };
+        let sacl = Sacl { control, entries: list.iter().map(audit).collect() };
+        let parent = Acl { entries: list, control, ..Acl::default() };
+        let new = Inode::plain(if is_file { FileKind::File } else { FileKind::Directory }, 0o700);
+        let plain = new.with(access::inherit_acl(&parent, &new.object(), Mode(0o777)));
+        let expected: Vec<SystemAce> = plain.acl.iter().flat_map(|acl| &acl.entries).map(audit).collect();
+        let parent = access::with_sacl(Some(&parent), Some(sacl)).unwrap();
+        let audited = new.with(access::inherit_permissions(&parent, &new.object(), new.mode));
+        prop_assert_eq!(audited.acl.and_then(|acl| acl.sacl()).unwrap_or_default().entries, expected);
+    }
+
     #[test]
     fn the_windows_view_grants_no_more_and_is_exact_for_all_but_the_owner(inode in inode()) {
         let list = windows_entries(&inode.object());
