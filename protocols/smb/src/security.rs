@@ -266,11 +266,9 @@ async fn store(call: &Call<'_>, open: &Open, new: &Descriptor, parts: u32) -> Sm
         let mut changed = call.vfs.setattr(&ctx, request.clone()).await;
         // The handle's rights decide (MS-FSA 2.1.5.17), except for a program that runs with its owner's or group's.
         let is_setid = attr.kind == FileKind::File && attr.mode.0 & (access::SETUID | access::SETGID) != 0;
-        if matches!(changed, Err(FsError::NotPermitted))
-            && is_own_group
-            && !is_setid
-            && object.unmasked_acl().is_some()
-        {
+        // A privilege ends with the membership.
+        let is_by_acl = object.unmasked_acl().is_some() && !is_administrator(&open.ctx.cred);
+        if matches!(changed, Err(FsError::NotPermitted)) && is_own_group && !is_setid && is_by_acl {
             let request = SetAttrOf { if_ctime: Some(attr.ctime), ..request };
             changed = call.vfs.setattr(&privileges::superuser(&ctx), request).await;
         }
