@@ -6,8 +6,10 @@ import struct
 
 import descriptors as sd
 import harness
+import nfs_gss
 from descriptors import ALLOW, BACKUP, DIRECTORY, EVERYONE, FULL, MODIFY, READ
 from harness import PASSWORD, wait_for
+from nfs_gss import xdr
 from smbprotocol.exceptions import AccessDenied, CannotDelete, PrivilegeNotHeld
 
 ANN, BOB = "S-1-22-1-2000", "S-1-22-1-2001"
@@ -21,7 +23,8 @@ class Rights(harness.Case):
         for uid, name in enumerate(["ann", "bob", "boss"], 2000):
             self.node.plexus("user", "create", name, "--uid", uid, "--gid", uid, "--password-stdin")
         self.ann, self.bob, self.boss = map(self.client, ["ann", "bob", "boss"])
-        for name in ["edits", "inheritance", "team", "pruning", "privileges", "audit", "traverse"]:
+        names = ["edits", "inheritance", "exclusive", "team", "pruning", "privileges", "audit", "handles", "links", "traverse"]
+        for name in names:
             with self.subTest(name):
                 (self.top / name).mkdir(0o755)
                 os.chown(self.top / name, 2000, 2000)
@@ -29,6 +32,12 @@ class Rights(harness.Case):
 
     def client(self, user, share="default"):
         return sd.Client(self, self.node.ports["smb."], user, PASSWORD, share)
+
+    def nfs(self, uid, *groups):
+        client = nfs_gss.Client(self.node.ports["nfs."])
+        self.addCleanup(client.close)
+        client.sys = xdr(0, "test", uid, uid, len(groups), *groups)
+        return client
 
     def check_edits(self):
         ann = self.ann
@@ -50,6 +59,44 @@ class Rights(harness.Case):
         self.assertRaises(AccessDenied, self.bob.read, "inheritance/private")
         (self.top / "inheritance/private").chmod(0o644)
         self.assertEqual({entry[0] for entry in self.ann.descriptor("inheritance/private").dacl}, {ALLOW})
+
+    def check_exclusive(self):
+        self.ann.secure("exclusive", dacl=[(ALLOW, 3, FULL, ANN), (ALLOW, 3, MODIFY, BOB)])
+        nfs = self.nfs(2000)
+        for name, modes in [("shared", [0o644]), ("private", [0o600]), ("changed", [0o600, 0o644])]:
+            nfs.version_3(8, nfs.handle_of("default/exclusive"), name, 2, 1, 2)
+            self.assertRaises(AccessDenied, self.bob.touch, f"exclusive/{name}", READ)
+            for mode in modes:
+                nfs.version_3(2, nfs.handle_of(f"default/exclusive/{name}"), 1, mode, 0, 0, 0, 1, 1, 0)
+        client = nfs.compound(xdr(35, 0, 0, "client", 0, "tcp", "127.0.0.1.0.0", 0)).take(16)
+        nfs.compound(xdr(36, client))
+        nfs.at("default/exclusive", xdr(18, 0, 2, 0, client[:8], "owner", 1, 2, 1, 2, 0, "version-4"))
+        nfs.at("default/exclusive/version-4", xdr(34, bytearray(16), 2, 0, 2, bytes(xdr(0o644))))
+        for name in ["shared", "version-4"]:
+            self.assertEqual([entry[2] for entry in self.ann.descriptor(f"exclusive/{name}").dacl], [FULL, MODIFY])
+        self.assertRaises(AccessDenied, self.bob.touch, "exclusive/private", READ)
+        self.assertRaises(AccessDenied, self.bob.touch, "exclusive/changed", sd.WRITE)
+
+    def check_handles(self):
+        path = "handles/file"
+        self.ann.create(path, descriptor=sd.Descriptor(dacl=[(ALLOW, 0, FULL, BOB)]))
+        with self.bob.open(path, sd.WRITE_DAC) as file:
+            for dacl in [[], [(ALLOW, 0, sd.WRITE_OWNER, BOB)]]:
+                file.set(sd.SECURITY_INFO, sd.Descriptor(dacl=dacl).pack(), parts=sd.DACL_PART)
+        self.boss.secure(path, sd.OWNER_PART, owner="S-1-22-2-5000")
+        self.assertRaises(AccessDenied, self.ann.touch, path, sd.WRITE_DAC)
+        self.assertRaises(AccessDenied, self.bob.secure, path, 2, group="S-1-22-2-5000")
+        self.bob.secure(path, sd.OWNER_PART, owner=BOB)
+        self.assertEqual((self.top / path).stat().st_uid, 2001)
+
+    def check_links(self):
+        self.ann.create("links/target")
+        (self.top / "links/link").symlink_to("target")
+        self.node.plexus("share", "set", "links", "--filesystem", "default", "--path", "/links", "--follow-links")
+        maximum_allowed, open_reparse_point, disposition = 0x200_0000, 0x20_0000, 13
+        with self.client("ann", "links").open("link", maximum_allowed, options=open_reparse_point) as file:
+            file.set(sd.FILE_INFO, b"\1", disposition)
+        self.assertEqual(os.listdir(self.top / "links"), ["target"])
 
     def check_team(self):
         self.ann.create("team/file")
@@ -137,14 +184,19 @@ class Rights(harness.Case):
         self.assertRaises(AccessDenied, bob.read, "posix/file")
         self.assertRaises(AccessDenied, bob.touch, "windows", READ)
         self.assertRaises(AccessDenied, bob.create, "windows/new")
+        with self.assertRaises(nfs_gss.Failed) as refusal:
+            self.nfs(2001, *[0xFFFF_FFFF] * 3).handle_of("default/traverse/windows/file")
+        self.assertEqual(refusal.exception.args, ("nfs", nfs_gss.ACCESS))
 
-        def rename(to):
+        def rename(to, info_class=sd.RENAME):
             name = to.encode("utf-16-le")
             with bob.open("drop/new", sd.DELETE) as file:
-                file.set(sd.FILE_INFO, struct.pack("<16xI", len(name)) + name, sd.RENAME)
+                file.set(sd.FILE_INFO, struct.pack("<16xI", len(name)) + name, info_class)
 
         bob.create("drop/new")
         self.assertRaises(AccessDenied, rename, r"windows\moved")
+        rename(r"drop\link", sd.LINK)
+        (self.top / "traverse/drop/link").unlink()
         rename(r"drop\moved")
         self.assertEqual((self.top / "traverse/drop/moved").stat().st_uid, 2001)
         bob.touch("drop/moved", sd.DELETE, options=sd.DELETE_ON_CLOSE)
