@@ -18,7 +18,7 @@ ANN, BOB = "S-1-22-1-2000", "S-1-22-1-2001"
 class Rights(harness.Case):
     def test_windows_rights(self):
         """The checks share a daemon, and each has its own directory, which belongs to ann."""
-        self.node = self.daemon()
+        self.node = self.daemon('nfs.version3 = "on"\nnfs.rpcbind = "none"')
         self.top = self.fuse(self.node)
         for uid, name in enumerate(["ann", "bob", "boss"], 2000):
             self.node.plexus("user", "create", name, "--uid", uid, "--gid", uid, "--password-stdin")
