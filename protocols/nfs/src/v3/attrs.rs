@@ -23,7 +23,7 @@ pub(super) fn fattr(via: &FileRef, attr: &types::Attr) -> Fattr {
         gid: attr.gid,
         size: attr.size,
         used: attr.used,
-        rdev: SpecData { major: attr.device.major, minor: attr.device.minor },
+        rdev: SpecData { major: attr.rdev().major, minor: attr.rdev().minor },
         // Each export is a file system of its own, as in NFSv4.
         fsid: (u64::from(via.root.dir.fs.0) + 1) << 32 | u64::from(via.export.id),
         fileid: via.fileid(attr.file),
@@ -77,8 +77,13 @@ impl Procedure<'_> {
         let file = self.enter(&args.object).await?.writable()?;
         let (ctx, set) = (context(&file), settable(&args.attrs)?);
         let if_ctime = args.guard.as_ref().map(time).transpose()?;
-        let change =
-            |open| self.vfs().setattr(&ctx, SetAttrOf { file: file.file, open, set: set.clone(), if_ctime });
+        let change = |open| {
+            self.shared.first_modes.setattr(
+                self.vfs(),
+                &ctx,
+                SetAttrOf { file: file.file, open, set: set.clone(), if_ctime },
+            )
+        };
         let changed =
             if set.size.is_some() { self.stateless(&file, WRITE, change).await } else { change(None).await };
         if if_ctime.is_some() && changed == Err(FsError::Busy) {
