@@ -200,9 +200,20 @@ impl Kdc {
         }
         let reply = Record::tagged(&reply, AS_REPLY).ok_or_else(malformed)?;
         let key = key.or_else(|| password_key(reply.encoded(2)?, password, &salt)).ok_or_else(malformed)?;
-        // For an account without pre-authentication, this is where a wrong password shows.
-        let ticket = self.ticket(reply, &key, USAGE_AS_REPLY, nonce);
-        ticket.ok_or_else(|| Error::Credentials("wrong name or password".to_owned()))
+        self.granting_ticket(reply, &key, nonce)
+    }
+
+    /// Nothing protects the service's name in the request, so the reply's must be checked (RFC 4120, 3.1.5). Another
+    /// service would know the session key, and could then pose as the KDC and as every server.
+    fn granting_ticket(&self, reply: Record<'_>, key: &Key, nonce: u32) -> Result<Ticket, Error> {
+        match self.ticket(reply, key, USAGE_AS_REPLY, nonce) {
+            Some(ticket) if ticket.is_for(&["krbtgt", self.realm.as_str()]) => Ok(ticket),
+            Some(_) => Err(Error::Unreachable(
+                "the KDC's ticket is not for the service that was requested".to_owned(),
+            )),
+            // For an account without pre-authentication, this is where a wrong password shows.
+            None => Err(Error::Credentials("wrong name or password".to_owned())),
+        }
     }
 
     /// The password's key and an encrypted timestamp, as the KDC's first reply demands them.
@@ -228,6 +239,7 @@ impl Kdc {
             client: reply.encoded(4)?.to_vec(),
             encoded: reply.encoded(5)?.to_vec(),
             key: key_of(part.record(0)?)?,
+            service_realm: part.text(9)?.to_owned(),
             service: parts_of(part.record(10)?)?,
         })
     }
@@ -246,6 +258,7 @@ pub(crate) struct Ticket {
     kdc: Kdc,
     /// The client's name as the KDC has encoded it.
     client: Vec<u8>,
+    service_realm: String,
     service: Vec<String>,
     encoded: Vec<u8>,
     key: Key,
@@ -260,6 +273,11 @@ pub(crate) struct Initiator {
 }
 
 impl Ticket {
+    fn is_for(&self, name: &[&str]) -> bool {
+        let wanted: Vec<String> = name.iter().map(|part| part.to_lowercase()).collect();
+        self.service == wanted && self.service_realm.eq_ignore_ascii_case(&self.kdc.realm)
+    }
+
     /// An AP-REQ, whose authenticator has the fields `more` besides the client and the time.
     fn request(
         &self,
@@ -308,8 +326,7 @@ impl Ticket {
         let reply = Record::tagged(&reply, TGS_REPLY).ok_or_else(malformed)?;
         let ticket = self.kdc.ticket(reply, &self.key, USAGE_TGS_REPLY, nonce).ok_or_else(malformed)?;
         // A ticket for another name is a referral, whose session key the other realm knows.
-        let wanted: Vec<String> = name.iter().map(|part| part.to_lowercase()).collect();
-        Ok((ticket.service == wanted).then_some(ticket))
+        Ok(ticket.is_for(name).then_some(ticket))
     }
 
     /// Whether a KDC that has the computer's key has issued this ticket, with this session key, to `user`.
@@ -321,9 +338,11 @@ impl Ticket {
             let part = Record::tagged(&part, TICKET_PART)?;
             let session_key = part.record(1)?.bytes(1)?;
             aws_lc_rs::constant_time::verify_slices_are_equal(session_key, self.key.bytes()).ok()?;
+            // An enterprise name is an account's principal name, which may read like another's account name.
+            let client = part.record(3).filter(|name| name.number(0) != Some(NAME_ENTERPRISE))?;
             Some(
                 part.text(2)?.eq_ignore_ascii_case(&computer.realm)
-                    && parts_of(part.record(3)?)? == [user.to_lowercase()],
+                    && parts_of(client)? == [user.to_lowercase()],
             )
         };
         computer.passwords.iter().any(|it| check(&it.password) == Some(true))
@@ -375,6 +394,29 @@ mod tests {
     use identity::MachinePassword;
 
     #[test]
+    fn a_logon_accepts_only_a_ticket_for_the_realms_own_kdc() {
+        let (kdc, key) =
+            (Kdc::new(IpAddr::from([127u8, 0, 0, 1]), "corp.test"), Key::new(18, &[2; 32]).unwrap());
+        let accepts = |nonce: u32, realm: &str, service: &[&str]| {
+            let part = record(&[
+                (0, typed(18, &[1; 32])),
+                (2, integer(nonce)),
+                (9, string(realm)),
+                (10, principal(NAME_SERVICE, service)),
+            ]);
+            let part = encrypted(&key, USAGE_AS_REPLY, &element(AS_REPLY_PART, &part)).unwrap();
+            let fields = [(4, principal(NAME_PRINCIPAL, &["ann"])), (5, element(TICKET, &[])), (6, part)];
+            let reply = element(AS_REPLY, &record(&fields));
+            kdc.granting_ticket(Record::tagged(&reply, AS_REPLY).unwrap(), &key, 7).is_ok()
+        };
+        assert!(accepts(7, "CORP.TEST", &["krbtgt", "CORP.TEST"]));
+        assert!(!accepts(8, "CORP.TEST", &["krbtgt", "CORP.TEST"]));
+        assert!(!accepts(7, "CORP.TEST", &["host", "laptop.corp.test"]));
+        assert!(!accepts(7, "CORP.TEST", &["krbtgt", "OTHER.TEST"]));
+        assert!(!accepts(7, "OTHER.TEST", &["krbtgt", "CORP.TEST"]));
+    }
+
+    #[test]
     fn only_a_ticket_under_the_computers_key_proves_a_password() {
         let computer = MachineAccount {
             realm: "CORP.TEST".into(),
@@ -383,23 +425,23 @@ mod tests {
             salt: "salt".into(),
             passwords: vec![MachinePassword { kvno: 1, password: "secret".into() }],
         };
-        let proves = |password: &str, session_key: u8, realm: &str, user: &str| {
-            let fields = [
-                (1, typed(18, &[session_key; 32])),
-                (2, string(realm)),
-                (3, principal(NAME_PRINCIPAL, &[user])),
-            ];
+        let proves_as = |kind: u32, password: &str, session_key: u8, realm: &str, user: &str| {
+            let fields =
+                [(1, typed(18, &[session_key; 32])), (2, string(realm)), (3, principal(kind, &[user]))];
             let key = Key::from_password(18, password, "salt").unwrap();
             let sealed = encrypted(&key, USAGE_TICKET, &element(TICKET_PART, &record(&fields))).unwrap();
             let ticket = Ticket {
                 kdc: Kdc::new(IpAddr::from([127u8, 0, 0, 1]), "corp.test"),
                 client: Vec::new(),
+                service_realm: String::new(),
                 service: Vec::new(),
                 encoded: element(TICKET, &record(&[(3, sealed)])),
                 key: Key::new(18, &[1; 32]).unwrap(),
             };
             ticket.proves("ann", &computer)
         };
+        assert!(!proves_as(NAME_ENTERPRISE, "secret", 1, "CORP.TEST", "ann"));
+        let proves = |password, key, realm, user| proves_as(NAME_PRINCIPAL, password, key, realm, user);
         assert!(proves("secret", 1, "CORP.TEST", "Ann"));
         assert!(!proves("other", 1, "CORP.TEST", "ann"));
         assert!(!proves("secret", 2, "CORP.TEST", "ann"));
