@@ -209,6 +209,8 @@ class Layouts(Case):
         self.assertIn("invalid peer certificate", trusting("ca.pem", status=1))
         serve(*request, "-x509", "-addext", "subjectAltName=DNS:other.example.test")
         self.assertIn("not valid for name", trusting("cert.pem", status=1))
+        serve(*request[:-1], "/CN=localhost", "-x509")
+        trusting("cert.pem")
 
         # OpenSSL before 3.2 makes these of version 1.
         run("openssl", *request, "-out", "request.pem")

@@ -68,6 +68,8 @@ class Providers(StoreCase):
         self.add("issuer", issued[0], *own[1:])
         self.add("nameless", *serve("nameless"))
         self.assertIn("certificate is not trusted", self.add("x", own[0], *issued[1:], status=1))
+        below = serve("below", *here, "-addext", "basicConstraints=CA:FALSE", "-CA", "issued.pem", "-CAkey", "issued.key")
+        self.assertIn("certificate is not trusted", self.add("x", below[0], *issued[1:], status=1))
         elsewhere = serve("elsewhere", "-addext", "subjectAltName=DNS:other.test")
         self.assertIn("not valid for name", self.add("x", *elsewhere, status=1))
         self.assertIn("Connection refused", self.add("x", f"http://127.0.0.1:{free_port()}", status=1))

@@ -8,7 +8,6 @@ mod clearance;
 mod error;
 mod settings;
 mod store;
-mod trust;
 
 pub use clearance::Clearance;
 pub use error::StoreError;

@@ -41,6 +41,7 @@ pub const PLACES: &[Place] = &[
     pure("namespace", 1, &["locking", "access", "map"]),
     place("env", 1, &[]),
     place("crypto", 1, &[]),
+    place("trust", 1, &[]),
     place("rdma", 1, &[]),
     place("keys", 2, &[]),
     place("telemetry", 1, &[]),
