@@ -60,6 +60,12 @@ class Case(harness.Case):
     def share(self, daemon, group="staff@corp.test"):
         daemon.plexus("share", "set", "team", "--filesystem", "default", "--groups", group)
 
+    def slapd(self, **options):
+        server = domain.Slapd(self.scratch, **options)
+        self.addCleanup(server.stop)
+        server.start()
+        return server
+
     def bucket_of(self, daemon, user):
         s3 = daemon.s3(daemon.request("POST", "/v1/s3/keys", {"name": "account", "user": user}).json())
         s3.create_bucket(Bucket="bucket")
@@ -283,12 +289,6 @@ class Cluster(Domain):
 
 
 class Ldap(Case):
-    def slapd(self, **options):
-        server = domain.Slapd(self.scratch, **options)
-        self.addCleanup(server.stop)
-        server.start()
-        return server
-
     def test_both_schemas_page_and_give_out_no_root(self):
         daemon = self.daemon()
         for nested, host in [(True, "ldap.example.test"), (False, "ldap2.example.test")]:

@@ -2,15 +2,17 @@
 
 import os
 import re
+import signal
 import socket
 import tempfile
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import domain
 from domain import PASSWORD, run
 from harness import long_run, wait_for
-from test_directory import Case, Domain, explain, gids
+from test_directory import QUICK, Case, Domain, explain, gids
 
 ADMINISTRATOR = f"CORP/Administrator%{PASSWORD}"
 RESET_PASSWORD = "00299570-246d-11d0-a768-00aa006e0529"
@@ -162,12 +164,6 @@ def container_entry(name, more="objectClass: organizationalRole"):
 
 
 class Layouts(Case):
-    def slapd(self, **options):
-        server = domain.Slapd(self.scratch, **options)
-        self.addCleanup(server.stop)
-        server.start()
-        return server
-
     def test_freeipas_copies_and_paged_searches_at_once(self):
         daemon, server, names = self.daemon(), self.slapd(nested=False), [f"u{n}" for n in range(8)]
         ldif = ""
@@ -181,6 +177,15 @@ class Layouts(Case):
         with ThreadPoolExecutor(len(names)) as pool:
             self.assertEqual({len(it) for it in pool.map(lambda name: gids(daemon, name), names)}, {251})
         self.assertIn("cn=accounts", daemon.get("/v1/identity?numeric=true&name=u0")["dn"])
+
+    def test_a_silent_address_of_a_server_is_passed_over(self):
+        daemon, server = self.daemon(), self.slapd()
+        # A listener with a full backlog drops further connections without a reply.
+        self.enterContext(socket.create_server(("127.0.0.2", 636), backlog=0))
+        self.enterContext(socket.create_connection(("127.0.0.2", 636)))
+        domain.replace_file("/etc/hosts", f"127.0.0.2 {server.host}\n" + Path("/etc/hosts").read_text())
+        self.addCleanup(run, "umount", "/etc/hosts")
+        self.assertNotIn("WARNING", server.join(daemon))
 
     def test_certificates_in_many_forms(self):
         daemon, server = self.daemon(), self.slapd()
@@ -240,3 +245,47 @@ class Layouts(Case):
         for password, status in [(PASSWORD, 0), ("wrong", 1)]:
             daemon.plexus("directory", "test", "--user", "nora", "--password-stdin", stdin=password, status=status)
         self.assertRaises(BlockingIOError, outside.accept)
+
+
+@long_run("directory")
+class Failures(Case):
+    def two_servers(self):
+        first, second = self.slapd(), self.slapd(host="ldap2.example.test")
+        first.ca.write_text(first.ca.read_text() + second.ca.read_text())
+        return self.daemon(), first, second
+
+    def test_a_node_returns_to_the_preferred_server(self):
+        daemon, first, second = self.two_servers()
+        first.stop()
+        first.join(daemon, "--server", second.host, *QUICK)
+        self.assertIn(second.host, report(daemon)["server"])
+        first.start()
+        wait_for("the return", lambda: first.host in report(daemon)["server"])
+        self.assertEqual(gids(daemon, "ann"), {6000, 6001, 6002})
+
+    def test_a_silent_referred_server_delays_a_known_user_once(self):
+        daemon, first, second = self.two_servers()
+        second.modify(container_entry("near"))
+        referral = f"objectClass: referral\nobjectClass: extensibleObject\nref: ldap://{second.host}/cn=near,{first.base}"
+        first.modify(container_entry("near", referral))
+        first.join(daemon, "--follow-referrals", *QUICK)
+        known, delays, end = gids(daemon, "ann"), 0, time.monotonic() + 15
+        second.process.send_signal(signal.SIGSTOP)
+        while (start := time.monotonic()) < end:
+            self.assertEqual(gids(daemon, "ann"), known)
+            delays += time.monotonic() - start >= 5
+            time.sleep(0.2)
+        self.assertEqual(delays, 1)
+
+    def test_known_users_survive_the_restart_of_a_cluster(self):
+        daemon, server = self.daemon(), self.slapd()
+        daemon.plexus("cluster", "create")
+        wait_for("the cluster", lambda: daemon.request("GET", "/v1/status").status == 200)
+        server.join(daemon)
+        known, cache = gids(daemon, "ann"), daemon.data / "directory-cache"
+        wait_for("the cache file", lambda: cache.exists() and "uid=ann" in cache.read_text())
+        server.stop()
+        daemon.kill()
+        daemon.start()
+        wait_for("the cluster", lambda: daemon.request("GET", "/v1/status").status == 200)
+        self.assertEqual(gids(daemon, "ann"), known)

@@ -298,6 +298,12 @@ impl Servers {
         self.first(account, failed, |link| self.open(link, account)).await
     }
 
+    /// As [`Self::connect`], but in the order of preference, whichever server has answered recently.
+    pub(crate) async fn connect_preferred(&self, account: &Account) -> Result<Connection, Error> {
+        self.learned.lock().recent = None;
+        self.connect(account, None).await
+    }
+
     /// A bound connection to a controller that accepts changes. If a configured one is read-only and no other can be
     /// used, it is found in DNS.
     pub(crate) async fn connect_writable(&self, account: &Account) -> Result<Connection, Error> {

@@ -22,8 +22,11 @@ use identity::{
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use time::macros::format_description;
+
+/// The connection is replaced after this many lifetimes of a cached answer: hourly by default.
+const RENEWAL_LIFETIMES: u32 = 60;
 
 /// The state of the connection to the directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -60,6 +63,7 @@ struct Shared {
     netlogon: Netlogon,
     /// The connection in use, and how many there were before it.
     connection: tokio::sync::Mutex<(Option<Connection>, u64)>,
+    renewed: Mutex<Instant>,
     health: Mutex<Health>,
     users: Cache<DirectoryUser>,
     groups: Cache<DirectoryGroup>,
@@ -107,6 +111,21 @@ impl Shared {
         self.health.lock().server = Some(connection.url.clone());
         *current = (Some(connection.clone()), current.1 + 1);
         Ok((connection, current.1))
+    }
+
+    /// Replaces an old connection, while lookups go on. That returns to the preferred server after a fail-over, and
+    /// frees the ids of finished searches, which ldap3 keeps as long as the connection.
+    async fn renew(&self) -> Result<(), Error> {
+        if self.renewed.lock().elapsed() < self.fresh_for * RENEWAL_LIFETIMES {
+            return Ok(());
+        }
+        *self.renewed.lock() = Instant::now();
+        let connection = self.servers.connect_preferred(&self.membership().account).await?;
+        self.check(connection.clone()).await?;
+        let mut current = self.connection.lock().await;
+        self.health.lock().server = Some(connection.url.clone());
+        *current = (Some(connection), current.1 + 1);
+        Ok(())
     }
 
     /// Runs a request, and once more on a new connection if the server fails.
@@ -162,6 +181,7 @@ impl Service {
             active_directory,
             netlogon: Netlogon::new(random),
             connection: tokio::sync::Mutex::default(),
+            renewed: Mutex::new(Instant::now()),
             health: Mutex::default(),
             users: Cache::new(),
             groups: Cache::new(),
@@ -202,10 +222,16 @@ impl Service {
     #[env::boxed]
     pub async fn probe(&self) -> Result<(), Error> {
         let checked = self.0.ask(true, |connection| self.0.check(connection)).await;
-        let mut health = self.0.health.lock();
-        health.outage = checked.as_ref().err().map(Error::to_string);
-        health.clock_skew_seconds = checked?;
-        self.0.lanes.set_slow(false);
+        self.0.health.lock().outage = checked.as_ref().err().map(Error::to_string);
+        let skew = checked?;
+        self.0.health.lock().clock_skew_seconds = skew;
+        self.0.lanes.recover_if_idle();
+        if let Err(error) = Box::pin(self.0.renew()).await {
+            tracing::warn!(
+                "the connection to {} cannot be renewed, and stays in use: {error}",
+                self.0.domain.name
+            );
+        }
         Ok(())
     }
 

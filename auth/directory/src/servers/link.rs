@@ -1,15 +1,17 @@
 //! Connects to one server and binds: with a password inside TLS, or with a Kerberos ticket that seals the connection.
 
-use super::{CONNECT_TIMEOUT, LDAP_PORT, Server, Servers, is_dns_name};
+use super::{CONNECT_TIMEOUT, HEAD_START, LDAP_PORT, SERVERS_MAX, Server, Servers, is_dns_name};
 use crate::connection::Connection;
 use crate::kdc::{FOREIGN_USER, Kdc, Ticket};
 use crate::ping::{Controller, ping};
 use crate::transport::{self, Stream};
 use crate::{Account, Error, Machine, Secret, sasl};
+use env::SpawnIn;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -47,8 +49,28 @@ async fn step<T>(
     done.map_err(|error| error.within(&format!("{}: cannot {what}", server.url())))
 }
 
+/// A controller registers the addresses of all its interfaces, and some of them may lead nowhere.
+async fn race(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut attempts: JoinSet<io::Result<TcpStream>> = JoinSet::new();
+    for (address, index) in addresses.iter().copied().take(SERVERS_MAX).zip(0u32..) {
+        attempts.spawn_boxed(async move {
+            // The second address comes before the next server.
+            tokio::time::sleep(HEAD_START / 5 * index).await;
+            TcpStream::connect(address).await
+        });
+    }
+    let mut failure = io::Error::other("the server has no address");
+    while let Some(attempt) = attempts.join_next().await {
+        match attempt.map_err(io::Error::other)? {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
 async fn tcp(addresses: &[SocketAddr]) -> io::Result<(Stream, IpAddr, IpAddr)> {
-    let stream = TcpStream::connect(addresses).await?;
+    let stream = race(addresses).await?;
     stream.set_nodelay(true)?;
     let (address, local_address) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
     Ok((Box::new(stream), address, local_address))

@@ -51,7 +51,14 @@ impl Lanes {
         paused.map_or(Ok(()), |(_, why)| Err(Unavailable(why)))
     }
 
-    pub(super) fn set_slow(&self, is_slow: bool) {
+    /// A probe's success proves nothing while a lookup still hangs, for example on a server that it was referred to.
+    pub(super) fn recover_if_idle(&self) {
+        if self.is_slow.load(Ordering::Relaxed) && self.lanes.iter().all(|lane| lane.try_lock().is_ok()) {
+            self.set_slow(false);
+        }
+    }
+
+    fn set_slow(&self, is_slow: bool) {
         self.is_slow.store(is_slow, Ordering::Relaxed);
     }
 }
