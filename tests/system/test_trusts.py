@@ -2,12 +2,17 @@
 
 import json
 import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
 
+import descriptors
 import domain
 import trusted_domains
 from domain import PASSWORD
 from harness import long_run, wait_for
 from kerberos_case import Case
+from smbprotocol.exceptions import SMBResponseException
 
 OLD_SID = "S-1-5-21-7-8-9-1500"
 
@@ -38,7 +43,7 @@ class Trusts(Case):
         cls.daemon.ports["smb."] = 445
         cls.daemon.start()
         cls.open_root()
-        options = ["--user", "Administrator", "--password-stdin", "--name", "NAS", "--ca-file", cls.corp.ca]
+        options = ["--user", "Administrator", "--password-stdin", "--name", "NAS"]
         options += ["--id-mapping", "rid:100000-199999", "--cache-seconds", 1]
         cls.daemon.plexus("directory", "join", "corp.test", *options, stdin=PASSWORD)
         (cls.scratch / "file").write_text("text")
@@ -114,12 +119,37 @@ class Trusts(Case):
         self.assert_both("OTHER\\tom", "LOGON_FAILURE")
         self.assertIn("keeps its id mapping", self.trust("add", "other.test", "--id-mapping", "sssd", status=1))
         self.assertIn("rid:200000-299999", self.trust("add", "other.test"))
+        self.check_removal_from_a_group_of_the_joined_domain()
         self.check_outages(ticket)
+
+    def check_removal_from_a_group_of_the_joined_domain(self):
+        self.admit("partners@corp.test")
+        client = descriptors.Client(self, 445, "OTHER\\tom", PASSWORD)
+
+        def reads():
+            try:
+                return client.read("file")
+            except SMBResponseException:
+                return None
+
+        self.assertEqual(reads(), b"text")
+        self.corp.tool("group", "removemembers", "partners", "inner")
+        wait_for("the open session to lose access", lambda: reads() is None)
 
     def check_outages(self, ticket):
         self.admit("sales@other.test,Domain Users@corp.test")
         self.assertEqual(self.smbclient(ticket, "ls"), "ok")
-        self.other.stop()
+        self.admit("Domain Users@corp.test,sales@other.test")
+        os.killpg(self.other.process.pid, signal.SIGSTOP)
+        with ThreadPoolExecutor(1) as pool:
+            waiting, start = pool.submit(self.ntlm, "OTHER\\tom"), time.monotonic()
+            while time.monotonic() < start + 4:
+                self.assertEqual(self.ntlm("CORP\\tom"), "ok")
+            seconds = time.monotonic() - start
+            self.other.stop()
+        self.assertLess(seconds, 18, "the joined domain's logons have waited for the silent one")
+        self.assertIn("NO_LOGON_SERVERS", waiting.result())
+        self.admit("sales@other.test,Domain Users@corp.test")
         self.assertIn("unavailable", self.daemon.plexus("explain", "user", "new@other.test", status=1))
         self.assertIn("NO_LOGON_SERVERS", self.ntlm("OTHER\\tom"))
         self.assert_both("CORP\\tom", "^ok$")

@@ -35,9 +35,15 @@ const WORKSTATION_CHANNEL: u16 = 2;
 const OFFERED: u32 = 0x612f_ffff;
 const REQUIRED: u32 = 0x4100_0000;
 
-/// The channel of one node, which is set up at the first logon.
+/// A connection that is set up at its first use.
+#[derive(Default)]
+pub(crate) struct Channel(tokio::sync::Mutex<Option<(IpAddr, Association)>>);
+
+/// The client of one node.
 pub(crate) struct Netlogon {
-    channel: tokio::sync::Mutex<Option<(IpAddr, Association)>>,
+    own_logons: Channel,
+    /// For logons that name another domain, on which the controller may have to wait.
+    foreign_logons: Channel,
     random: Arc<dyn Random>,
 }
 
@@ -53,7 +59,7 @@ async fn in_time<T>(server: &Connection, work: impl Future<Output = io::Result<T
 
 impl Netlogon {
     pub(crate) fn new(random: Arc<dyn Random>) -> Netlogon {
-        Netlogon { channel: tokio::sync::Mutex::default(), random }
+        Netlogon { own_logons: Channel::default(), foreign_logons: Channel::default(), random }
     }
 
     /// Sets up a channel to the domain controller of this LDAP connection.
@@ -67,12 +73,14 @@ impl Netlogon {
         server: &Connection,
         machine: &Machine,
         response: NtlmResponse<'_>,
+        is_foreign: bool,
     ) -> Result<Result<Validation, LogonError>, Error> {
         let Some(request) = logon::request(&server.host, &machine.name, response) else {
             return Ok(Err(LogonError::Refused("the NTLM response is too large".to_owned())));
         };
+        let logons = if is_foreign { &self.foreign_logons } else { &self.own_logons };
         let call = async {
-            let mut kept = self.channel.lock().await;
+            let mut kept = logons.0.lock().await;
             let mut failure = malformed();
             for _ in 0..ATTEMPTS {
                 // It is put back only after a whole exchange, so a cancelled call leaves no half-read reply.

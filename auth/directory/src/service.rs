@@ -17,8 +17,8 @@ use crate::netlogon::Netlogon;
 use crate::servers::Servers;
 use crate::{Error, Membership, Policy, Secret};
 use identity::{
-    Answer, DirectoryGroup, DirectorySource, DirectoryUser, Domain, Key, LogonError, Lookup, MachineAccount,
-    NtlmLogon, NtlmResponse, Token, Unavailable,
+    Answer, DirectoryGroup, DirectorySource, DirectoryUser, Domain, DomainLogon, Key, LogonError, Lookup,
+    MachineAccount, NtlmLogon, NtlmResponse, Token, Unavailable,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -291,13 +291,21 @@ impl Service {
         let (membership, refused) = (self.0.membership(), |why: &str| LogonError::Refused(why.to_owned()));
         let machine =
             membership.machine().ok_or_else(|| refused("an LDAP directory cannot check NTLM logons"))?;
-        let logon = |connection| async move { self.0.netlogon.logon(&connection, machine, response).await };
+        let is_foreign = match response.domain {
+            "" => self.0.domain.unqualify(response.user).is_none(),
+            name => self.0.domain.named(name) != Some(&*self.0.domain),
+        };
+        let logon = |connection| async move {
+            self.0.netlogon.logon(&connection, machine, response, is_foreign).await
+        };
         let validation = self.0.ask(false, logon).await.map_err(unavailable)??;
         if self.is_misattributed(response, validation.token().user) {
             return Err(refused("a trusted domain has answered with a SID of another domain"));
         }
         match self.user_of(validation.token()).await? {
-            Some(user) if user.enabled => Ok((user, validation.session_key)),
+            Some(user) if user.enabled => {
+                Ok((DomainLogon::new(user, validation.token()), validation.session_key))
+            }
             Some(_) => Err(refused("the account is disabled or has expired")),
             None => Err(refused(
                 "the user has no usable uid and gid, or is of a domain that `plexus directory trust` has not added",

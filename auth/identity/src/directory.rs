@@ -216,8 +216,33 @@ pub struct NtlmResponse<'a> {
     pub response: &'a [u8],
 }
 
-/// The user of an [`NtlmResponse`], and the session base key.
-pub type NtlmLogon = (Arc<DirectoryUser>, [u8; 16]);
+/// An NTLM logon that a domain controller has verified, with its [`Token`].
+#[derive(Debug)]
+pub struct DomainLogon {
+    /// The user at the time of the logon.
+    pub user: Arc<DirectoryUser>,
+    name: String,
+    sid: Sid,
+    primary_group: Sid,
+    groups: Vec<Sid>,
+}
+
+impl DomainLogon {
+    /// Keeps a copy of the token.
+    #[must_use]
+    pub fn new(user: Arc<DirectoryUser>, token: Token<'_>) -> DomainLogon {
+        DomainLogon {
+            user,
+            name: token.name.to_owned(),
+            sid: token.user.clone(),
+            primary_group: token.primary_group.clone(),
+            groups: token.groups.to_vec(),
+        }
+    }
+}
+
+/// The logon of an [`NtlmResponse`], and the session base key.
+pub type NtlmLogon = (DomainLogon, [u8; 16]);
 
 /// A joined directory.
 pub trait DirectorySource: fmt::Debug + Send + Sync {
@@ -333,6 +358,16 @@ impl Directory {
         let Some(source) = self.source() else { return Ok(None) };
         let name = source.domain().unqualify(name).unwrap_or(name);
         source.user_from_token(Token { name, user, primary_group, groups }).await
+    }
+
+    /// The user of a logon as it is now. Where the directory does not reveal groups, the token is mapped again.
+    pub async fn user_of_logon(&self, logon: &DomainLogon) -> Lookup<DirectoryUser> {
+        match self.user_by_sid(&logon.sid).await? {
+            Some(user) if user.enabled && user.groups.is_empty() => {
+                self.user_from_pac(&logon.name, &logon.sid, &logon.primary_group, &logon.groups).await
+            }
+            found => Ok(found),
+        }
     }
 
     /// Has a domain controller check an NTLM logon.

@@ -8,8 +8,8 @@ mod local_users;
 mod mapper;
 
 pub use directory::{
-    Answer, Directory, DirectoryGroup, DirectorySource, DirectoryUser, Domain, Key, LogonError, Lookup,
-    MachineAccount, MachinePassword, NtlmLogon, NtlmResponse, Token, Unavailable,
+    Answer, Directory, DirectoryGroup, DirectorySource, DirectoryUser, Domain, DomainLogon, Key, LogonError,
+    Lookup, MachineAccount, MachinePassword, NtlmLogon, NtlmResponse, Token, Unavailable,
 };
 pub use host_users::{host_user, host_user_by_uid};
 pub use local_users::{

@@ -15,7 +15,7 @@ pub(crate) enum Proof {
     /// The hash of a local user's password.
     Password([u8; 16]),
     /// An NTLM response that a domain controller has verified.
-    Domain(Arc<identity::DirectoryUser>),
+    Domain(Arc<identity::DomainLogon>),
     /// A Kerberos ticket.
     Ticket(Arc<Client>),
 }
@@ -112,14 +112,14 @@ impl Exchange {
 
     async fn ntlm(&mut self, config: &SmbConfig, token: &[u8]) -> Result<Progress, Failure> {
         if let Some((user, known)) = Box::pin(config.pass_through(&mut self.ntlm, token)).await? {
-            refuse_shadowed(config, &user, known.uid)?;
+            refuse_shadowed(config, &user, known.user.uid)?;
             let Step::Done { token, session_key, .. } = self.ntlm.step(token, |_| None)? else {
                 return Err(AuthError::Ended.into());
             };
             return Ok(Progress::Done(Logon {
                 token,
                 user,
-                proof: Proof::Domain(known),
+                proof: Proof::Domain(Arc::new(known)),
                 session_key: session_key.to_vec(),
             }));
         }

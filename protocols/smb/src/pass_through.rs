@@ -2,10 +2,9 @@
 
 use crate::config::SmbConfig;
 use crate::logon::Failure;
-use identity::{DirectoryUser, LocalUser, LogonError, NtlmResponse};
+use identity::{DomainLogon, LocalUser, LogonError, NtlmResponse};
 use mechs::Acceptor;
 use smb_wire::{SmbResult, Status};
-use std::sync::Arc;
 use types::Cred;
 
 impl SmbConfig {
@@ -27,7 +26,7 @@ impl SmbConfig {
         &self,
         acceptor: &mut Acceptor,
         token: &[u8],
-    ) -> Result<Option<(String, Arc<DirectoryUser>)>, Failure> {
+    ) -> Result<Option<(String, DomainLogon)>, Failure> {
         let directory = self.users.directory();
         let Some(domain) = directory.domain().filter(|domain| domain.sid.is_some()) else { return Ok(None) };
         let Some(sent) = acceptor.response(token) else { return Ok(None) };
@@ -40,9 +39,9 @@ impl SmbConfig {
         let response =
             NtlmResponse { user, domain: sent_domain, workstation, challenge: *challenge, response };
         let error = match directory.check_ntlm(response).await {
-            Ok((user, base_key)) => {
+            Ok((logon, base_key)) => {
                 acceptor.vouch(base_key);
-                return Ok(Some((domain.qualify(&user.name), user)));
+                return Ok(Some((domain.qualify(&logon.user.name), logon)));
             }
             Err(error) => error,
         };
@@ -79,12 +78,8 @@ impl SmbConfig {
     }
 
     /// The current ids of a domain user; `None` once it is deleted or disabled.
-    pub(crate) async fn domain_cred(&self, at_logon: &DirectoryUser) -> SmbResult<Option<Cred>> {
-        let Some(sid) = &at_logon.sid else { return Ok(None) };
-        let user = self.users.directory().user_by_sid(sid).await.map_err(|_| Status::RETRY)?;
-        // Where the directory does not reveal groups, those of the logon count.
-        let cred =
-            |user: Arc<DirectoryUser>| if user.groups.is_empty() { at_logon.cred() } else { user.cred() };
-        Ok(user.filter(|user| user.enabled).map(cred))
+    pub(crate) async fn domain_cred(&self, logon: &DomainLogon) -> SmbResult<Option<Cred>> {
+        let user = self.users.directory().user_of_logon(logon).await.map_err(|_| Status::RETRY)?;
+        Ok(user.filter(|user| user.enabled).map(|user| user.cred()))
     }
 }

@@ -49,7 +49,7 @@ impl Session {
                 let user = config.logon_user(&self.user).filter(|user| user.nt_hash == nt_hash);
                 user.map(|user| Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
             }
-            Proof::Domain(user) => Box::pin(config.domain_cred(&user)).await?,
+            Proof::Domain(logon) => Box::pin(config.domain_cred(&logon)).await?,
             Proof::Ticket(client) => match config.kerberos.identify(&client).await {
                 Err(Unidentified::Unavailable(_)) => return Err(Status::RETRY),
                 identity => identity.ok().filter(|it| *it.name == *self.user).map(|it| it.cred),

@@ -20,11 +20,25 @@ const REFUSALS: [(u32, &str); 4] = [
     (0xc000_006d, "wrong name or password"),
 ];
 /// The statuses that say nothing about the user.
-const OUTAGES: [(u32, &str); 3] = [
+const OUTAGES: [(u32, &str); 15] = [
+    (0xc000_0017, "the controller lacks memory"),
+    (0xc000_009a, "the controller lacks resources"),
+    (0xc000_00b5, "the user's domain does not answer in time"),
+    (0xc000_00da, "the domain's data cannot be read"),
+    (0xc000_00e5, "the controller has an internal error"),
+    (0xc000_018a, "the trust with the user's domain has no secret"),
+    (0xc000_018b, "the trust with the user's domain has no account"),
     (0xc000_018c, "the trust with the user's domain has failed"),
     (0xc000_018d, "the trust between this server and its domain has failed"),
-    (0xc000_0192, "the Netlogon service is not running"),
+    (0xc000_020c, "the connection to the user's domain was closed"),
+    (0xc000_020d, "the connection to the user's domain was reset"),
+    (0xc000_0233, "no controller of the user's domain is found"),
+    (0xc000_0236, "the user's domain refuses connections"),
+    (0xc000_023c, "the network of the user's domain is unreachable"),
+    (0xc000_023d, "the controller of the user's domain is unreachable"),
 ];
+/// The upper half of the statuses of the RPC runtime, which are outages too.
+const RPC_FAILURE: u32 = 0xc002;
 /// The statuses that the client gets as they are, so that it can show the reason.
 const RESTRICTIONS: [(u32, &str); 13] = [
     (0xc000_005e, "no controller of the domain that the client names can be reached"),
@@ -41,8 +55,10 @@ const RESTRICTIONS: [(u32, &str); 13] = [
     (0xc000_0413, "the account may not authenticate to this server"),
     (0xc000_0418, "the domain does not allow NTLM"),
 ];
-/// The channel is no longer valid. No status that a client can provoke may count as that.
-const ACCESS_DENIED: u32 = 0xc000_0022;
+/// The channel is no longer valid, or the controller is starting, stopping or busy, so another one may do:
+/// ACCESS_DENIED, INVALID_SERVER_STATE, NETLOGON_NOT_STARTED, DS_BUSY and DS_UNAVAILABLE. No status that a client can
+/// provoke may count as that.
+const TRY_ELSEWHERE: [u32; 5] = [0xc000_0022, 0xc000_00dc, 0xc000_0192, 0xc000_02a5, 0xc000_02a6];
 
 /// What the domain controller says about a user whose response is right.
 pub(crate) struct Validation {
@@ -93,7 +109,7 @@ pub(super) fn reply(stub: &[u8]) -> io::Result<Result<Validation, LogonError>> {
     let status = u32::from_le_bytes(*stub.last_chunk().ok_or_else(malformed)?);
     let mut reader = Reader::new(stub);
     let (level, has_validation) = (reader.u16(), reader.pointer());
-    if status == ACCESS_DENIED {
+    if TRY_ELSEWHERE.contains(&status) {
         return Err(io::Error::other(format!("status {status:#x}")));
     }
     if status != 0 || (level, has_validation) != (Some(VALIDATION_SAM_INFO_4), Some(true)) {
@@ -114,6 +130,7 @@ fn refusal(status: u32) -> LogonError {
     match known {
         Some(known) if RESTRICTIONS.contains(known) => LogonError::Restricted(status, why),
         Some(known) if OUTAGES.contains(known) => Unavailable(why).into(),
+        None if status >> 16 == RPC_FAILURE => Unavailable(why).into(),
         _ => LogonError::Refused(why),
     }
 }
@@ -196,6 +213,18 @@ mod tests {
         assert_eq!((&*validation.name, &*validation.user.to_string()), ("ann", "S-1-5-21-1-1104"));
         let groups: Vec<String> = validation.groups.iter().map(Sid::to_string).collect();
         assert_eq!(groups, ["S-1-5-21-1-513", "S-1-5-21-1-1200", "S-1-18-1"]);
+    }
+
+    #[test]
+    fn a_controllers_trouble_is_no_verdict_on_the_user() {
+        let verdict = |status: u32| {
+            reply(&Writer::default().u16(VALIDATION_SAM_INFO_4).null().u32(1).u32(0).u32(status).finish())
+        };
+        for status in [0xc000_00b5, 0xc000_0233, 0xc002_0017] {
+            assert!(matches!(verdict(status), Ok(Err(LogonError::Unavailable(_)))), "{status:#x}");
+        }
+        assert!(verdict(0xc000_00dc).is_err() && verdict(0xc000_0192).is_err());
+        assert!(matches!(verdict(0xc000_006a), Ok(Err(LogonError::Refused(_)))));
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! LsarLookupNames4 and LsarLookupSids3 over a secure channel, for one account each (MS-LSAT 3.1.4.5, 3.1.4.9).
 
-use super::rpc::{self, Association, Fault};
-use super::{ATTEMPTS, Netlogon, in_time, malformed};
+use super::rpc::{self, Fault};
+use super::{ATTEMPTS, Channel, Netlogon, in_time, malformed};
 use crate::connection::Connection;
 use crate::{Error, Machine};
 use dcerpc::ndr::{Reader, Writer};
 use std::io;
-use std::net::IpAddr;
 use types::Sid;
 
 const LOOKUP_SIDS_3: u16 = 76;
@@ -24,10 +23,6 @@ const CANNOT_PERFORM: Fault = Fault(0x6d8);
 pub(crate) const USERS: [u16; 2] = [1, 9];
 pub(crate) const GROUPS: [u16; 2] = [2, 4];
 pub(crate) const DOMAIN: u16 = 3;
-
-/// A connection that is set up at its first use.
-#[derive(Default)]
-pub(crate) struct Channel(tokio::sync::Mutex<Option<(IpAddr, Association)>>);
 
 pub(crate) enum Question {
     Name(String),
