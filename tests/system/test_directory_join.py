@@ -62,12 +62,18 @@ class Joining(Domain):
         daemon.plexus("directory", "test")
         for option in ["--users", "--groups"]:
             self.assertIn("none@corp.test", daemon.plexus("share", "set", "default", option, "none@corp.test", status=1))
+            self.assertIn("ann@crop.test", daemon.plexus("share", "set", "default", option, "ann@crop.test", status=1))
+        self.share(daemon, "BUILTIN\\Administrators")
 
         self.dc.tool("spn", "add", "cifs/theirs.corp.test", "ONE$")
+        types = "msDS-SupportedEncryptionTypes"
+        ldif = f"dn: CN=ONE,CN=Computers,DC=corp,DC=test\nchangetype: modify\nreplace: {types}\n{types}: {0x80004}\n"
+        run("ldbmodify", "-H", self.dc.root / "private/sam.ldb", stdin=ldif)
         joined = join(daemon, "ONE", "--server", self.dc.address, user="administrator@corp.test")
         self.assertIn("directory register", joined)
         account = self.dc.tool("computer", "show", "ONE")
         self.assertIn("cifs/theirs.corp.test", account)
+        self.assertIn(f"{types}: {0x80018}", account)
         self.assertNotIn("old.corp.test", account)
         self.assertEqual(addresses("one.corp.test"), {"127.0.0.22", "127.0.0.23"})
         self.share(daemon)

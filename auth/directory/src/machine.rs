@@ -18,6 +18,8 @@ const WEAKENING_FLAGS: u32 = 0x20 | 0x20_0000 | 0x40_0000;
 const READ_ONLY_CONTROLLER: u32 = 0x400_0000;
 /// AES128 and AES256.
 const AES: u32 = 24;
+/// DES and RC4. The attribute also holds options, such as that for SID compression.
+const WEAK_CIPHERS: u32 = 7;
 const FLAGS: &str = "userAccountControl";
 const HOST: &str = "dNSHostName";
 const PRINCIPALS: &str = "servicePrincipalName";
@@ -196,8 +198,12 @@ fn amendments(account: &Entry, machine: &Machine, earlier: Option<&Machine>) -> 
     if let Some(flags) = account.number::<u32>(FLAGS).filter(|flags| flags & WEAKENING_FLAGS != 0) {
         changes.push((FLAGS, Mod::Replace(FLAGS.into(), one(flags & !WEAKENING_FLAGS))));
     }
-    if account.number::<u32>(ENCRYPTION_TYPES).is_none_or(|types| types & AES == 0) {
-        changes.push((ENCRYPTION_TYPES, Mod::Replace(ENCRYPTION_TYPES.into(), one(AES))));
+    let types = account.number::<u32>(ENCRYPTION_TYPES).unwrap_or(0);
+    if types & AES == 0 {
+        changes.push((
+            ENCRYPTION_TYPES,
+            Mod::Replace(ENCRYPTION_TYPES.into(), one((types & !WEAK_CIPHERS) | AES)),
+        ));
     }
     if account.text(HOST).is_none() {
         changes.push((HOST, Mod::Replace(HOST.into(), one(&machine.hosts[0]))));

@@ -15,22 +15,26 @@ impl DirectoryStore {
         Ok(self.directory.domain().ok_or_else(not_joined)?.qualify(name))
     }
 
-    /// Fails if a name that includes the joined or a trusted domain is unknown there. Other names are not checked.
+    /// Fails if a directory is joined, and does not know a name that includes a domain. Other names are not checked.
     #[env::boxed]
     pub async fn check_names(&self, users: &[String], groups: &[String]) -> Result<(), ControlError> {
         self.refresh();
-        let Some(domain) = self.directory.domain() else { return Ok(()) };
-        let is_ours = |name: &str| name.contains(['@', '\\']) && domain.key_name(name).is_some();
+        if self.directory.domain().is_none() {
+            return Ok(());
+        }
+        let is_qualified = |name: &str| {
+            name.contains(['@', '\\']) && !name.eq_ignore_ascii_case(identity::BUILTIN_ADMINISTRATORS)
+        };
         let missing = |what: String| {
             Err(ControlError::new(ErrorKind::NotFound, format!("the directory has no {what}")))
         };
         for name in users {
-            if is_ours(name) && self.directory.user(name).await.map_err(unavailable)?.is_none() {
+            if is_qualified(name) && self.directory.user(name).await.map_err(unavailable)?.is_none() {
                 return missing(format!("user {name:?} with a uid and gid"));
             }
         }
         for name in groups {
-            if is_ours(name) && self.directory.group(name).await.map_err(unavailable)?.is_none() {
+            if is_qualified(name) && self.directory.group(name).await.map_err(unavailable)?.is_none() {
                 return missing(format!("group {name:?} with a gid"));
             }
         }
