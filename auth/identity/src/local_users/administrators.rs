@@ -3,6 +3,7 @@
 //! It has no group id, so no stored user, and no id that a client states, makes a member by accident.
 
 use super::LocalUsers;
+use crate::Unavailable;
 use std::sync::PoisonError;
 use types::{Cred, Sid};
 
@@ -54,39 +55,49 @@ impl LocalUsers {
         change(&mut self.administrators.write().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Whether the authenticated user with these ids is a member. Only a member's check involves the directory.
+    /// Whether the authenticated user with these ids is known to be a member.
     pub async fn is_administrator(&self, cred: &Cred) -> bool {
+        self.check_administrator(cred).await.unwrap_or(false)
+    }
+
+    /// Whether the authenticated user with these ids is a member. Only a member's check involves the directory.
+    pub async fn check_administrator(&self, cred: &Cred) -> Result<bool, Unavailable> {
         let matching: Vec<DirectoryMember> = {
             let members = self.administrators.read().unwrap_or_else(PoisonError::into_inner);
             if members.local.contains(&cred.uid) {
-                return true;
+                return Ok(true);
             }
             let matches =
                 |it: &&DirectoryMember| if it.is_group { cred.in_group(it.id) } else { cred.uid == it.id };
             members.directory.iter().filter(matches).cloned().collect()
         };
+        let mut answer = Ok(false);
         for member in &matching {
             // A local user's group may happen to have the id of one in the directory.
             let local = self.user_name(cred.uid).and_then(|name| self.get(&name));
             let is_local_group = member.is_group
                 && local.is_some_and(|it| it.gid == member.id || it.groups.contains(&member.id));
-            if !is_local_group && Box::pin(self.still_has_id(member)).await {
-                return true;
+            if !is_local_group {
+                match Box::pin(self.still_has_id(member)).await {
+                    Ok(true) => return Ok(true),
+                    Ok(false) => {}
+                    Err(error) => answer = Err(error),
+                }
             }
         }
-        false
+        answer
     }
 
     /// An id passes to another account if the directory reuses it, or after a join with another domain or mapping.
     /// During an outage the directory's cache decides.
-    async fn still_has_id(&self, member: &DirectoryMember) -> bool {
+    async fn still_has_id(&self, member: &DirectoryMember) -> Result<bool, Unavailable> {
         let Some(domain) = self.directory.domain().filter(|it| it.name == member.joined) else {
-            return false;
+            return Ok(false);
         };
         let is_same = |name: &str, sid: &Option<Sid>| {
             *sid == member.sid && (sid.is_some() || super::same_name(&domain.qualify(name), &member.name))
         };
-        let found = if member.is_group {
+        if member.is_group {
             self.directory
                 .group_by_gid(member.id)
                 .await
@@ -96,7 +107,6 @@ impl LocalUsers {
                 .user_by_uid(member.id)
                 .await
                 .map(|it| it.is_some_and(|it| is_same(&it.name, &it.sid)))
-        };
-        found.unwrap_or(false)
+        }
     }
 }
