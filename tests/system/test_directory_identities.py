@@ -68,6 +68,13 @@ class Identities(Case):
     def test_known_users_survive_a_restart_in_an_outage_and_others_must_wait(self):
         kdc = self.start(realm.Kdc(self.scratch))
         self.daemon.plexus("kerberos", "import", kdc.keytab(f"nfs/{self.host}", f"cifs/{self.host}"))
+        self.daemon.plexus("share", "set", "admins", "--filesystem", "default", "--groups", "administrators")
+        self.daemon.plexus("group", "add-member", "administrators", "g0@example.test")
+        self.slapd.modify(f"dn: cn=g0,{self.slapd.base}\nchangetype: modify\nadd: memberUid\nmemberUid: boss\n")
+        self.add("boss", 5030)
+        # A new policy empties the cache, which then learns this administrator, but not the group.
+        self.daemon.plexus("directory", "policy", "--lowest-gid", 400)
+        self.daemon.get("/v1/identity?numeric=true&name=boss@example.test")
         self.export("/both", "krb5p,sys")
         self.daemon.plexus("share", "set", "default", "--groups", "staff@example.test")
         s3, ann, cache = self.key("ann"), kdc.kinit("ann"), self.daemon.data / "directory-cache"
@@ -87,6 +94,8 @@ class Identities(Case):
         wait_for("the key", lambda: status_of(s3) == 200)
         self.assertEqual(answers(ann, 5001), ["ok", None, None])
         self.assertEqual(answers(kdc.kinit("bob"), 5002), later)
+        self.daemon.plexus("kerberos", "map", "bob@EXAMPLE.TEST", "--user", "boss@example.test")
+        self.assertIn("NO_LOGON_SERVERS", self.smbclient(kdc.kinit("bob"), "ls", share="admins"))
 
         self.daemon.kill()
         cache.write_text(cache.read_text().replace("5001", "5002"))

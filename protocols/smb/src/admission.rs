@@ -128,7 +128,7 @@ impl SmbConfig {
 
     async fn is_member(&self, group: &str, user: &str, cred: &Cred) -> SmbResult<bool> {
         if self.users.names_administrators(group) {
-            return Ok(self.users.is_administrator(cred).await);
+            return self.users.check_administrator(cred).await.map_err(|_| Status::RETRY);
         }
         let gid = if self.is_directory_user(user) { self.gid(group).await? } else { self.local_gid(group) };
         Ok(gid.is_some_and(|gid| cred.in_group(gid)))
