@@ -82,7 +82,7 @@ class Domain(Case):
         cls.addClassCleanup(cls.dc.stop)
         cls.dc.start()
 
-    def joined(self, *options, cache=QUICK):
+    def on_port_445(self):
         daemon = harness.Daemon(self.scratch / "node", "", "128M")
         # smbcacls knows no other port.
         config, port = daemon.directory / "plexus.toml", daemon.ports["smb."]
@@ -90,6 +90,10 @@ class Domain(Case):
         daemon.ports["smb."] = 445
         self.addCleanup(daemon.kill)
         daemon.start()
+        return daemon
+
+    def joined(self, *options, cache=QUICK):
+        daemon = self.on_port_445()
         self.dc.join(daemon, "--reuse-account", *cache, *options)
         return daemon
 

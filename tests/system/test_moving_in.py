@@ -116,7 +116,14 @@ class MovingIn(test_directory.Domain):
         self.assertEqual(saved, tree)
 
         self.member("boss", "Domain Admins")
-        daemon = self.joined()
+        self.dc.stop()
+        # Without the tests' certificate, the controller is as samba-tool provisions it.
+        for file in self.dc.ca.parent.iterdir():
+            file.unlink()
+        self.dc.start()
+        daemon = self.on_port_445()
+        daemon.plexus("directory", "join", "corp.test", "--user", "Administrator", "--password-stdin", stdin=PASSWORD)
+        self.assertEqual(daemon.get("/v1/directory")["directory"]["transport"], "kerberos")
         self.share(daemon, "Domain Admins@corp.test,Domain Users@corp.test")
         daemon.plexus("group", "add-member", "administrators", "Domain Admins@corp.test")
         boss, ann, bob = (sd.Client(self, 445, f"CORP\\{name}", PASSWORD, "team") for name in ["boss", "ann", "bob"])
