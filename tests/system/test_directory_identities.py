@@ -94,7 +94,7 @@ class Identities(Case):
         wait_for("the key", lambda: status_of(s3) == 200)
         self.assertEqual(answers(ann, 5001), ["ok", None, None])
         self.assertEqual(answers(kdc.kinit("bob"), 5002), later)
-        self.daemon.plexus("kerberos", "map", "bob@EXAMPLE.TEST", "--user", "boss@example.test")
+        self.daemon.plexus("kerberos", "map", "bob@EXAMPLE.TEST", "boss@example.test")
         self.assertIn("NO_LOGON_SERVERS", self.smbclient(kdc.kinit("bob"), "ls", share="admins"))
 
         self.daemon.kill()

@@ -107,12 +107,12 @@ impl From<object_store::Error> for StoreError {
         let transport = chain().find_map(|error| error.downcast_ref::<reqwest::Error>());
         let text = match (whole.split_once(LIBRARY_STATUS), transport) {
             (Some((_, reply)), _) => describe_reply(reply),
-            (_, Some(_)) if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") => {
+            (_, Some(_))
+                if ["UnknownIssuer", "CaUsedAsEndEntity", "UnsupportedCertVersion"]
+                    .into_iter()
+                    .any(|it| cause.contains(it)) =>
+            {
                 "the store's certificate is not trusted: name it or its issuer with --ca-file".to_owned()
-            }
-            (_, Some(_)) if cause.contains("UnsupportedCertVersion") => {
-                "the store's certificate is not of X.509 version 3: issue it again with a subjectAltName"
-                    .to_owned()
             }
             (_, Some(error)) if error.is_timeout() => "the connection has timed out".to_owned(),
             (_, Some(error)) if error.is_connect() => format!("cannot connect: {cause}"),
