@@ -3,8 +3,10 @@
 import json
 import os
 import signal
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import descriptors
 import domain
@@ -72,6 +74,19 @@ class Trusts(Case):
 
     def trust(self, *arguments, status=0):
         return self.daemon.plexus("directory", "trust", *arguments, status=status)
+
+    def test_an_administrator_joins_and_adds_a_trust_in_the_console(self):
+        daemon, certificate = self.start_daemon("web"), self.scratch / "ca.cer"
+        self.addCleanup(daemon.kill)
+        domain.run("openssl", "x509", "-in", self.corp.ca, "-outform", "DER", "-out", certificate)
+        env = {**os.environ, "PLEXUS_URL": f"http://127.0.0.1:{daemon.ports['admin.']}", "PLEXUS_DATA": str(daemon.data)}
+        env |= {"DOMAIN_PASSWORD": PASSWORD, "DOMAIN_CERTIFICATE": str(certificate)}
+        domain.run("node", Path(__file__).resolve().parents[2] / "appliance/console/test/directory.js", env=env)
+        joined, policy = daemon.get("/v1/directory")["directory"], daemon.get("/v1/directory/policy")
+        self.assertEqual([joined[it] for it in ["account", "transport", "outage"]], ["WEB$", "tls", None])
+        self.assertEqual((policy["sid_history"], policy["lowest_gid"]), (True, 500))
+        self.assertEqual([(it["id_mapping"], it["enabled"]) for it in policy["trusts"]], [("rid:100000-199999", False)])
+        self.assertEqual(socket.gethostbyname("web.corp.test"), "127.0.0.31")
 
     def test_sid_history_counts_once_it_is_switched_on(self):
         ldif = f"dn: CN=tom,CN=Users,DC=corp,DC=test\nchangetype: modify\nadd: sIDHistory\nsIDHistory: {OLD_SID}\n"

@@ -1,72 +1,15 @@
 // The joined Active Directory domain or LDAP directory, and the roles of its groups.
 
-import { BookUser, LogOut, Plus, Search, ShieldCheck, Stethoscope } from "lucide-react";
-import { api, call, useGet, type Reply } from "../api/client";
+import { BookUser, Globe, LogOut, Plus, Search, ShieldCheck, Stethoscope } from "lucide-react";
+import { api, call, useGet } from "../api/client";
 import { dateTime, NONE } from "../text/format";
 import { Badge, Card, Empty, Facts, Notice, Page } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
-import { Check, Input, type Values } from "../ui/form";
+import { Input, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
 import { RoleBadge, RoleSelect, roleOf } from "./administrators";
-
-type Joined = NonNullable<Reply<"/v1/directory">["directory"]>;
-
-const credentials = (values: Values) => ({
-  user: values.optional("user"),
-  password: values.raw("password") || undefined,
-});
-
-function Join({ kind }: { kind: Joined["kind"] }) {
-  const isLdap = kind === "ldap";
-  async function join(values: Values) {
-    const body = {
-      ...credentials(values),
-      kind,
-      domain: values.text("domain"),
-      servers: values.list("servers"),
-      ca_content: (await values.file("ca").text()) || undefined,
-      base: values.optional("base"),
-      id_mapping: values.optional("mapping"),
-      name: values.optional("name"),
-      aliases: values.list("aliases"),
-      reuse_account: values.flag("reuse"),
-    };
-    const { warnings } = await call(api.POST("/v1/directory/join", { body }));
-    return [`Joined ${body.domain}`, ...(warnings ?? [])].join("; ");
-  }
-  return (
-    <Action label={isLdap ? "Join an LDAP directory" : "Join Active Directory"} icon={Plus} submit="Join" run={join}>
-      <Input label="Domain" name="domain" placeholder="corp.example.com" />
-      <div className="columns">
-        <Input
-          label="User"
-          name="user"
-          optional={isLdap}
-          hint={isLdap ? "The distinguished name to read as." : "It may create computers, and is not stored."}
-        />
-        <Input label="Password" name="password" type="password" optional={isLdap} />
-      </div>
-      <Input label="Servers" name="servers" optional placeholder="Those in DNS" />
-      <Input label="Certificate authority" name="ca" type="file" optional hint="A PEM file, for TLS." />
-      <Input label="Search base" name="base" optional placeholder="The whole domain" />
-      {!isLdap && (
-        <>
-          <Input
-            label="Id mapping"
-            name="mapping"
-            defaultValue="sssd"
-            hint="What your Linux workstations use: sssd, rid:FIRST-LAST or rfc2307."
-          />
-          <div className="columns">
-            <Input label="Computer name" name="name" defaultValue="PLEXUS" maxLength={15} />
-            <Input label="Further DNS names" name="aliases" optional />
-          </div>
-          <Check label="Take over an existing computer of that name" name="reuse" />
-        </>
-      )}
-    </Action>
-  );
-}
+import { credentials, Join, type Joined } from "./directory-join";
+import { Policy } from "./directory-policy";
 
 async function test() {
   const { servers } = await call(api.POST("/v1/directory/test"));
@@ -88,6 +31,12 @@ async function lookUp(values: Values) {
   );
 }
 
+async function register(values: Values) {
+  const body = { addresses: values.text("addresses") ? values.list("addresses") : undefined };
+  const { addresses } = await call(api.POST("/v1/directory/register", { body }));
+  return `Registered ${(addresses ?? []).join(", ")}`;
+}
+
 async function leave(values: Values) {
   await call(api.POST("/v1/directory/leave", { body: credentials(values) }));
   return "Left the directory";
@@ -102,6 +51,13 @@ function State({ joined }: { joined: Joined }) {
       <Action label="Test" icon={Stethoscope} submit="Test" run={test}>
         <p>This node connects to each server.</p>
       </Action>
+      {joined.kind !== "ldap" && (
+        <Action label="Register in DNS" icon={Globe} submit="Register" run={register}>
+          <p>This replaces the addresses of {joined.hosts[0]}.</p>
+          <Input label="Addresses" name="addresses" optional placeholder="Those of this server" />
+        </Action>
+      )}
+      <Join kind={joined.kind} joined={joined} />
       <Action label="Leave" icon={LogOut} submit="Leave" danger run={leave}>
         <p>The users of {joined.domain} lose all access. Their files stay.</p>
         {joined.kind !== "ldap" && (
@@ -122,6 +78,8 @@ function State({ joined }: { joined: Joined }) {
           ["State", state],
           ["Server", joined.server ?? NONE],
           ["Account", joined.account ?? "Anonymous"],
+          ["Encryption", joined.transport === "kerberos" ? "Kerberos" : "TLS"],
+          ["Search base", joined.base],
           ["Id mapping", joined.id_mapping],
           ["Changes apply within", `${joined.cache_seconds} s`],
           ["Password changed", joined.password_changed == null ? NONE : dateTime(joined.password_changed)],
@@ -186,6 +144,7 @@ export function Directory() {
             <>
               <State joined={directory} />
               <Roles roles={directory.roles} />
+              <Policy isLdap={directory.kind === "ldap"} />
             </>
           ) : (
             <Card title="Domain" actions={join}>
