@@ -285,13 +285,18 @@ class Failures(Case):
 
     def test_known_users_survive_the_restart_of_a_cluster(self):
         daemon, server = self.daemon(), self.slapd()
+        others = [self.daemon(name=f"node-{number}") for number in [2, 3]]
         daemon.plexus("cluster", "create")
+        for node in others:
+            node.plexus("cluster", "join", daemon.plexus("cluster", "token").strip())
         wait_for("the cluster", lambda: daemon.request("GET", "/v1/status").status == 200)
         server.join(daemon)
         known, cache = gids(daemon, "ann"), daemon.data / "directory-cache"
         wait_for("the cache file", lambda: cache.exists() and "uid=ann" in cache.read_text())
         server.stop()
-        daemon.kill()
-        daemon.start()
+        for node in [daemon, *others]:
+            node.kill()
+        for node in [daemon, *others]:
+            node.start()
         wait_for("the cluster", lambda: daemon.request("GET", "/v1/status").status == 200)
         self.assertEqual(gids(daemon, "ann"), known)
