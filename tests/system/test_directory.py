@@ -60,6 +60,12 @@ class Case(harness.Case):
     def share(self, daemon, group="staff@corp.test"):
         daemon.plexus("share", "set", "team", "--filesystem", "default", "--groups", group)
 
+    def slapd(self, **options):
+        server = domain.Slapd(self.scratch, **options)
+        self.addCleanup(server.stop)
+        server.start()
+        return server
+
     def bucket_of(self, daemon, user):
         s3 = daemon.s3(daemon.request("POST", "/v1/s3/keys", {"name": "account", "user": user}).json())
         s3.create_bucket(Bucket="bucket")
@@ -76,7 +82,7 @@ class Domain(Case):
         cls.addClassCleanup(cls.dc.stop)
         cls.dc.start()
 
-    def joined(self, *options, cache=QUICK):
+    def on_port_445(self):
         daemon = harness.Daemon(self.scratch / "node", "", "128M")
         # smbcacls knows no other port.
         config, port = daemon.directory / "plexus.toml", daemon.ports["smb."]
@@ -84,6 +90,10 @@ class Domain(Case):
         daemon.ports["smb."] = 445
         self.addCleanup(daemon.kill)
         daemon.start()
+        return daemon
+
+    def joined(self, *options, cache=QUICK):
+        daemon = self.on_port_445()
         self.dc.join(daemon, "--reuse-account", *cache, *options)
         return daemon
 
@@ -283,12 +293,6 @@ class Cluster(Domain):
 
 
 class Ldap(Case):
-    def slapd(self, **options):
-        server = domain.Slapd(self.scratch, **options)
-        self.addCleanup(server.stop)
-        server.start()
-        return server
-
     def test_both_schemas_page_and_give_out_no_root(self):
         daemon = self.daemon()
         for nested, host in [(True, "ldap.example.test"), (False, "ldap2.example.test")]:
