@@ -350,6 +350,8 @@ crate::declare::operations! {
         /// A user's ids and groups, and where it is defined. `numeric` leaves out the names of the groups.
         explain_user(query name: String, query numeric: bool) -> UserExplanation,
             GET "/v1/identity", ReadOnly, OWN;
+        /// The id and the full name of a local group, or else of a group of the directory.
+        explain_group(query name: String) -> UserGroup, GET "/v1/identity/group", ReadOnly, OWN;
         /// All local groups.
         groups() -> Groups, GET "/v1/groups", ReadOnly, OWN;
         /// Creates a local group.

@@ -43,6 +43,19 @@ pub(crate) async fn explain(
     Ok(user)
 }
 
+/// Local groups come first, then the directory's.
+pub(crate) async fn group(users: &UserStore, name: &str) -> Result<UserGroup, ControlError> {
+    users.refresh();
+    if let Some(local) = users.table.group(name) {
+        return Ok(UserGroup { gid: local.gid, name: Some(local.name) });
+    }
+    let directory = users.table.directory();
+    let found = directory.group(name).await.map_err(settings::directories::unavailable)?;
+    let found =
+        found.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no group {name:?}")))?;
+    Ok(UserGroup { gid: found.gid, name: directory.domain().map(|domain| domain.qualify(&found.name)) })
+}
+
 fn plain(name: String, source: UserSource, cred: &Cred) -> UserExplanation {
     let gids: BTreeSet<u32> = cred.groups.iter().copied().chain([cred.gid]).collect();
     let groups = gids.into_iter().map(|gid| UserGroup { gid, name: None }).collect();

@@ -261,6 +261,10 @@ impl HeadsHandler for Heads {
         crate::explain_user::explain(&self.users, &self.keys, name, numeric).await
     }
 
+    async fn explain_group(&self, name: String) -> Result<admin::UserGroup, ControlError> {
+        crate::explain_user::group(&self.users, &name).await
+    }
+
     async fn buckets(&self) -> Result<admin::Buckets, ControlError> {
         Ok(admin::Buckets { buckets: self.buckets.list(&self.s3_server).await? })
     }
