@@ -123,6 +123,23 @@ class ActiveDirectory(Domain):
         self.assertEqual(len(gids(daemon, "many")), domain.MANY_GROUPS + 1)
         self.assertRegex(daemon.plexus("directory", "test"), r"ldap://dc.corp.test:389 +ok")
 
+    def test_quotas_take_directory_names_and_shares_warn_of_names_that_admit_nobody(self):
+        daemon = self.joined("--id-mapping", "rfc2307")
+        for option, name, number in [("--user", "CORP\\ann", "5001"), ("--group", "staff@corp.test", "6002")]:
+            self.assertIn(number, daemon.plexus("quota", "set", "default", option, name, "--bytes", "1M"))
+            self.assertIn("none in a directory", daemon.plexus("quota", "remove", "default", option, "x", status=1))
+        command = [daemon.programs / "plexus", "--data", daemon.data, "share", "set", "default"]
+        command += ["--users", "ann,CORP\\bob,@CORP\\staff"]
+        command += ["--groups", "Domain Users,staff@crop.test,inner@corp.test,administrators,7"]
+        warnings = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True).stderr
+        expected = [
+            "plexus: ann in --users admits nobody: write ann@corp.test",
+            "plexus: @CORP\\staff in --users admits nobody: name a group in --groups, without the @",
+            "plexus: Domain Users in --groups admits nobody: write Domain Users@corp.test",
+            "plexus: staff@crop.test in --groups admits nobody: there is no such group yet",
+        ]
+        self.assertEqual(warnings.splitlines(), expected)
+
     def test_ntlm_is_passed_through_and_a_join_opens_no_share(self):
         # With a cache of one second, every request would load the 1,000 groups again.
         daemon = self.joined("--id-mapping", "rfc2307", cache=[])

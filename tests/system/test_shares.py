@@ -242,6 +242,16 @@ class Shares(Case):
         ]:
             self.assertIn(reason, self.set(option, value, status=1))
 
+    def test_spaces_around_commas_are_ignored_and_read_only_takes_a_value(self):
+        self.set("--users", "bob, ann", "--veto", "*.exe , Thumbs.db", "--read-only")
+        tree = self.connect()
+        self.refused(DENIED, write, tree, "a.txt")
+        self.set("--read-only=false")
+        write(tree, "a.txt")
+        for name in ["a.exe", "Thumbs.db"]:
+            self.refused(DENIED, write, tree, name)
+        self.assertIn("1 to 256 bytes", self.set("--users", " ", status=1))
+
     def test_time_machine_shares_are_announced(self):
         self.set("--time-machine", "--hidden")
         self.node.plexus("share", "set", "R&D", "--filesystem", "default", "--time-machine")

@@ -1,5 +1,6 @@
 //! `plexus quota`: limits on the bytes and files of tenants, filesystems, directories, users and groups.
 
+use crate::accounts;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
@@ -52,10 +53,10 @@ pub(crate) struct Target {
     /// A filesystem, a directory in it, or "TENANT:" for all filesystems of a tenant
     #[arg(value_name = "FS[/DIR]")]
     path: String,
-    /// The files of this user in the filesystem: a uid, or a local user's name
+    /// The files of this user in the filesystem: a uid, or the name of a local or directory user
     #[arg(long, conflicts_with = "group")]
     user: Option<String>,
-    /// The files of this group in the filesystem: a gid, or a local group's name
+    /// The files of this group in the filesystem: a gid, or the name of a local or directory group
     #[arg(long)]
     group: Option<String>,
     /// The files of each user that has no quota in the filesystem, except root
@@ -77,10 +78,6 @@ fn is_target(quota: &QuotaReport, request: &SetQuota) -> bool {
     }
 }
 
-fn unknown(what: &str, name: &str) -> Failure {
-    io::Error::other(format!("there is no local {what} {}: give its number", printable(name))).into()
-}
-
 impl Target {
     fn tenant(&self) -> Result<Option<&str>, Failure> {
         let tenant = self.path.strip_suffix(':').filter(|name| !name.contains('/'));
@@ -97,18 +94,10 @@ impl Target {
         let uid = self.default_user.then_some(SetQuota::DEFAULT_UID);
         let mut request = SetQuota { directory, uid, ..SetQuota::default() };
         if let Some(name) = &self.user {
-            request.uid = name.parse().ok();
-            if request.uid.is_none() {
-                let found = client.users().await?.users.into_iter().find(|user| user.name == *name);
-                request.uid = Some(found.ok_or_else(|| unknown("user", name))?.uid);
-            }
+            request.uid = Some(accounts::uid(client, name).await?);
         }
         if let Some(name) = &self.group {
-            request.gid = name.parse().ok();
-            if request.gid.is_none() {
-                let found = client.groups().await?.groups.into_iter().find(|group| group.name == *name);
-                request.gid = Some(found.ok_or_else(|| unknown("group", name))?.gid);
-            }
+            request.gid = Some(accounts::gid(client, name).await?);
         }
         Ok((filesystem, request))
     }

@@ -19,8 +19,8 @@ pub(crate) enum ShareCommand {
         #[arg(long, value_name = "DIR")]
         path: Option<String>,
         /// Refuse all changes through this share
-        #[arg(long)]
-        read_only: bool,
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        read_only: Option<bool>,
         /// Allow changes (the default for a new share)
         #[arg(long, conflicts_with = "read_only")]
         read_write: bool,
@@ -99,15 +99,17 @@ pub(crate) struct ShareOptions {
     bypass_traverse: Option<bool>,
 }
 
-/// An empty argument stands for an empty list.
+/// An empty argument stands for an empty list. Spaces around a comma are not part of an entry.
 fn entries(list: Option<Vec<String>>) -> Option<Vec<String>> {
-    list.map(|list| if list == [""] { Vec::new() } else { list })
+    list.map(|list| {
+        if list == [""] { Vec::new() } else { list.iter().map(|entry| entry.trim().to_owned()).collect() }
+    })
 }
 
 pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
         ShareCommand::Set { name, filesystem, path, read_only, read_write, options } => {
-            let read_only = (read_only || read_write).then_some(read_only);
+            let read_only = read_only.or(read_write.then_some(false));
             let request = SetShare {
                 name,
                 filesystem,
@@ -134,6 +136,7 @@ pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) ->
                 bypass_traverse: options.bypass_traverse,
             };
             let share = client.share_set(&request).await?;
+            crate::accounts::warn_of_unmatched(client, &request).await;
             out.report(&share, |share| {
                 let ShareReport { name, filesystem, path, .. } = share;
                 let line =
