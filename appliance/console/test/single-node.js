@@ -63,10 +63,15 @@ async function download(page, name) {
 async function setAndRemoveAQuota(page) {
   await visit(page, "Quotas");
   await button(page, "Set quota").click();
-  await confirm(page, { Kind: "User", Filesystem: "default", "User id": "4321", "Hard limit in GiB (optional)": "2" });
+  await confirm(page, { Kind: "User", Filesystem: "default", User: "4321", "Hard limit in GiB (optional)": "2" });
   await row(page, "4321 in default").getByText("of 2").waitFor();
   await screenshot(page, "quotas");
   await row(page, "4321 in default").getByRole("button", { name: "Remove" }).click();
+  await confirm(page);
+  await page.getByText("No quotas").waitFor();
+  await button(page, "Set quota").click();
+  await confirm(page, { Kind: "Default user", Filesystem: "default", "Hard limit in GiB (optional)": "3" });
+  await row(page, "each user in default").getByRole("button", { name: "Remove" }).click();
   await confirm(page);
   await page.getByText("No quotas").waitFor();
 }

@@ -6,7 +6,7 @@ import { api, call, useGet, type Reply } from "../api/client";
 import { bytes, count, dateTime, sentence } from "../text/format";
 import { Badge, Card, Empty, Meter, Notice, Page } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
-import { IdInput, Input, Select, type Values } from "../ui/form";
+import { Input, Select, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
 
 type Quota = Reply<"/v1/quotas">["tenants"]["quotas"][number];
@@ -15,10 +15,15 @@ type Target = Pick<Quota, "kind" | "name"> & { filesystem: string };
 type Row = Quota & Target;
 
 const [GIB, DAY] = [2 ** 30, 86400];
-const KINDS = ["directory", "filesystem", "user", "group", "tenant"] as const;
+const KINDS = ["directory", "filesystem", "user", "default_user", "group", "tenant"] as const;
+/** The uid of the quota that applies to each user without one. */
+const DEFAULT_UID = "4294967295";
 const TONES = { ok: "good", nearly_full: "warning", grace: "warning", full: "critical" } as const;
 
+const isDefault = ({ kind, name }: Pick<Quota, "kind" | "name">) => kind === "user" && name === DEFAULT_UID;
+
 function describe({ kind, name, filesystem }: Target) {
+  if (isDefault({ kind, name })) return `each user in ${filesystem}`;
   if (kind === "tenant") return name;
   if (kind === "filesystem") return filesystem;
   return kind === "directory" ? `${filesystem}/${name}` : `${name} in ${filesystem}`;
@@ -57,7 +62,7 @@ function remove(target: Target) {
   return call(api.DELETE("/v1/filesystems/{name}/quotas", { params }));
 }
 
-function TargetFields() {
+function NewQuotaFields() {
   const [kind, setKind] = useState<string>("directory");
   const filesystems = useGet("/v1/filesystems").data?.filesystems ?? [];
   return (
@@ -75,13 +80,15 @@ function TargetFields() {
         <Select label="Filesystem" name="filesystem" options={filesystems.map((it) => [it.name, it.name])} />
       )}
       {kind === "directory" && <Input label="Directory" name="name" placeholder="projects/apollo" />}
-      {kind === "user" && <IdInput label="User id" name="name" />}
-      {kind === "group" && <IdInput label="Group id" name="name" />}
+      {kind === "user" && <Input label="User" name="name" hint="An id, a local name or NAME@DOMAIN." />}
+      {kind === "group" && <Input label="Group" name="name" hint="An id, a local name or NAME@DOMAIN." />}
+      {kind === "default_user" && <p className="muted">It limits each user who has no quota, except root.</p>}
+      <LimitFields hardOnly={kind === "default_user"} />
     </>
   );
 }
 
-function LimitFields({ of }: { of?: Quota }) {
+function LimitFields({ of, hardOnly }: { of?: Quota; hardOnly: boolean }) {
   const field = (label: string, name: string, value: number | null | undefined, unit: number) => (
     <Input
       label={label}
@@ -97,13 +104,13 @@ function LimitFields({ of }: { of?: Quota }) {
     <>
       <div className="columns">
         {field("Hard limit in GiB", "bytes", of?.bytes.hard, GIB)}
-        {field("Soft limit in GiB", "soft_bytes", of?.bytes.soft, GIB)}
+        {!hardOnly && field("Soft limit in GiB", "soft_bytes", of?.bytes.soft, GIB)}
       </div>
       <div className="columns">
         {field("Hard limit on files", "files", of?.files.hard, 1)}
-        {field("Soft limit on files", "soft_files", of?.files.soft, 1)}
+        {!hardOnly && field("Soft limit on files", "soft_files", of?.files.soft, 1)}
       </div>
-      {field("Days that a soft limit may be exceeded", "grace", of?.grace_seconds ?? 7 * DAY, DAY)}
+      {!hardOnly && field("Days that a soft limit may be exceeded", "grace", of?.grace_seconds ?? 7 * DAY, DAY)}
     </>
   );
 }
@@ -125,9 +132,24 @@ function State({ of }: { of: Quota }) {
   return <Badge tone={TONES[of.state]}>{text}</Badge>;
 }
 
-async function add(values: Values) {
+/** The target that was entered, with a user or group as its id. */
+async function targetOf(values: Values): Promise<Target> {
   const kind = KINDS.find((it) => it === values.text("kind")) ?? "directory";
-  const target = { kind, name: values.text("name"), filesystem: values.text("filesystem") };
+  const [name, filesystem] = [values.text("name"), values.text("filesystem")];
+  if (kind === "default_user") return { kind: "user", name: DEFAULT_UID, filesystem };
+  if (kind !== "user" && kind !== "group") return { kind, name, filesystem };
+  const id = /^\d+$/.test(name) ? Number(name) : await idOf(kind, name);
+  return { kind, name: String(id), filesystem };
+}
+
+async function idOf(kind: "user" | "group", name: string) {
+  if (kind === "group") return (await call(api.GET("/v1/identity/group", { params: { query: { name } } }))).gid;
+  return (await call(api.GET("/v1/identity", { params: { query: { name, numeric: true } } }))).uid;
+}
+
+async function add(values: Values) {
+  const target = await targetOf(values);
+  const { kind } = target;
   const params = { path: { name: target.filesystem } };
   const { quotas } =
     kind === "tenant"
@@ -143,8 +165,7 @@ export function Quotas() {
   const query = useGet("/v1/quotas");
   const actions = (
     <Action label="Set quota" icon={Plus} look="primary" submit="Set" run={add}>
-      <TargetFields />
-      <LimitFields />
+      <NewQuotaFields />
     </Action>
   );
   return (
@@ -186,7 +207,7 @@ export function Quotas() {
                           submit="Save"
                           run={(values) => save(it, values)}
                         >
-                          <LimitFields of={it} />
+                          <LimitFields of={it} hardOnly={isDefault(it)} />
                         </Action>
                         <Remove verb="Remove" what={`the quota of ${describe(it)}`} run={() => remove(it)}>
                           <p>Its files stay.</p>

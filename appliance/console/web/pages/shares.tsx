@@ -72,14 +72,14 @@ function ShareFields({ share }: { share?: Share }) {
               name="users"
               optional
               defaultValue={share?.users?.join(", ")}
-              hint="Without users and groups: every user."
+              hint="Without users and groups: every local user."
             />
             <Input
               label="Groups"
               name="groups"
               optional
               defaultValue={share?.groups?.join(", ")}
-              hint="Separated by commas."
+              hint="Separated by commas. Users and groups of the directory are NAME@DOMAIN."
             />
           </div>
           <Input
@@ -134,6 +134,7 @@ export function ShareCommands({ share, user }: { share: string; user?: string })
 
 export function Shares() {
   const [query, endpoint, users] = [useGet("/v1/shares"), useEndpoint("smb"), useGet("/v1/users").data?.users];
+  const isJoined = !!useGet("/v1/directory").data?.directory;
   // The route also changes a share, which Create must not do.
   async function create(values: Values) {
     const taken = query.data?.shares.find((it) => it.name.toLowerCase() === values.text("name").toLowerCase());
@@ -152,7 +153,7 @@ export function Shares() {
       actions={add}
     >
       <Reachability protocol="SMB" endpoint={endpoint} />
-      {users?.length === 0 && (
+      {users?.length === 0 && !isJoined && (
         <Notice>
           Clients log on as a user, and there is no local user yet. See <a href={link("users")}>Users and groups</a>.
         </Notice>
@@ -178,7 +179,7 @@ export function Shares() {
                     <>
                       <AccessBadge readOnly={it.read_only} />
                       <small>
-                        {[...(it.users ?? []), ...(it.groups ?? [])].join(", ") || "Every user"}
+                        {[...(it.users ?? []), ...(it.groups ?? [])].join(", ") || "Every local user"}
                         {it.guest && ", guests"}
                       </small>
                     </>
