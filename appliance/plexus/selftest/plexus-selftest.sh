@@ -27,6 +27,8 @@ needs() { command -v "$1" >/dev/null || skip "needs $1"; }
 same() { [ "$1" = "$2" ] || fail "expected '$2', got '$1'"; }
 holds() { same "$(cat "./$1")" "$2"; }
 count() { set -- ./*; if [ -e "$1" ]; then echo $#; else echo 0; fi; }
+# Linux's SMB client keeps a closed file open for up to 5 seconds, and meanwhile uses its old times and attributes.
+settle() { case $mounted in *'type cifs'* | *'type smb3'*) sleep 7 ;; esac; }
 
 # check TITLE COMMAND...: runs the command in an empty directory. Its first error fails the check.
 check() {
@@ -56,7 +58,7 @@ swap_directory() {
   holds document/text new
 }
 keep_time() {
-  touch -t 200102030405.06 "$sample"; cp -p "$sample" file
+  touch -t 200102030405.06 "$sample"; cp -p "$sample" file; settle
   same "$(find file -newer "$sample")$(find "$sample" -newer file)" ''
 }
 attribute() {
@@ -107,7 +109,7 @@ read_only() {
     *smbfs*) protect='chflags uchg' release='chflags nouchg' ;;
     *) protect='chmod a-w' release='chmod u+w' ;;
   esac
-  $protect file; (echo new >file) || true; $release file
+  $protect file; (echo new >file) || true; settle; $release file
   holds file old; echo new >file; holds file new
 }
 mode() { needs_modes; echo text >file; chmod 640 file; mv file moved; same "$(find moved -perm 640)" moved; }
