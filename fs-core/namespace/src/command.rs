@@ -459,6 +459,15 @@ pub enum Action {
         /// Each change with its time.
         steps: Vec<(Time, crate::BatchStep)>,
     },
+    /// Removes a name, into or out of the recycle bin.
+    Recycle(crate::recycle::Recycle),
+    /// Gives a directory's bin, if it has one, the directory's permissions and project.
+    RefreshBin {
+        /// The index of the recycle bin.
+        index: InodeId,
+        /// The directory.
+        dir: InodeId,
+    },
 }
 
 /// Channels of a client.
@@ -479,6 +488,7 @@ impl Action {
         match self {
             Action::Create(Create { dir, name, .. })
             | Action::Link { dir, name, .. }
+            | Action::Recycle(crate::recycle::Recycle { dir, name, .. })
             | Action::Remove { dir, name, .. } => [Some((*dir, name)), None],
             Action::Rename { from_dir, from_name, to_dir, to_name, .. } => {
                 [Some((*from_dir, from_name)), Some((*to_dir, to_name))]

@@ -27,6 +27,7 @@ mod permissions;
 pub mod queries;
 pub mod quotas;
 pub mod records;
+pub mod recycle;
 pub mod snapshots;
 mod split;
 mod stored;

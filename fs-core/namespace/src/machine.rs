@@ -14,6 +14,7 @@ use crate::outcome::{Failure, Outcome, Reply};
 use crate::queries::Answer;
 use crate::quotas::{self, Meter, Note};
 use crate::records::{Record, Replay};
+use crate::recycle::{self, Disposal, Recycle};
 use crate::snapshots::{self, Preserver};
 use crate::split::Place;
 use crate::stored::{self, encode_outcome, with_accounts};
@@ -50,10 +51,11 @@ impl Command {
             Action::Create(Create { dir, .. })
             | Action::Link { dir, .. }
             | Action::Remove { dir, .. }
+            | Action::Recycle(Recycle { dir, .. })
             | Action::Rename { from_dir: dir, .. }
             | Action::Put(Put { dir, .. }) => self.places[0].of(*dir).slot(),
             Action::Encoding(_) => Slot(0),
-            Action::SplitDirectory { dir } => dir.slot(),
+            Action::SplitDirectory { dir } | Action::RefreshBin { dir, .. } => dir.slot(),
             Action::ReserveInodes { root, .. } | Action::Batch { root, .. } => root.slot(),
             Action::CloneRange { to, .. } => to.slot(),
             Action::Quota(action) => action.home(),
@@ -111,6 +113,14 @@ impl Command {
             Action::Link { ino, .. } => away(*ino),
             Action::Quota(action) => action.crosses(),
             Action::Remove { seen, .. } => seen.0 != 0 && away(*seen),
+            Action::Recycle(Recycle {
+                directory: false,
+                seen,
+                disposal: Disposal::Keep { bin: Some(bin) },
+                ..
+            }) => away(*seen) || away(*bin),
+            Action::Recycle(Recycle { seen, disposal: Disposal::Purge { .. }, .. }) => away(*seen),
+            Action::Recycle(_) | Action::RefreshBin { .. } => true,
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
             Action::Clone(action) => matches!(action, CloneAction::Create { .. }),
             Action::Snapshot(action) => action.crosses(),
@@ -399,6 +409,8 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::Remove { dir, name, directory, seen, keep } => {
             remove::remove(work, places[0], dir, &name, directory, seen, keep)
         }
+        Action::Recycle(args) => recycle::run(work, places[0], &args),
+        Action::RefreshBin { index, dir } => recycle::refresh(work, index, dir),
         Action::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep } => rename::rename(
             work,
             places,

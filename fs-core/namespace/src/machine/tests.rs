@@ -14,6 +14,7 @@ use types::{
 mod batch;
 mod inconsistent;
 mod permissions;
+mod recycle;
 mod removal;
 mod split;
 mod streams;

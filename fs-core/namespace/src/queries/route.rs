@@ -37,7 +37,8 @@ pub fn route(map: &dyn OrderedMap, command: &Command, again: bool, entries_max: 
             found => found?,
         };
         route.places[at] = read.place(dir, &inode, name)?;
-        let leaves = at == 0 && matches!(command.action, Action::Remove { .. } | Action::Rename { .. });
+        let leaves = at == 0
+            && matches!(command.action, Action::Remove { .. } | Action::Recycle(_) | Action::Rename { .. });
         if !leaves && inode.size >= entries_max && may_split(dir, inode.as_directory()?) {
             route.outgrown = Some(dir);
         }

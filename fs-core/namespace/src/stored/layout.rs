@@ -86,6 +86,7 @@ mod batch;
 mod clones;
 mod encoding;
 mod quotas;
+mod recycle;
 mod snapshots;
 mod tier;
 
@@ -174,6 +175,8 @@ enums! {
         120 => Quota(value: crate::quotas::QuotaAction),
         5 => Link { ino: InodeId, dir: InodeId, name: Name },
         6 => Remove { dir: InodeId, name: Name, directory: bool, seen: InodeId, keep: bool },
+        216 => Recycle(value: crate::recycle::Recycle),
+        217 => RefreshBin { index: InodeId, dir: InodeId },
         7 => Rename {
             from_dir: InodeId,
             from_name: Name,

@@ -25,6 +25,7 @@ fn frozen<T: Stored + std::fmt::Debug>(value: T, expected: &str) {
 
 mod batch;
 mod quotas;
+mod recycle;
 
 #[test]
 fn actions_are_frozen() {

@@ -1,0 +1,357 @@
+//! The recycle bin: its commands, queries and stored values (`docs/formats/recycle-bin.md`).
+//!
+//! Each directory in which something was deleted has a *bin*: a directory with the same permissions, in the same
+//! slot. All bins are entries of the *index*, which is in the system directory. A deleted file moves to the bin of
+//! its directory. When a directory is deleted, its bin takes its name in the bin of its parent, so a deleted tree
+//! comes together again. Neither the index nor a bin is ever split.
+
+use crate::commands::remove::remove;
+use crate::inodes::{Reader, Step, Work};
+use crate::keys;
+use crate::outcome::Reply;
+use crate::queries::{Answer, directory, reader, system};
+use crate::records::{Body, Directory, Entry, Inode, Renames, SystemValue};
+use crate::split::Place;
+use bytes::Bytes;
+use map::OrderedMap;
+use serde::{Deserialize, Serialize};
+use types::limits::NAME_BYTES_MAX;
+use types::{FileId, FileKind, Flags, FsError, FsId, InodeId, Name, Time};
+
+/// The name of the index in the system directory.
+pub const INDEX: &str = "recycle-bin";
+/// The system attribute of the index that holds the [`BinSettings`].
+pub const SETTINGS: &str = "recycle.settings";
+/// The system attribute of a bin that holds its [`Label`].
+pub const LABEL: &str = "recycle.label";
+
+const VERSION: u8 = 1;
+const DEPTH_MAX: usize = 65_536;
+/// The longest extension that stays at the end of a displaced name, with its period.
+const EXTENSION_BYTES_MAX: usize = 16;
+/// How many names are tried for a displaced entry. Only a name that was chosen to collide needs a second.
+const DISPLACED_NAMES_MAX: u64 = 64;
+
+/// The settings of a filesystem's recycle bin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BinSettings {
+    /// Whether deletions are kept.
+    pub enabled: bool,
+    /// How long after its deletion an entry expires.
+    pub keep_seconds: u64,
+}
+
+impl BinSettings {
+    /// The stored value.
+    #[must_use]
+    pub fn encode(self) -> Bytes {
+        [&[VERSION, u8::from(self.enabled)][..], &self.keep_seconds.to_be_bytes()[..]].concat().into()
+    }
+
+    fn decode(value: &[u8]) -> Option<BinSettings> {
+        let [VERSION, enabled, rest @ ..] = value else { return None };
+        Some(BinSettings { enabled: *enabled != 0, keep_seconds: u64::from_be_bytes(rest.try_into().ok()?) })
+    }
+}
+
+/// Marks a directory that was created as a bin. It stays when the directory is restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Label {
+    /// The directory whose deleted entries it took.
+    pub dir: InodeId,
+    /// When that directory was deleted, in seconds since 1970; 0 until then.
+    pub deleted: i64,
+}
+
+impl Label {
+    pub(crate) fn encode(self) -> Bytes {
+        [&[VERSION][..], &self.dir.0.to_be_bytes()[..], &self.deleted.to_be_bytes()[..]].concat().into()
+    }
+
+    /// `None` for an unknown version.
+    #[must_use]
+    pub fn decode(value: &[u8]) -> Option<Label> {
+        let [VERSION, rest @ ..] = value else { return None };
+        let (dir, deleted) = rest.split_first_chunk::<8>()?;
+        Some(Label {
+            dir: InodeId(u64::from_be_bytes(*dir)),
+            deleted: i64::from_be_bytes(deleted.try_into().ok()?),
+        })
+    }
+}
+
+/// A removal that involves the recycle bin. It has the checks and the reply of [`crate::Action::Remove`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Recycle {
+    /// The directory.
+    pub dir: InodeId,
+    /// The name.
+    pub name: Name,
+    /// Whether the name must be a directory's.
+    pub directory: bool,
+    /// The inode that the proposer saw there.
+    pub seen: InodeId,
+    /// Keep the inode as an orphan if it loses its last name.
+    pub keep: bool,
+    /// The index.
+    pub index: InodeId,
+    /// What becomes of the inode.
+    pub disposal: Disposal,
+}
+
+/// What a [`Recycle`] does with the inode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Disposal {
+    /// Moves it to the directory's bin, unless it is a special file or has another name.
+    Keep {
+        /// The bin, if the proposer saw one. The command then needs no read in the shard of the index.
+        bin: Option<InodeId>,
+    },
+    /// Keeps only a directory whose own bin has entries.
+    Prune,
+    /// Removes it for good. Fails with `Busy` if it is not below the index, since a user may have restored its tree.
+    Purge {
+        /// Also fails if it is no directory and has changed after this time.
+        unchanged_since: Time,
+    },
+}
+
+/// One of the names in this module.
+///
+/// # Errors
+/// [`FsError::Io`] if `text` is no name.
+pub fn name(text: &str) -> Result<Name, FsError> {
+    Name::new(text.as_bytes().to_vec()).map_err(|_| FsError::Io)
+}
+
+fn name_in_index(dir: InodeId) -> Result<Name, FsError> {
+    name(&format!("{:016x}", dir.0))
+}
+
+/// The name that an entry of a bin gets when a later deletion takes its own: `report~NUMBER.txt`.
+///
+/// # Errors
+/// None in practice: the result is a valid name.
+pub fn displaced_name(name: &Name, number: u64) -> Result<Name, FsError> {
+    let (name, mark) = (name.as_bytes(), format!("~{number:x}"));
+    let period = name.iter().rposition(|byte| *byte == b'.');
+    let period = period.filter(|at| *at > 0 && name.len() - at <= EXTENSION_BYTES_MAX);
+    let (stem, extension) = name.split_at(period.unwrap_or(name.len()));
+    let mut end = stem.len().min(NAME_BYTES_MAX - mark.len() - extension.len());
+    // A character of UTF-8 stays whole.
+    while end > 0 && stem.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
+        end -= 1;
+    }
+    Name::new([&stem[..end], mark.as_bytes(), extension].concat()).map_err(|_| FsError::Io)
+}
+
+/// The index, its number of bins and the settings, if the filesystem has ever had a recycle bin.
+///
+/// # Errors
+/// [`FsError::Stale`] without the filesystem, and [`FsError::Io`] for settings of an unknown version.
+pub fn settings(map: &dyn OrderedMap, fs: FsId) -> Answer<Option<(FileId, u64, BinSettings)>> {
+    let Some(dir) = system::directory(map, fs)? else { return Ok(None) };
+    let Some((ino, _)) = directory::named(map, dir, &name(INDEX)?)? else { return Ok(None) };
+    let index = FileId { fs, ino };
+    let (inode, Some(stored)) = system::of(map, index, Some(&name(SETTINGS)?))? else { return Ok(None) };
+    Ok(Some((index, inode.size, BinSettings::decode(&stored.value).ok_or(FsError::Io)?)))
+}
+
+/// The bin of `dir`, if it has one.
+///
+/// # Errors
+/// Those of the map.
+pub fn bin_of(map: &dyn OrderedMap, index: InodeId, dir: FileId) -> Answer<Option<FileId>> {
+    let read = reader(map, dir.fs);
+    Ok(find(&read, index, dir.ino)?.map(|ino| read.file(ino)))
+}
+
+/// The directory that `bin` was created for, if it was created as a bin.
+///
+/// # Errors
+/// Those of the map.
+pub fn directory_of(map: &dyn OrderedMap, bin: FileId) -> Answer<Option<FileId>> {
+    let read = reader(map, bin.fs);
+    Ok(label(&read, bin.ino)?.map(|label| read.file(label.dir)))
+}
+
+/// Whether `dir` is a bin, or a deleted directory in one. For most other directories this is one read.
+///
+/// # Errors
+/// Those of the map.
+pub fn is_in_bin(map: &dyn OrderedMap, index: InodeId, dir: FileId) -> Answer<bool> {
+    let read = reader(map, dir.fs);
+    if label(&read, dir.ino)?.is_none() {
+        return Ok(false);
+    }
+    Ok(is_below(&read, index, dir.ino)?)
+}
+
+/// Whether a bin has the permissions and the project of its directory.
+#[must_use]
+pub fn is_current(bin: &Inode, dir: &Inode) -> bool {
+    let plain = |it: &Inode| (it.uid, it.gid, it.mode, it.extension.project);
+    plain(bin) == plain(dir) && bin.extension.acl == dir.extension.acl
+}
+
+fn find(read: &Reader<'_>, index: InodeId, dir: InodeId) -> Step<Option<InodeId>> {
+    let found = read.entry(index, read.inode(index)?.as_directory()?, &name_in_index(dir)?)?;
+    Ok(found.map(|(_, entry)| entry.ino))
+}
+
+fn label(read: &Reader<'_>, bin: InodeId) -> Step<Option<Label>> {
+    let key = keys::system(read.file(bin), &name(LABEL)?);
+    let Some(stored) = read.record::<SystemValue>(&key)? else { return Ok(None) };
+    Ok(Some(Label::decode(&stored.value).ok_or(FsError::Io)?))
+}
+
+/// `None` for the root, and for a directory that has been removed.
+fn parent(read: &Reader<'_>, dir: InodeId) -> Step<Option<InodeId>> {
+    let inode = read.record::<Inode>(&keys::inode(read.file(dir)))?;
+    Ok(inode.filter(|inode| inode.links > 0 && dir != InodeId::ROOT).and_then(|inode| inode.parent()))
+}
+
+fn is_below(read: &Reader<'_>, index: InodeId, mut dir: InodeId) -> Step<bool> {
+    for _ in 0..DEPTH_MAX {
+        if dir == index {
+            return Ok(true);
+        }
+        let Some(above) = parent(read, dir)? else { break };
+        dir = above;
+    }
+    Ok(false)
+}
+
+/// See [`crate::Action::Recycle`]. A command that fails writes nothing, so the removal's checks cover all steps.
+pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Reply> {
+    let &Recycle { dir, ref name, directory, seen, keep, index, disposal } = args;
+    let unlink = |work: &mut Work<'_>| remove(work, place, dir, name, directory, seen, keep);
+    let Some(mut inode) = work.read().record::<Inode>(&keys::inode(work.file(seen)))? else {
+        return unlink(work);
+    };
+    let hint = match disposal {
+        Disposal::Keep { bin } => bin,
+        Disposal::Prune => match find(&work.read(), index, seen)? {
+            Some(own) if work.read().inode(own)?.size > 0 => None,
+            _ => return unlink(work),
+        },
+        Disposal::Purge { unchanged_since } => {
+            let is_due = (directory || inode.ctime <= unchanged_since) && is_below(&work.read(), index, dir)?;
+            return if is_due { unlink(work) } else { Err(FsError::Busy.into()) };
+        }
+    };
+    let (reply, ino, mut kept) = match inode.kind {
+        FileKind::Directory => {
+            let reply = unlink(work)?;
+            let (ino, own) = detach(work, index, seen, &inode)?;
+            (reply, ino, own)
+        }
+        FileKind::File | FileKind::Symlink if inode.links == 1 => {
+            // The link of its name in the bin.
+            inode.links += 1;
+            work.put_inode(seen, &inode);
+            let reply = unlink(work)?;
+            (reply, seen, work.read().inode(seen)?)
+        }
+        _ => return unlink(work),
+    };
+    let (bin_ino, mut bin) = open(work, index, dir, hint)?;
+    displace(work, bin_ino, &mut bin, name)?;
+    work.add_entry(bin_ino, &mut bin, Entry { name: name.clone(), ino, kind: kept.kind })?;
+    match &mut kept.body {
+        Body::Directory(body) => body.parent = bin_ino,
+        _ => kept.extension.parent = Some(bin_ino),
+    }
+    work.join_project(ino, &mut kept, bin.extension.project)?;
+    work.put_inode(ino, &kept);
+    work.put_inode(bin_ino, &bin);
+    Ok(reply)
+}
+
+/// See [`crate::Action::RefreshBin`].
+pub(crate) fn refresh(work: &mut Work<'_>, index: InodeId, dir: InodeId) -> Step<Reply> {
+    if let Some(ino) = find(&work.read(), index, dir)? {
+        let (ino, mut bin) = open(work, index, dir, Some(ino))?;
+        bin.touch(work.now);
+        work.put_inode(ino, &bin);
+    }
+    Ok(Reply::Done)
+}
+
+/// Finds or creates the bin of `dir`, with the directory's current permissions. The caller writes it.
+fn open(work: &mut Work<'_>, index: InodeId, dir: InodeId, hint: Option<InodeId>) -> Step<(InodeId, Inode)> {
+    let model = work.read().directory(dir)?;
+    let found = match hint {
+        Some(bin) if parent(&work.read(), bin)? == Some(index) => hint,
+        _ => find(&work.read(), index, dir)?,
+    };
+    let (ino, mut bin) = match found {
+        Some(ino) => (ino, work.read().directory(ino)?),
+        None => {
+            let (ino, mut bin) = create(work, index, dir, &model)?;
+            work.set_system(ino, &mut bin, &name(LABEL)?, Some(Label { dir, deleted: 0 }.encode()))?;
+            let mut all = work.read().directory(index)?;
+            work.add_entry(index, &mut all, Entry { name: name_in_index(dir)?, ino, kind: bin.kind })?;
+            work.put_inode(index, &all);
+            (ino, bin)
+        }
+    };
+    mirror(work, ino, &mut bin, &model)?;
+    Ok((ino, bin))
+}
+
+/// Takes the bin of a deleted directory out of the index, or creates one, to stand for it. The caller writes it.
+fn detach(work: &mut Work<'_>, index: InodeId, dir: InodeId, model: &Inode) -> Step<(InodeId, Inode)> {
+    let mut all = work.read().directory(index)?;
+    let (ino, mut bin) = match work.find(index, &all, &name_in_index(dir)?)? {
+        Some((cookie, entry)) => {
+            work.remove_entry(index, &mut all, cookie, &entry)?;
+            work.put_inode(index, &all);
+            // Directories change their parents only under the lease of renames.
+            let key = keys::renames(work.fs);
+            let mut lease = work.read().record::<Renames>(&key)?.unwrap_or_default();
+            lease.count = lease.count.saturating_add(1);
+            work.put(&key, &lease);
+            (entry.ino, work.read().directory(entry.ino)?)
+        }
+        None => create(work, index, dir, model)?,
+    };
+    mirror(work, ino, &mut bin, model)?;
+    (bin.btime, bin.extension.flags) = (model.btime, model.extension.flags.without(Flags::PROTECTING));
+    bin.touch(work.now);
+    let label = Label { dir, deleted: work.now.seconds };
+    work.set_system(ino, &mut bin, &name(LABEL)?, Some(label.encode()))?;
+    Ok((ino, bin))
+}
+
+fn create(work: &mut Work<'_>, index: InodeId, dir: InodeId, model: &Inode) -> Step<(InodeId, Inode)> {
+    let &Directory { depth, hash_key, .. } = model.as_directory()?;
+    let body = Body::Directory(Directory::new(index, depth, hash_key));
+    let ino = work.new_inode_id(dir.slot())?;
+    Ok((ino, work.new_inode(FileKind::Directory, model.mode, (model.uid, model.gid), body)))
+}
+
+fn mirror(work: &mut Work<'_>, ino: InodeId, bin: &mut Inode, model: &Inode) -> Step<()> {
+    (bin.uid, bin.gid, bin.mode) = (model.uid, model.gid, model.mode);
+    bin.extension.acl.clone_from(&model.extension.acl);
+    if bin.extension.project != model.extension.project {
+        work.join_project(ino, bin, model.extension.project)?;
+        bin.extension.project = model.extension.project;
+    }
+    Ok(())
+}
+
+/// Frees `name` in a bin. The latest deletion has the plain name, so that a restored tree is as it was last.
+fn displace(work: &mut Work<'_>, ino: InodeId, bin: &mut Inode, name: &Name) -> Step<()> {
+    let Some((cookie, older)) = work.find(ino, bin, name)? else { return Ok(()) };
+    work.remove_entry(ino, bin, cookie, &older)?;
+    for step in 0..DISPLACED_NAMES_MAX {
+        let other = displaced_name(name, older.ino.0.wrapping_add(step))?;
+        if other != *name && work.find(ino, bin, &other)?.is_none() {
+            return work
+                .add_entry(ino, bin, Entry { name: other, ino: older.ino, kind: older.kind })
+                .map(drop);
+        }
+    }
+    Err(FsError::Exists.into())
+}
