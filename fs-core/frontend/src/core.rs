@@ -18,6 +18,7 @@ use crate::owners::peers::PeerState;
 use crate::quotas::QuotaState;
 use crate::read_cache::ReadCache;
 use crate::reclaim::ReclaimState;
+use crate::recycle::RecycleState;
 use crate::removals::RemovalState;
 use crate::snapshots::SnapshotState;
 use crate::tier::TierState;
@@ -83,6 +84,7 @@ services! {
     pub write_back: WriteBack, WriteBackState;
     pub quotas: Quotas, Arc<QuotaState>;
     pub snapshots: Snapshots, Arc<SnapshotState>;
+    pub recycle_bins: RecycleBins, RecycleState;
     pub tier: Tier, TierState;
     pub encodings: Encodings, EncodingState;
     pub removals: Removals, Arc<RemovalState>;
@@ -177,6 +179,7 @@ impl Frontend {
             write_back: WriteBackState::default(),
             quotas: QuotaState::new(clock.monotonic()),
             snapshots: Arc::default(),
+            recycle_bins: RecycleState::default(),
             tier: TierState::default(),
             encodings: EncodingState::default(),
             removals,
@@ -210,6 +213,7 @@ impl Frontend {
         // Load the usage counters now, so that inline and preallocated bytes count from the first write.
         frontend.with_ledger(|_| ()).await?;
         frontend.snapshots().load_snapshots().await?;
+        frontend.recycle_bins().load().await?;
         frontend.quotas().load_quotas().await?;
         frontend.tier().load_tier_policies().await?;
         maintenance::start(&frontend, queue, ended).await?;

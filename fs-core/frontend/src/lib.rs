@@ -13,7 +13,7 @@
 //! - `inode`: in-memory state of inodes in use: opens, locks, pending creates and the dirty-data overlay.
 //! - `owners`: the slots that this frontend owns, calls to the other owners, and holds at them.
 //! - The services: [`WriteBack`], [`Quotas`], [`Snapshots`], [`Tier`], [`Encodings`], [`Removals`],
-//!   [`ArchiveRestore`], [`Maintenance`], [`Peers`], and `watch`, `reclaim` and `audit`.
+//!   [`ArchiveRestore`], [`Maintenance`], [`Peers`], [`RecycleBins`], and `watch`, `reclaim` and `audit`.
 
 #![forbid(unsafe_code)]
 
@@ -37,6 +37,7 @@ mod propose;
 mod quotas;
 mod read_cache;
 mod reclaim;
+mod recycle;
 mod removals;
 mod restripe;
 mod routing;
@@ -67,6 +68,7 @@ pub use quotas::{
     QuotaAmount, QuotaInfo, QuotaLimit, QuotaLimits, QuotaList, QuotaTarget, Quotas, TENANT_QUOTAS,
 };
 pub use read_cache::ReadCacheUse;
+pub use recycle::{BinEntry, BinSettings, BinWalk, RECYCLE_BIN_NAME, RecycleBins, Shortage};
 pub use removals::{FilesystemRemoval, Removals, RemoveError};
 pub use restripe::StripeTotals;
 pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};

@@ -75,7 +75,7 @@ pub(crate) use read::read;
 pub(crate) use read_layout::read_layout;
 pub(crate) use readdir::readdir;
 pub(crate) use readlink::readlink;
-pub(crate) use remove::{remove_if, rmdir, unlink};
+pub(crate) use remove::{purge, remove_if, rmdir, unlink};
 pub(crate) use rename::rename;
 pub(crate) use retain::{retain, set_guard};
 pub(crate) use seek::seek;

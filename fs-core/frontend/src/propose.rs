@@ -242,7 +242,10 @@ impl Frontend {
 /// Reports a command that its shard has refused because the records that it read contradict each other.
 fn report_inconsistency(frontend: &Frontend, command: &Command) {
     let files = match command.action {
-        Action::Remove { seen: ino, .. } | Action::Drain { ino } | Action::DropOrphan { ino } => {
+        Action::Remove { seen: ino, .. }
+        | Action::Recycle(namespace::recycle::Recycle { seen: ino, .. })
+        | Action::Drain { ino }
+        | Action::DropOrphan { ino } => {
             vec![FileId { fs: command.fs, ino }]
         }
         _ => drained_by(&command.action, command.fs),

@@ -17,6 +17,9 @@ impl Frontend {
     /// Proposes, once, a command that changes directory entries. With `again`, only looks up its original
     /// reply.
     pub(crate) async fn routed(&self, mut command: Command, again: bool) -> Result<Outcome, FsError> {
+        if !again && self.recycle_bins().apply_to(command.fs) {
+            Box::pin(self.recycle_bins().refuse_additions(command.fs, &command.action)).await?;
+        }
         let (mut route, mut before) = self.route(&command, again).await?;
         if let Some(ino) = route.outgrown {
             Box::pin(self.split(FileId { fs: command.fs, ino })).await;

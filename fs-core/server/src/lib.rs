@@ -4,16 +4,19 @@
 //! - `notify`: callbacks to mounts: their subscriptions and pending notifications.
 //! - `sessions`: the connections of mounts and heads, and their recovery after a restart.
 //! - `token_mounts`: confines mounts on machines without a daemon to what their token allows.
+//! - `bin_sweeper`: purges the entries of recycle bins.
 //! - `routed`: the VFS interface over all owners, for code that runs inside one of them.
 
 #![forbid(unsafe_code)]
 
+mod bin_sweeper;
 mod notify;
 mod recall;
 mod routed;
 mod sessions;
 mod token_mounts;
 
+pub use bin_sweeper::BinSweeper;
 pub use recall::coherent::Coherent;
 pub use recall::coherent::mount_list::MountClient;
 pub use recall::delegation_file::DelegationFile;

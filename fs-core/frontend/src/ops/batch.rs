@@ -25,6 +25,7 @@ impl Frontend {
         root.fs.is_live()
             && !self.quotas().apply_to(root.fs)
             && self.write_back().try_reserve(&State::default(), FREE_BYTES_MIN, false).is_some()
+            && !self.recycle_bins().may_be_on(root.fs).await
             && !self.audit().is_audited(root.fs).await
     }
 }

@@ -10,6 +10,9 @@ pub(crate) async fn lookup(fe: &Frontend, ctx: &Ctx, request: Lookup) -> Result<
     if let Some((_, attr)) = fe.snapshots().lookup_snapshots(ctx, request.dir, &request.name, false).await? {
         return Ok(LookupReply::untrusted(attr));
     }
+    if let Some((_, attr)) = fe.recycle_bins().lookup(ctx, request.dir, &request.name, false).await? {
+        return Ok(LookupReply::untrusted(attr));
+    }
     fe.read_stable(|| async {
         let look = |map: &dyn OrderedMap| directory::lookup(map, &ctx.cred, request.dir, &request.name);
         let (ino, inode) = fe.query_across(look).await?;
@@ -33,5 +36,8 @@ pub(crate) async fn lookup_parent(
     }
     let look = || fe.query_across(|map| directory::parent(map, &ctx.cred, request.dir));
     let (ino, inode) = fe.unlocked(look).await?;
+    if let Some(attr) = fe.recycle_bins().parent_of(request.dir, ino).await? {
+        return Ok(LookupReply::untrusted(attr));
+    }
     Ok(LookupReply::untrusted(inode::attr_of(FileId { ino, ..request.dir }, &inode)))
 }

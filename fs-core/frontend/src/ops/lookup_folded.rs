@@ -15,6 +15,9 @@ pub(crate) async fn lookup_folded(
     {
         return Ok(LookupFoldedReply { name, attr });
     }
+    if let Some((name, attr)) = fe.recycle_bins().lookup(ctx, request.dir, &request.name, true).await? {
+        return Ok(LookupFoldedReply { name, attr });
+    }
     fe.read_stable(|| async {
         let query =
             |map: &dyn OrderedMap| directory::lookup_folded(map, &ctx.cred, request.dir, &request.name);

@@ -24,6 +24,7 @@ pub(crate) async fn open(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<Open
         return Err(FsError::Invalid);
     }
     fe.snapshots().check_snapshot_open(ctx, &request).await?;
+    fe.recycle_bins().check_open(ctx, &request).await?;
     let mut ctx = ctx.clone();
     admit(fe, &ctx, &request, false).await?;
     let mut making = match &request.target {

@@ -11,24 +11,36 @@ use crate::propose::{TRIES, unexpected};
 use crate::writeback::flush::NO_INODE;
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
+use namespace::recycle::{Disposal, Recycle};
 use namespace::{Action, Failure, Removed, Reply};
 use std::sync::atomic::Ordering;
-use types::{Attr, FileId, FileKind, FsError, Name};
+use types::{Attr, Cred, FileId, FileKind, FsError, InodeId, Name, Time};
 use vfs::{Ctx, RemoveIf, RemoveReply, Rmdir, Unlink};
 
 pub(crate) async fn unlink(fe: &Frontend, ctx: &Ctx, request: Unlink) -> Result<RemoveReply, FsError> {
-    remove(fe, ctx, request.dir, request.name, Expected::NonDirectory).await
+    remove(fe, ctx, request.dir, request.name, Expected::NonDirectory, None).await
 }
 
 pub(crate) async fn rmdir(fe: &Frontend, ctx: &Ctx, request: Rmdir) -> Result<RemoveReply, FsError> {
-    remove(fe, ctx, request.dir, request.name, Expected::Directory).await
+    remove(fe, ctx, request.dir, request.name, Expected::Directory, None).await
 }
 
 pub(crate) async fn remove_if(fe: &Frontend, ctx: &Ctx, request: RemoveIf) -> Result<RemoveReply, FsError> {
     if super::stream::is_stream(fe, (request.dir, &request.name), request.file).await? {
         return Box::pin(super::stream::remove(fe, ctx, &request)).await;
     }
-    remove(fe, ctx, request.dir, request.name, Expected::Inode(request.file)).await
+    remove(fe, ctx, request.dir, request.name, Expected::Inode(request.file), None).await
+}
+
+/// Removes an entry of the recycle bin for good.
+pub(crate) async fn purge(
+    fe: &Frontend,
+    request: RemoveIf,
+    index: InodeId,
+    unchanged_since: Time,
+) -> Result<(), FsError> {
+    let (ctx, purge) = (Ctx::new(Cred::root()), Some((index, Disposal::Purge { unchanged_since })));
+    remove(fe, &ctx, request.dir, request.name, Expected::Inode(request.file), purge).await.map(drop)
 }
 
 /// What the name must lead to.
@@ -45,6 +57,7 @@ async fn remove(
     dir: FileId,
     name: Name,
     expected: Expected,
+    purge: Option<(InodeId, Disposal)>,
 ) -> Result<RemoveReply, FsError> {
     for _ in 0..TRIES {
         // A retry of a completed remove finds no entry here, and gets its cached reply from the shard.
@@ -62,17 +75,36 @@ async fn remove(
             (Expected::Inode(file), Some(attr)) if attr.file == file => attr.kind == FileKind::Directory,
             (Expected::Inode(_), Some(_)) => return Err(FsError::NotFound),
         };
+        let is_conditional = matches!(expected, Expected::Inode(_));
+        let recycling = if purge.is_none() && seen.is_some() && fe.recycle_bins().apply_to(dir.fs) {
+            Box::pin(fe.recycle_bins().disposal(ctx, dir, directory, is_conditional)).await?
+        } else {
+            purge
+        };
         let victim = Victim::hold(fe, (dir, &name), seen.as_ref()).await?;
         let (ino, keep) = (seen.as_ref().map_or(NO_INODE, |attr| attr.file.ino), victim.keeps(fe));
-        let action = Action::Remove { dir: dir.ino, name: name.clone(), directory, seen: ino, keep };
+        let action = match recycling {
+            Some((index, disposal)) => Action::Recycle(Recycle {
+                dir: dir.ino,
+                name: name.clone(),
+                directory,
+                seen: ino,
+                keep,
+                index,
+                disposal,
+            }),
+            None => Action::Remove { dir: dir.ino, name: name.clone(), directory, seen: ino, keep },
+        };
         // Handles do not bind the conditional removal, which only heads use.
-        let guarded = seen.as_ref().filter(|_| !matches!(expected, Expected::Inode(_)));
+        let guarded = seen.as_ref().filter(|_| !is_conditional);
         let check = guarded.map_or(Ok(()), |attr| {
             fe.locks.check_removal(Some(attr.file), dir, &name).and(victim.check_foreign_removal())
         });
         let checked = Checked::new(ctx, check)?;
         match checked.result(fe.outcome(&checked.ctx, dir.fs, action).await)? {
-            Ok(Reply::Removed { dir, removed }) => {
+            Ok(Reply::Removed { mut dir, removed }) => {
+                // `.recycle-bin` may have appeared, so an NFS client must drop its negative entries.
+                dir.with_others |= matches!(recycling, Some((_, Disposal::Keep { bin: None })));
                 victim.gone(fe, &removed).await;
                 return Ok(RemoveReply { dir: change(dir), gone: gone_directory(seen, &removed) });
             }

@@ -73,6 +73,8 @@ pub(crate) enum Upkeep {
     Scrub,
     AuditUsage,
     Quota(QuotaCall),
+    /// From cluster version 7.
+    InvalidateRecycleBin(FsId),
 }
 
 /// The reply to an [`Upkeep`] request.
@@ -179,6 +181,7 @@ impl Peers<'_> {
                 Ok(_) | Err(FsError::Stale) => {}
                 Err(error) => return Err(error),
             },
+            Upkeep::InvalidateRecycleBin(fs) => self.core.recycle_bins().invalidate(fs),
             Upkeep::ForgetUsage => *self.core.counted.lock().await = None,
             Upkeep::SumFilesystems => return self.sum_own_filesystems().await.map(Answer::Filesystems),
             Upkeep::ExpectEncoding { has_key } => self.core.encodings().expect_any(has_key),

@@ -46,6 +46,7 @@ impl Snapshots<'_> {
         let Reply::Filesystem(clone) = reply else { return Err(unexpected(&reply)) };
         // Reads that ignore locks must find the clone in all shards.
         self.core.shards.settled().await;
+        self.core.recycle_bins().reload(clone).await?;
         self.core.peers().on_all_owners(Upkeep::ForgetUsage).await?;
         // The snapshot may have orphans and unfinished truncations.
         self.core.maintenance().needs_scan.store(true, Ordering::Relaxed);

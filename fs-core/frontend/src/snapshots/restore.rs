@@ -145,6 +145,7 @@ impl Snapshots<'_> {
 
     /// Discards dirty data, which the restore replaces, and forgets which inodes have lost their names.
     pub(crate) async fn drop_cached_files(self, fs: FsId) {
+        self.core.recycle_bins().invalidate(fs);
         for active in self.core.inodes.of(fs) {
             // A write-back in progress fails while the filesystem is frozen, and must not outlast that.
             let _one = active.flushing.lock().await;

@@ -114,6 +114,7 @@ impl<'a> WriteBack<'a> {
             .core
             .peers()
             .with_reports(is_pending, |any, it| any || (it.total.account().garbage > 0 && it.can_free));
+        let is_pending = is_pending || self.core.recycle_bins().will_yield().await;
         // Read second: bytes are counted here before their garbage records are deleted.
         let freed = self.core.maintenance().background().freed;
         let has_freed = std::mem::replace(&mut wait.freed, freed) != freed;

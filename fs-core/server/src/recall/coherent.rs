@@ -10,6 +10,7 @@ pub(crate) mod mount_list;
 mod operations;
 mod overwrites;
 mod owners;
+pub(crate) mod recycle;
 mod smb_leases;
 mod snapshots;
 mod subscribers;
@@ -337,6 +338,10 @@ impl Coherent {
         (mark, lasts): (Mark, bool),
         own: usize,
     ) -> Option<Granted> {
+        // A bin comes and goes without a change of this name.
+        if name.as_bytes() == frontend::RECYCLE_BIN_NAME.as_bytes() {
+            return None;
+        }
         let changes = self.leases.lock().changes_since(Leased::missing(dir, name), mark);
         changes.filter(|changes| *changes <= own)?;
         self.grant(client, Leased::Names(file), mark, lasts)

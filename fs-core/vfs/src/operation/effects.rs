@@ -86,7 +86,8 @@ impl Effects {
         directory: None,
     };
 
-    pub(crate) fn on(targets: impl Into<Vec<Target>>) -> Effects {
+    /// A change of attributes or directory entries.
+    pub fn on(targets: impl Into<Vec<Target>>) -> Effects {
         Effects { targets: targets.into(), ..Effects::NONE }
     }
 

@@ -17,6 +17,12 @@ pub struct RemoveIf {
     pub file: FileId,
 }
 
+impl RemoveIf {
+    /// A supplementary group with which the S3 head bypasses the recycle bin. It is no valid group ID. A field would
+    /// change the request's bytes, which nodes of different releases exchange.
+    pub const FOR_GOOD: u32 = u32::MAX;
+}
+
 operation! {
     it: RemoveIf -> RemoveReply,
     read_only: false,

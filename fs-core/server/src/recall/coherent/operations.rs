@@ -1,10 +1,10 @@
 //! The VFS interface of `Coherent`: each operation runs after conflicting leases and delegations are
 //! recalled.
 
-use super::Coherent;
 use super::smb_leases::cache_use;
+use super::{Coherent, recycle};
 use locking::{Ends, Need};
-use types::{Attr, Delegation, DelegationId, FileId, FsError, Leased};
+use types::{Attr, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
 use vfs::*;
 
 impl Coherent {
@@ -193,14 +193,10 @@ operations! {
         test_lock(TestLock) -> TestLockReply;
     }
     change {
-        setattr(SetAttrOf) -> GetAttrReply;
         mkdir(Mkdir) -> CreateReply;
         symlink(Symlink) -> CreateReply;
         mknod(Mknod) -> CreateReply;
         link(Link) -> LinkReply;
-        unlink(Unlink) -> RemoveReply;
-        rmdir(Rmdir) -> RemoveReply;
-        remove_if(RemoveIf) -> RemoveReply;
         rename(Rename) -> RenameReply;
         name_handle(NameHandle) -> HandleState;
         allocate(Allocate) -> ();
@@ -212,6 +208,32 @@ operations! {
         retain(Retain) -> GetAttrReply;
         set_guard(SetGuard) -> GetAttrReply;
         note_read(NoteRead) -> ();
+    }
+
+    async fn unlink(&self, ctx: &Ctx, request: Unlink) -> FsResult<RemoveReply> {
+        let entry = (request.dir, request.name.clone(), request.effects());
+        recycle::remove(self, ctx, entry, self.inner.unlink(ctx, request)).await
+    }
+
+    async fn rmdir(&self, ctx: &Ctx, request: Rmdir) -> FsResult<RemoveReply> {
+        let entry = (request.dir, request.name.clone(), request.effects());
+        recycle::remove(self, ctx, entry, self.inner.rmdir(ctx, request)).await
+    }
+
+    async fn remove_if(&self, ctx: &Ctx, request: RemoveIf) -> FsResult<RemoveReply> {
+        let entry = (request.dir, request.name.clone(), request.effects());
+        recycle::remove(self, ctx, entry, self.inner.remove_if(ctx, request)).await
+    }
+
+    async fn setattr(&self, ctx: &Ctx, request: SetAttrOf) -> FsResult<GetAttrReply> {
+        let mut alone = self.alone(ctx, request.effects()).await?;
+        let reply = alone.make(|| self.inner.setattr(ctx, request)).await?;
+        alone.replaced(ctx).await;
+        drop(alone);
+        if reply.attr.kind == FileKind::Directory {
+            recycle::refresh(self, reply.attr.file, ctx.restores).await;
+        }
+        Ok(reply)
     }
 
     async fn access(&self, ctx: &Ctx, request: Access) -> FsResult<AccessReply> {

@@ -16,9 +16,13 @@ use vfs::Overwrite;
 /// How often schedules are checked.
 const SCHEDULE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Whether taking a snapshot changes this. That invalidates nothing, so no lease is granted on it.
+/// Whether a new snapshot or bin changes this. That invalidates nothing, so no lease is granted on it.
 pub(super) fn changes_unannounced(what: Leased) -> bool {
-    let is_missing = |dir| Name::new(SNAPSHOTS_NAME).is_ok_and(|name| what == Leased::missing(dir, &name));
+    let is_missing = |dir| {
+        [SNAPSHOTS_NAME, frontend::RECYCLE_BIN_NAME]
+            .into_iter()
+            .any(|name| Name::new(name).is_ok_and(|name| what == Leased::missing(dir, &name)))
+    };
     what.file().fs.listed().is_some() || matches!(what, Leased::Missing(dir, _) if is_missing(dir))
 }
 
@@ -100,7 +104,15 @@ impl Coherent {
         let (this, name) = (self.clone(), name.to_owned());
         run_to_completion(async move {
             this.recall_at_all_owners(Recall::Everything(fs)).await?;
+            let bins = this.frontend()?.recycle_bins();
+            let settings = bins.settings(fs).await.ok().flatten();
             let restored = this.frontend()?.snapshots().restore_snapshot(fs, &name, force).await;
+            // They are stored among the files, but a restore must not change a setting.
+            if let Some(settings) = settings.filter(|_| restored.is_ok())
+                && let Err(error) = bins.set(fs, settings).await
+            {
+                tracing::warn!(%error, fs = fs.0, "the recycle bin now has the settings of the restored snapshot");
+            }
             // Clients may have cached more between the recall and the restore.
             let recalled = this.recall_at_all_owners(Recall::Everything(fs)).await;
             Ok(restored.and_then(|info| Ok(recalled.map(|()| info)?)))

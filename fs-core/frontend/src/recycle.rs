@@ -1,0 +1,211 @@
+//! The recycle bin: caches each filesystem's settings, and decides which deletions are kept.
+//!
+//! `namespace::recycle` has the layout, and `docs/internals/recycle-bin.md` the reasons.
+//!
+//! - `directory`: the name `.recycle-bin`, under which each directory offers its bin.
+//! - `walk`: lists and purges entries.
+//! - `space`: when entries must yield.
+
+mod directory;
+mod space;
+mod walk;
+
+pub use directory::RECYCLE_BIN_NAME;
+pub use namespace::recycle::BinSettings;
+pub use space::Shortage;
+pub use walk::{BinEntry, BinWalk};
+
+use crate::owners::peers::Upkeep;
+use crate::propose::{run_to_completion, unexpected};
+use crate::{Room, ops};
+use metadata::Locking;
+use namespace::recycle::{self, Disposal};
+use namespace::{Action, Create, Exists, NodeSpec, Reply};
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use types::{Cred, FileId, FsError, FsId, InodeId, Mode, SetAttr};
+use vfs::audit::Protocol;
+use vfs::{Ctx, RemoveIf};
+
+crate::core::service! {
+    /// The recycle bins of all filesystems.
+    pub RecycleBins(RecycleState)
+}
+
+/// The filesystems whose recycle bin is on or has entries. All others cost no read.
+#[derive(Default)]
+pub struct RecycleState {
+    table: RwLock<BTreeMap<FsId, Cached>>,
+    generation: AtomicU64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cached {
+    /// It must be read again. A read that began in an earlier generation is not cached.
+    Invalid(u64),
+    /// The index and the settings.
+    InUse(FileId, BinSettings),
+}
+
+impl RecycleState {
+    /// Whether the filesystem's recycle bin may be on, or have entries.
+    #[must_use]
+    pub fn apply_to(&self, fs: FsId) -> bool {
+        self.table.read().contains_key(&fs)
+    }
+
+    /// All filesystems for which [`Self::apply_to`] holds.
+    #[must_use]
+    pub fn filesystems(&self) -> Vec<FsId> {
+        self.table.read().keys().copied().collect()
+    }
+
+    pub(crate) fn invalidate(&self, fs: FsId) {
+        self.table.write().insert(fs, Cached::Invalid(self.generation.fetch_add(1, Ordering::Relaxed)));
+    }
+}
+
+/// Whether a request comes from a user of files: neither from S3 nor from the daemon's own work.
+fn is_of_file_protocol(ctx: &Ctx) -> bool {
+    ctx.origin.as_ref().is_some_and(|origin| origin.protocol != Protocol::S3)
+}
+
+impl RecycleBins<'_> {
+    /// Finds the filesystems that have a recycle bin, without waiting for one that cannot be read now.
+    pub(crate) async fn load(self) -> Result<(), FsError> {
+        for (_, fs) in self.core.filesystems().await? {
+            let found =
+                self.core.query_each_shard(Locking::AllOthers(None), |map| recycle::settings(map, fs));
+            if !matches!(found.await, Ok(None)) {
+                self.state.invalidate(fs);
+            }
+        }
+        Ok(())
+    }
+
+    async fn stored(self, fs: FsId) -> Result<Option<(FileId, u64, BinSettings)>, FsError> {
+        match self.core.unlocked(|| self.core.query_across(|map| recycle::settings(map, fs))).await {
+            Err(FsError::Stale) => Ok(None),
+            found => found,
+        }
+    }
+
+    /// The index and the settings, while the recycle bin is on or has entries.
+    pub(crate) async fn in_use(self, fs: FsId) -> Result<Option<(FileId, BinSettings)>, FsError> {
+        let cached = self.state.table.read().get(&fs).copied();
+        match cached {
+            None => return Ok(None),
+            Some(Cached::InUse(index, settings)) => return Ok(Some((index, settings))),
+            Some(Cached::Invalid(_)) => {}
+        }
+        let stored = Box::pin(self.stored(fs)).await?;
+        let found = stored.filter(|(_, bins, it)| it.enabled || *bins > 0).map(|(index, _, it)| (index, it));
+        let mut table = self.state.table.write();
+        if table.get(&fs).copied() == cached {
+            match found {
+                Some((index, settings)) => table.insert(fs, Cached::InUse(index, settings)),
+                None => table.remove(&fs),
+            };
+        }
+        Ok(found)
+    }
+
+    /// The stored settings; `None` if they have never been set.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn settings(&self, fs: FsId) -> Result<Option<BinSettings>, FsError> {
+        Ok(self.stored(fs).await?.map(|(_, _, settings)| settings))
+    }
+
+    /// How long entries are kept, while the recycle bin is on or has entries.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn keep_seconds(&self, fs: FsId) -> Result<Option<u64>, FsError> {
+        Ok(self.in_use(fs).await?.map(|(_, settings)| settings.keep_seconds))
+    }
+
+    /// Stores the settings. On return all owners use them.
+    ///
+    /// # Errors
+    /// [`FsError::NotSupported`] before cluster version 7, and any error of the shards.
+    #[env::boxed]
+    pub async fn set(&self, fs: FsId, settings: BinSettings) -> Result<(), FsError> {
+        self.core.require_version(namespace::VERSION_7)?;
+        let this = self.core.clone();
+        run_to_completion(async move {
+            let bins = this.recycle_bins();
+            let stored = bins.store(fs, settings).await;
+            stored.and(bins.reload(fs).await)
+        })
+        .await
+    }
+
+    async fn store(self, fs: FsId, settings: BinSettings) -> Result<(), FsError> {
+        let system = ops::system(self.core, &Ctx::new(Cred::root()), vfs::System { fs }).await?.dir;
+        let create = Create {
+            dir: system.ino,
+            name: recycle::name(recycle::INDEX)?,
+            // In slot 0, like the lease of renames, which the deletion of a directory needs too.
+            node: NodeSpec::DirectoryAmong(1),
+            mode: Mode(0o700),
+            set: SetAttr::default(),
+            exists: Exists::Accept,
+            verifier: None,
+        };
+        let ino = match self.core.propose_as(Cred::root(), fs, Action::Create(create)).await? {
+            Reply::Created { attr, .. } => attr.file.ino,
+            reply => return Err(unexpected(&reply)),
+        };
+        let (name, value) = (recycle::name(recycle::SETTINGS)?, Some(settings.encode()));
+        let action = Action::SetSystem { ino, name, value, if_content: None, if_value: None };
+        self.core.propose_as(Cred::root(), fs, action).await.map(drop)
+    }
+
+    /// Has all owners read a filesystem's settings again.
+    ///
+    /// # Errors
+    /// The tenure has ended.
+    #[env::boxed]
+    pub async fn reload(&self, fs: FsId) -> Result<(), FsError> {
+        if self.core.cluster_version() < namespace::VERSION_7 {
+            return Ok(());
+        }
+        self.state.invalidate(fs);
+        self.core.peers().notify_others(Upkeep::InvalidateRecycleBin(fs)).await
+    }
+
+    /// Whether deletions may have to be kept. A batch of write-behind would not keep them.
+    pub(crate) async fn may_be_on(self, fs: FsId) -> bool {
+        !matches!(self.in_use(fs).await, Ok(None | Some((_, BinSettings { enabled: false, .. }))))
+    }
+
+    /// The index and the disposal for a removal from `dir`; `None` if the recycle bin has no part in it.
+    ///
+    /// Heads delete their own files by name, and those of users with [`RemoveIf`], which `is_conditional`.
+    pub(crate) async fn disposal(
+        self,
+        ctx: &Ctx,
+        dir: FileId,
+        is_directory: bool,
+        is_conditional: bool,
+    ) -> Result<Option<(InodeId, Disposal)>, FsError> {
+        let Some((index, settings)) = self.in_use(dir.fs).await? else { return Ok(None) };
+        let is_for_good = ctx.origin.is_some() && ctx.cred.in_group(RemoveIf::FOR_GOOD);
+        let is_kept = settings.enabled
+            && self.core.stripes.metadata_room() == Room::Ample
+            && (is_of_file_protocol(ctx) || (is_conditional && !is_for_good));
+        if !(is_kept || is_directory) || self.is_in_bin(index.ino, dir).await? {
+            return Ok(None);
+        }
+        let disposal = match is_kept {
+            true => Disposal::Keep { bin: self.bin_of(dir).await?.map(|bin| bin.ino) },
+            false => Disposal::Prune,
+        };
+        Ok(Some((index.ino, disposal)))
+    }
+}

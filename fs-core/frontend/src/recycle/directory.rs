@@ -1,0 +1,130 @@
+//! The name `.recycle-bin`. Only the steps from a directory to its bin and back are special: the bin itself is an
+//! ordinary directory, except that nothing but a deletion adds to it.
+
+use super::{RecycleBins, is_of_file_protocol};
+use map::OrderedMap;
+use namespace::queries::directory;
+use namespace::{Action, Exists, recycle};
+use types::{Attr, Cred, FileId, FsError, FsId, InodeId, Name};
+use vfs::{Ctx, Open, OpenTarget};
+
+/// The name under which a directory offers what was deleted from it. No listing shows it.
+pub const RECYCLE_BIN_NAME: &str = ".recycle-bin";
+
+impl RecycleBins<'_> {
+    /// The bin of `dir`, if it has one.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn bin_of(&self, dir: FileId) -> Result<Option<FileId>, FsError> {
+        let Some((index, _)) = self.in_use(dir.fs).await? else { return Ok(None) };
+        self.core.unlocked(|| self.core.query(|map| recycle::bin_of(map, index.ino, dir))).await
+    }
+
+    /// The new name of the entry that the deletion of `name` from `dir` would displace in the bin.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn displaced_by(&self, dir: FileId, name: &Name) -> Result<Option<Name>, FsError> {
+        let Some(bin) = self.bin_of(dir).await? else { return Ok(None) };
+        let older = self.core.unlocked(|| self.core.query(|map| directory::named(map, bin, name))).await?;
+        older.map(|(ino, _)| recycle::displaced_name(name, ino.0)).transpose()
+    }
+
+    /// Gives `bin` the permissions and the project that its directory has now. Returns whether it had others.
+    ///
+    /// # Errors
+    /// [`FsError::Stale`] if either has been removed, and any error of the shards.
+    #[env::boxed]
+    pub async fn refresh(&self, dir: FileId, bin: FileId) -> Result<bool, FsError> {
+        let (copy, model) = (self.core.inode(bin).await?, self.core.inode(dir).await?);
+        if recycle::is_current(&copy, &model) {
+            return Ok(false);
+        }
+        let (index, _) = self.in_use(dir.fs).await?.ok_or(FsError::Stale)?;
+        let action = Action::RefreshBin { index: index.ino, dir: dir.ino };
+        self.core.propose_as(Cred::root(), dir.fs, action).await.map(|_| true)
+    }
+
+    /// Looks up `.recycle-bin`, and returns the name as it is spelled. `None` for all other lookups, and where a
+    /// file has that name. S3 does not find it, because a key below it would bypass the rules for prefixes.
+    pub(crate) async fn lookup(
+        self,
+        ctx: &Ctx,
+        dir: FileId,
+        name: &Name,
+        fold: bool,
+    ) -> Result<Option<(Name, Attr)>, FsError> {
+        let (given, own) = (name.as_bytes(), RECYCLE_BIN_NAME.as_bytes());
+        let matches = if fold { given.eq_ignore_ascii_case(own) } else { given == own };
+        if !matches || !is_of_file_protocol(ctx) || !self.state.apply_to(dir.fs) {
+            return Ok(None);
+        }
+        // This also checks the right to search the directory.
+        let stored = |map: &dyn OrderedMap| match fold {
+            true => directory::lookup_folded(map, &ctx.cred, dir, name).map(drop),
+            false => directory::lookup(map, &ctx.cred, dir, name).map(drop),
+        };
+        match Box::pin(self.core.unlocked(|| self.core.query_across(stored))).await {
+            Err(FsError::NotFound) => {}
+            other => return other.map(|()| None),
+        }
+        let Some(bin) = self.bin_of(dir).await? else { return Ok(None) };
+        // A crash may have come between a change of the directory's permissions and that of the bin's.
+        let refreshed = self.refresh(dir, bin).await;
+        match refreshed.and(Box::pin(self.core.attr(bin)).await) {
+            Err(FsError::Stale) => Ok(None),
+            found => Ok(Some((recycle::name(RECYCLE_BIN_NAME)?, found?))),
+        }
+    }
+
+    /// Refuses to open `.recycle-bin` as a file. An NFS client would cache the answer that there is none.
+    pub(crate) async fn check_open(self, ctx: &Ctx, request: &Open) -> Result<(), FsError> {
+        if let (OpenTarget::Entry { dir, name }, None) = (&request.target, &request.create)
+            && self.lookup(ctx, *dir, name, false).await?.is_some()
+        {
+            return Err(FsError::IsDirectory);
+        }
+        Ok(())
+    }
+
+    /// The parent that clients see of `dir`, if it is a bin. Its `stored` parent is then the index. This confines
+    /// a bin to the exports and mounts that have its directory.
+    pub(crate) async fn parent_of(self, dir: FileId, stored: InodeId) -> Result<Option<Attr>, FsError> {
+        let live = self.core.snapshots().live_of(dir.fs)?;
+        if self.in_use(live).await?.is_none_or(|(index, _)| index.ino != stored) {
+            return Ok(None);
+        }
+        let look = || self.core.query(|map| recycle::directory_of(map, dir));
+        let parent = Box::pin(self.core.unlocked(look)).await?.ok_or(FsError::Stale)?;
+        Box::pin(self.core.attr(parent)).await.map(Some)
+    }
+
+    pub(super) async fn is_in_bin(self, index: InodeId, dir: FileId) -> Result<bool, FsError> {
+        self.core.unlocked(|| self.core.query(|map| recycle::is_in_bin(map, index, dir))).await
+    }
+
+    /// Refuses an action that adds to a bin. Expiry would remove files that the caller has no right to delete.
+    pub(crate) async fn refuse_additions(self, fs: FsId, action: &Action) -> Result<(), FsError> {
+        let gaining = match action {
+            Action::Create(namespace::Create { dir, .. })
+            | Action::Put(namespace::Put { dir, .. })
+            | Action::Link { dir, .. } => vec![*dir],
+            Action::Rename { from_dir, to_dir, exists: Exists::Exchange | Exists::Whiteout, .. } => {
+                vec![*from_dir, *to_dir]
+            }
+            // Also within a bin, which a rename could split.
+            Action::Rename { to_dir, .. } => vec![*to_dir],
+            _ => return Ok(()),
+        };
+        let Some((index, _)) = self.in_use(fs).await? else { return Ok(()) };
+        for ino in gaining {
+            if self.is_in_bin(index.ino, FileId { fs, ino }).await? {
+                return Err(FsError::NotPermitted);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,64 @@
+//! Decides when the entries of recycle bins must yield their space.
+
+use super::RecycleBins;
+use crate::{Room, Space};
+use types::FsError;
+
+/// On small drives 5 % would be less than a few writes, so the threshold is this, or an eighth of them.
+const THRESHOLD_BYTES_MIN: u64 = 32 << 20;
+
+/// What the drives lack.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shortage {
+    /// Space for data.
+    Data {
+        /// How much to free.
+        bytes: u64,
+        /// Writes are about to fail.
+        is_urgent: bool,
+    },
+    /// Space for metadata.
+    Metadata,
+}
+
+impl RecycleBins<'_> {
+    /// The threshold and the available bytes, if these are below it.
+    fn low_space(self) -> Option<(u64, u64)> {
+        let Space { total, available, .. } = self.core.space();
+        let threshold = (total / 20).max(THRESHOLD_BYTES_MIN.min(total / 8));
+        // Drives that have failed report neither free nor held-back space. No purge helps them.
+        let is_writable = self.core.stripes.usage().held_back > 0;
+        (is_writable && available < threshold).then_some((threshold, available))
+    }
+
+    /// What is lacking now. Garbage counts as free, since it soon will be.
+    ///
+    /// # Errors
+    /// Any error from reading the usage counters.
+    #[env::boxed]
+    pub async fn shortage(&self) -> Result<Option<Shortage>, FsError> {
+        if self.core.stripes.metadata_room() != Room::Ample {
+            return Ok(Some(Shortage::Metadata));
+        }
+        if self.low_space().is_none() {
+            return Ok(None);
+        }
+        let garbage = self.core.peers().total_usage().await?.garbage_stored;
+        self.core.stripes.look_at_usage().await;
+        Ok(self.low_space().and_then(|(threshold, available)| {
+            let missing = threshold.checked_sub(available.saturating_add(garbage))?;
+            Some(Shortage::Data { bytes: threshold + missing, is_urgent: missing > threshold / 2 })
+        }))
+    }
+
+    /// Whether a write that finds no space should wait for a purge.
+    pub(crate) async fn will_yield(self) -> bool {
+        for fs in self.state.filesystems() {
+            if self.low_space().is_some() && matches!(Box::pin(self.stored(fs)).await, Ok(Some((_, 1.., _))))
+            {
+                return true;
+            }
+        }
+        false
+    }
+}

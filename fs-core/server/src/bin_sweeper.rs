@@ -1,0 +1,178 @@
+//! Purges the entries of recycle bins: when they expire, when space runs out, and on request. It runs at the first
+//! owner, and keeps no state that a restart would need.
+
+use crate::Coherent;
+use crate::recall::coherent::recycle;
+use frontend::{BinEntry, Frontend, Shortage};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use types::{FileKind, Flags, FsId, Time};
+use vfs::FsResult;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A filesystem is checked for expired entries ten times in their lifetime, and at least this often.
+const EXPIRY_PERIOD_SECONDS_MAX: u64 = 3600;
+/// The time for compaction to free what one purge has left in shared stripes, before the next. A shortage of metadata
+/// space must also last this long, because it often has another cause.
+const SETTLE_TIME: Duration = Duration::from_secs(60);
+/// The same when writes are about to fail.
+const URGENT_SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The files in one purge for metadata space.
+const METADATA_PURGE_FILES: u64 = 10_000;
+
+/// Purges entries of recycle bins, after recalling them from clients.
+pub struct BinSweeper {
+    /// The first owner's frontend.
+    pub files: Arc<Frontend>,
+    /// The coherence layer above it.
+    pub shared: Arc<Coherent>,
+}
+
+type WeakSweeper = (Weak<Frontend>, Weak<Coherent>);
+
+/// Waits for the next poll. `None` once the server has been dropped.
+async fn poll(weak: &WeakSweeper) -> Option<BinSweeper> {
+    sleep(POLL_INTERVAL).await;
+    Some(BinSweeper { files: weak.0.upgrade()?, shared: weak.1.upgrade()? })
+}
+
+/// An age in milliseconds, rounded down to 8 significant bits, so that a table by age is bounded.
+fn age_class(now: Time, deleted: Time) -> u64 {
+    let millis =
+        |it: Time| it.seconds.saturating_mul(1000).saturating_add(i64::from(it.nanoseconds / 1_000_000));
+    let age = u64::try_from(millis(now).saturating_sub(millis(deleted))).unwrap_or(0);
+    let dropped = (u64::BITS - age.leading_zeros()).saturating_sub(8);
+    (age >> dropped) << dropped
+}
+
+async fn follow_expiry(weak: WeakSweeper) {
+    let mut swept = BTreeMap::<FsId, Instant>::new();
+    while let Some(this) = poll(&weak).await {
+        let bins = this.files.recycle_bins();
+        swept.retain(|fs, _| bins.apply_to(*fs));
+        for fs in bins.filesystems() {
+            let Ok(Some(keep_seconds)) = bins.keep_seconds(fs).await else { continue };
+            let period = Duration::from_secs((keep_seconds / 10).min(EXPIRY_PERIOD_SECONDS_MAX));
+            if swept.get(&fs).is_some_and(|last| last.elapsed() < period) {
+                continue;
+            }
+            if let Err(error) = this.expire(fs).await {
+                tracing::warn!(%error, fs = fs.0, "cannot expire the recycle bin: its entries stay until the next pass");
+            }
+            swept.insert(fs, Instant::now());
+        }
+    }
+}
+
+async fn follow_space(weak: WeakSweeper) {
+    let (mut purged, mut metadata_was_ample) = (None::<Instant>, Instant::now());
+    while let Some(this) = poll(&weak).await {
+        let bins = this.files.recycle_bins();
+        let shortage =
+            if bins.filesystems().is_empty() { None } else { bins.shortage().await.ok().flatten() };
+        if shortage != Some(Shortage::Metadata) {
+            metadata_was_ample = Instant::now();
+        }
+        let Some(shortage) = shortage else { continue };
+        let pause = match shortage {
+            Shortage::Metadata if metadata_was_ample.elapsed() < SETTLE_TIME => continue,
+            Shortage::Data { is_urgent: true, .. } => URGENT_SETTLE_TIME,
+            _ => SETTLE_TIME,
+        };
+        if purged.is_some_and(|last| last.elapsed() < pause) {
+            continue;
+        }
+        match this.make_space(shortage).await {
+            Ok(0) => {}
+            Ok(files) => {
+                tracing::warn!(files, "space is low: the oldest files in recycle bins were purged early")
+            }
+            Err(error) => tracing::warn!(%error, "space is low, and the recycle bins cannot be purged now"),
+        }
+        purged = Some(Instant::now());
+    }
+}
+
+impl BinSweeper {
+    /// Starts the background work, which ends when the server is dropped.
+    pub fn start(&self) {
+        let weak = (Arc::downgrade(&self.files), Arc::downgrade(&self.shared));
+        env::spawn(follow_expiry(weak.clone()));
+        env::spawn(follow_space(weak));
+    }
+
+    /// Removes an entry for good. Returns `false` if it is gone, restored, changed, protected or not empty.
+    ///
+    /// # Errors
+    /// The shards take no command now.
+    #[env::boxed]
+    pub async fn purge(&self, entry: &BinEntry) -> FsResult<bool> {
+        recycle::purge(&self.shared, entry).await
+    }
+
+    async fn expire(&self, fs: FsId) -> FsResult<()> {
+        let bins = self.files.recycle_bins();
+        let mut walk = bins.walk(fs).await?;
+        while let Some(entry) = walk.next_entry().await? {
+            // An administrator may correct the time during a long pass.
+            let Some(keep_seconds) = bins.keep_seconds(fs).await? else { break };
+            if entry.names.is_empty() {
+                // A directory's project changes without a request.
+                recycle::refresh(&self.shared, entry.origin, false).await;
+                self.purge(&entry).await?;
+            } else if entry.deleted.seconds.saturating_add_unsigned(keep_seconds) < bins.now().seconds {
+                self.purge(&entry).await?;
+            }
+        }
+        // The owners drop a recycle bin that is off and empty, or whose filesystem is gone.
+        bins.reload(fs).await
+    }
+
+    /// Purges the oldest files of all filesystems, and returns their number. A first walk finds the age from which
+    /// on there is enough.
+    async fn make_space(&self, shortage: Shortage) -> FsResult<u64> {
+        let bins = self.files.recycle_bins();
+        let (now, mut by_age) = (bins.now(), BTreeMap::<u64, u64>::new());
+        let gain = |attr: &types::Attr| match shortage {
+            _ if attr.kind == FileKind::Directory || attr.flags.has(Flags::PROTECTING) => 0,
+            Shortage::Data { .. } => attr.used,
+            Shortage::Metadata => 1,
+        };
+        let mut walks = Vec::new();
+        for fs in bins.filesystems() {
+            // A filesystem that is being restored must not keep the others from yielding.
+            let Ok(mut walk) = bins.walk(fs).await else { continue };
+            while let Some(entry) = walk.next_entry().await? {
+                let sum = by_age.entry(age_class(now, entry.deleted)).or_default();
+                *sum = sum.saturating_add(gain(&entry.attr));
+            }
+            walks.push(bins.walk(fs).await?);
+        }
+        let mut wanted =
+            if let Shortage::Data { bytes, .. } = shortage { bytes } else { METADATA_PURGE_FILES };
+        let (mut youngest, mut files) = (0, 0);
+        for (age, sum) in by_age.into_iter().rev() {
+            if sum >= wanted {
+                youngest = age;
+                break;
+            }
+            wanted -= sum;
+        }
+        for mut walk in walks {
+            while let Some(entry) = walk.next_entry().await? {
+                let age = age_class(now, entry.deleted);
+                if age < youngest || (age == youngest && wanted == 0) {
+                    continue;
+                }
+                let is_purged = self.purge(&entry).await?;
+                files += u64::from(is_purged && entry.attr.kind != FileKind::Directory);
+                if is_purged && age == youngest {
+                    wanted = wanted.saturating_sub(gain(&entry.attr));
+                }
+            }
+        }
+        Ok(files)
+    }
+}
