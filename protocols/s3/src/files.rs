@@ -33,6 +33,13 @@ impl Files {
         Files { vfs, ctx: Ctx::new(cred) }
     }
 
+    /// The same caller, whose deletions bypass the recycle bin.
+    pub(crate) fn for_good(&self) -> Files {
+        let mut files = self.clone();
+        files.ctx.cred.groups = self.ctx.cred.groups.iter().copied().chain([RemoveIf::FOR_GOOD]).collect();
+        files
+    }
+
     /// What a name names, if it does.
     pub(crate) async fn find(&self, dir: FileId, name: &Name) -> S3Result<Option<Attr>> {
         match self.vfs.lookup(&self.ctx, Lookup { dir, name: name.clone() }).await {

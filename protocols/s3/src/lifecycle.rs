@@ -175,9 +175,9 @@ impl Pass<'_> {
         }
         if bucket.record.versioning != Versioning::Never {
             files.check_removal(bucket.dir, &path, Some(&object)).await?;
-            mark(head, bucket, &path, Some(object)).await?;
+            mark(head, &files.for_good(), bucket, &path, Some(object)).await?;
         } else if !object.lock().holds(self.now, false) {
-            head.remove_at(&files, bucket, &path, Some(object.attr.file)).await?;
+            head.remove_at(&files.for_good(), bucket, &path, Some(object.attr.file)).await?;
         }
         Ok(())
     }

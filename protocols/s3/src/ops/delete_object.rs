@@ -238,7 +238,7 @@ async fn remove_current(
         only.check(Some(newest))?;
     }
     if bucket.record.versioning != Versioning::Never && path.file.is_some() {
-        return mark(head, bucket, path, there).await.map(Some);
+        return mark(head, &files, bucket, path, there).await.map(Some);
     }
     if there.as_ref().is_some_and(|there| there.lock().holds(head.now().seconds, bypass)) {
         return Err(access_denied());
@@ -263,6 +263,7 @@ async fn release(head: &Head, object: Option<&Object>, bypass: bool) -> S3Result
 /// Puts a marker in front of what stands at a key.
 pub(crate) async fn mark(
     head: &Head,
+    files: &crate::files::Files,
     bucket: &Bucket,
     path: &ObjectPath,
     there: Option<Object>,
@@ -277,7 +278,7 @@ pub(crate) async fn mark(
             head.forget_old(bucket, path, &old).await?;
         }
         if let Some(there) = there.as_ref().filter(|there| there.version() == "null") {
-            head.remove_at(&head.acting(bucket)?, bucket, path, Some(there.attr.file)).await?;
+            head.remove_at(files, bucket, path, Some(there.attr.file)).await?;
         }
     }
     let (version, order) = if suspended {
@@ -335,7 +336,7 @@ async fn remove_version(
         }
         release(head, Some(there), bypass).await?;
         let files = head.acting(bucket)?;
-        if !head.remove_at(&files, bucket, path, Some(there.attr.file)).await? {
+        if !head.remove_at(&files.for_good(), bucket, path, Some(there.attr.file)).await? {
             return Err(slow_down());
         }
         head.bring_back(bucket, path).await?;
