@@ -1,0 +1,219 @@
+//! The administration of recycle bins, on a single node or on a cluster's first owner.
+
+use admin::errors::{conflict, failed, invalid};
+use admin::{
+    ControlError, DeletedEntries, DeletedEntry, DeletedTotal, ErrorKind, RecycleBin, RecycleBinHandler,
+    RestoreDeleted, SetRecycleBin,
+};
+use async_trait::async_trait;
+use frontend::{BinEntry, BinSettings, BinWalk, Frontend};
+use server::{BinSweeper, Coherent, Routed};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use types::{Cred, FileId, FileKind, FsError, FsId, Name};
+use vfs::audit::{Origin, Protocol};
+use vfs::{Ctx, Rename, RenameHow, Vfs};
+
+const DEFAULT: BinSettings = BinSettings { enabled: false, keep_seconds: 30 * 86_400 };
+const KEEP_SECONDS_MAX: u64 = 36_500 * 86_400;
+const LISTED_MAX: usize = 1000;
+
+pub(crate) struct RecycleBinAdmin(BinSweeper);
+
+/// A slash before each name; empty for the root.
+fn joined(names: &[Name]) -> String {
+    names.iter().fold(String::new(), |path, name| path + "/" + &*String::from_utf8_lossy(name.as_bytes()))
+}
+
+/// A path in the form of [`joined`].
+fn normalized(path: &str) -> String {
+    path.split('/').filter(|part| !part.is_empty()).flat_map(|part| ["/", part]).collect()
+}
+
+fn count(total: &mut DeletedTotal, entry: &BinEntry) {
+    total.entries += 1;
+    total.bytes = total.bytes.saturating_add(entry.attr.used);
+}
+
+fn unavailable(error: FsError) -> ControlError {
+    failed("the recycle bin", error)
+}
+
+/// The entries whose old paths are at or below one path.
+struct Selection {
+    files: Arc<Frontend>,
+    walk: BinWalk,
+    top: String,
+    /// The directory whose bin is being walked, and its path.
+    origin: Option<FileId>,
+    origin_path: String,
+}
+
+impl Selection {
+    async fn next_entry(&mut self) -> Result<Option<(String, BinEntry)>, ControlError> {
+        while let Some(entry) = self.walk.next_entry().await.map_err(unavailable)? {
+            if self.origin.replace(entry.origin) != Some(entry.origin) {
+                let names = self.files.recycle_bins().path_of(entry.origin).await.map_err(unavailable)?;
+                self.origin_path = match names {
+                    Some(names) => joined(&names),
+                    None => format!("/.replaced-{:x}", entry.origin.ino.0),
+                };
+            }
+            let path = format!("{}{}", self.origin_path, joined(&entry.names));
+            if path
+                .strip_prefix(self.top.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            {
+                return Ok(Some((path, entry)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl RecycleBinAdmin {
+    /// Also starts expiring entries, until the server is dropped.
+    pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> RecycleBinAdmin {
+        let sweeper = BinSweeper { files: files.clone(), shared: shared.clone() };
+        sweeper.start();
+        RecycleBinAdmin(sweeper)
+    }
+
+    async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
+        let known = self.0.files.filesystems().await.map_err(|error| failed("filesystems", error))?;
+        let found = known.into_iter().find(|(other, _)| other == name).map(|(_, fs)| fs);
+        found.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}")))
+    }
+
+    async fn select(&self, name: &str, path: &str) -> Result<Selection, ControlError> {
+        let (fs, files) = (self.filesystem(name).await?, self.0.files.clone());
+        let walk = files.recycle_bins().walk(fs).await.map_err(unavailable)?;
+        Ok(Selection { files, walk, top: normalized(path), origin: None, origin_path: String::new() })
+    }
+
+    /// Moves an entry with the old path `path` out of the recycle bin.
+    async fn move_out(
+        &self,
+        name: &str,
+        path: &str,
+        entry: BinEntry,
+        to: Option<&str>,
+    ) -> Result<(), FsError> {
+        let files = Routed::new(self.0.shared.clone());
+        let (parent, last) = to.unwrap_or(path).rsplit_once('/').ok_or(FsError::Invalid)?;
+        let to_name = match to {
+            Some(_) => Name::new(last.as_bytes().to_vec()).map_err(|_| FsError::Invalid)?,
+            None => entry.name.clone(),
+        };
+        let to_dir = match to {
+            None if entry.names.len() == 1 => entry.origin,
+            _ => vfs::find_directory(&files, &format!("{name}{parent}")).await?,
+        };
+        // The event log has the administrator's name and address.
+        let origin = Some(Origin { protocol: Protocol::Console, address: None, user: None });
+        let how = RenameHow::NoReplace;
+        let rename = Rename { from_dir: entry.dir, from_name: entry.name, to_dir, to_name, how };
+        files.rename(&Ctx { origin, ..Ctx::new(Cred::root()) }, rename).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl RecycleBinHandler for RecycleBinAdmin {
+    async fn recycle_bin(&self, name: String) -> Result<RecycleBin, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let stored = self.0.files.recycle_bins().settings(fs).await.map_err(unavailable)?;
+        let BinSettings { enabled, keep_seconds } = stored.unwrap_or(DEFAULT);
+        Ok(RecycleBin { enabled, keep_seconds })
+    }
+
+    async fn recycle_bin_set(
+        &self,
+        name: String,
+        request: SetRecycleBin,
+    ) -> Result<RecycleBin, ControlError> {
+        let (fs, old) = (self.filesystem(&name).await?, self.recycle_bin(name).await?);
+        let enabled = request.enabled.unwrap_or(old.enabled);
+        let keep_seconds = request.keep_seconds.unwrap_or(old.keep_seconds);
+        if !(1..=KEEP_SECONDS_MAX).contains(&keep_seconds) {
+            return Err(invalid(
+                "a recycle bin keeps its entries for at least a second, and at most 100 years",
+            ));
+        }
+        let stored = self.0.files.recycle_bins().set(fs, BinSettings { enabled, keep_seconds }).await;
+        stored.map_err(|error| match error {
+            FsError::NotSupported => {
+                conflict("a recycle bin needs cluster version 7: run `plexus upgrade finish` first")
+            }
+            error => unavailable(error),
+        })?;
+        if enabled && !old.enabled {
+            // Mounts with write-behind delete by themselves in the trees that they hold.
+            self.0.shared.recall_delegations(fs).await;
+        }
+        Ok(RecycleBin { enabled, keep_seconds })
+    }
+
+    async fn recycle_bin_entries(
+        &self,
+        name: String,
+        path: Option<String>,
+    ) -> Result<DeletedEntries, ControlError> {
+        let mut selection = self.select(&name, &path.unwrap_or_default()).await?;
+        let (mut latest, mut total) = (BTreeMap::new(), DeletedTotal::default());
+        while let Some((path, entry)) = selection.next_entry().await? {
+            if entry.names.is_empty() {
+                continue;
+            }
+            count(&mut total, &entry);
+            let BinEntry { attr, deleted, .. } = entry;
+            let directory = attr.kind == FileKind::Directory;
+            let listed =
+                DeletedEntry { path, directory, uid: attr.uid, bytes: attr.used, deleted: deleted.seconds };
+            latest.insert((deleted.seconds, total.entries), listed);
+            if latest.len() > LISTED_MAX {
+                latest.pop_first();
+            }
+        }
+        Ok(DeletedEntries { entries: latest.into_values().rev().collect(), total })
+    }
+
+    async fn recycle_bin_restore(&self, name: String, request: RestoreDeleted) -> Result<(), ControlError> {
+        let (mut selection, mut latest) = (self.select(&name, &request.path).await?, None::<BinEntry>);
+        while let Some((path, entry)) = selection.next_entry().await? {
+            let is_later = latest.as_ref().is_none_or(|other| other.deleted < entry.deleted);
+            if path == selection.top && !entry.names.is_empty() && is_later {
+                latest = Some(entry);
+            }
+        }
+        let missing = format!("the recycle bin has no entry {}", request.path);
+        let entry = latest.ok_or_else(|| ControlError::new(ErrorKind::NotFound, missing))?;
+        let to = request.to.as_deref().map(normalized);
+        let moved = self.move_out(&name, &selection.top, entry, to.as_deref()).await;
+        let target = request.to.unwrap_or(request.path);
+        moved.map_err(|error| match error {
+            FsError::Exists => conflict(format!("{target} exists: restore to another path")),
+            FsError::NotFound | FsError::NotDirectory | FsError::Stale => conflict(format!(
+                "the directory of {target} does not exist: restore that directory, or restore to another path"
+            )),
+            FsError::Invalid => invalid(format!("{target} is not a valid path for a file")),
+            error => conflict(format!("cannot restore to {target}: {error}")),
+        })
+    }
+
+    async fn recycle_bin_empty(
+        &self,
+        name: String,
+        path: Option<String>,
+    ) -> Result<DeletedTotal, ControlError> {
+        let mut selection = self.select(&name, &path.unwrap_or_default()).await?;
+        let (begun, mut total) = (self.0.files.recycle_bins().now(), DeletedTotal::default());
+        while let Some((_, entry)) = selection.next_entry().await? {
+            // Clocks of owners differ by less than a second. What is deleted later than that stays.
+            let is_due = entry.deleted.seconds <= begun.seconds + 1;
+            if is_due && self.0.purge(&entry).await.map_err(unavailable)? && !entry.names.is_empty() {
+                count(&mut total, &entry);
+            }
+        }
+        Ok(total)
+    }
+}

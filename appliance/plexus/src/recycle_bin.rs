@@ -1,0 +1,113 @@
+//! `plexus recycle-bin`: keeps a filesystem's deleted files for a time.
+
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::printable::printable;
+use crate::snapshot::{duration, period, utc};
+use crate::text::{bytes, table};
+use admin::{Client, DeletedEntries, DeletedEntry, DeletedTotal, RecycleBin, RestoreDeleted, SetRecycleBin};
+use clap::Subcommand;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum RecycleBinCommand {
+    /// Switch the recycle bin on or off; clients find it as .recycle-bin in each directory
+    Set {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// How long to keep entries, including existing ones [default: as before, at first 30d]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        keep: Option<u64>,
+        /// Keep no further deletions; existing entries stay until they expire
+        #[arg(long)]
+        off: bool,
+    },
+    /// Show the settings
+    Show {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+    },
+    /// List the latest entries by their old paths
+    List {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// Only this path and what was below it
+        path: Option<String>,
+    },
+    /// Take a file or a whole directory back; nothing is overwritten
+    Restore {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The entry's path, as it is listed
+        path: String,
+        /// Its new path in the filesystem [default: the old one]
+        #[arg(long, value_name = "PATH")]
+        to: Option<String>,
+    },
+    /// Delete entries for good
+    Empty {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// Only this path and what was below it
+        path: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+pub(crate) async fn run(command: RecycleBinCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        RecycleBinCommand::Set { filesystem, keep, off } => {
+            let request = SetRecycleBin { enabled: Some(!off), keep_seconds: keep };
+            out.report(&client.recycle_bin_set(&filesystem, &request).await?, settings)?;
+        }
+        RecycleBinCommand::Show { filesystem } => {
+            out.report(&client.recycle_bin(&filesystem).await?, settings)?
+        }
+        RecycleBinCommand::List { filesystem, path } => {
+            out.report(&client.recycle_bin_entries(&filesystem, path.as_deref()).await?, list)?;
+        }
+        RecycleBinCommand::Restore { filesystem, path, to } => {
+            let request = RestoreDeleted { path, to };
+            client.recycle_bin_restore(&filesystem, &request).await?;
+            out.done(&format!("restored {}", request.to.unwrap_or(request.path)))?;
+        }
+        RecycleBinCommand::Empty { filesystem, path, yes } => {
+            if !yes {
+                let what = printable(path.as_deref().unwrap_or("everything"));
+                eprint!("Delete {what} in the recycle bin of {} for good? [y/N] ", printable(&filesystem));
+                if !crate::delete::is_answer_yes()? {
+                    return Err(std::io::Error::other("nothing was deleted: confirm with --yes").into());
+                }
+            }
+            let purged = client.recycle_bin_empty(&filesystem, path.as_deref()).await?;
+            out.report(&purged, |it| format!("deleted {}\n", total(it)))?;
+        }
+    }
+    Ok(())
+}
+
+fn settings(it: &RecycleBin) -> String {
+    let state = if it.enabled { "on" } else { "off" };
+    format!("the recycle bin is {state}; entries expire after {}\n", period(it.keep_seconds))
+}
+
+fn total(it: &DeletedTotal) -> String {
+    format!("{} {} with {}", it.entries, if it.entries == 1 { "entry" } else { "entries" }, bytes(it.bytes))
+}
+
+fn list(all: &DeletedEntries) -> String {
+    let row = |it: &DeletedEntry| {
+        let path = format!("{}{}", it.path, if it.directory { "/" } else { "" });
+        [utc(it.deleted), it.uid.to_string(), bytes(it.bytes), path]
+    };
+    let rows: Vec<_> = all.entries.iter().map(row).collect();
+    let more =
+        if all.total.entries > rows.len() as u64 { "; name a path to list the older ones" } else { "" };
+    format!("{}{}{more}\n", table(["DELETED", "OWNER", "USED", "PATH"], &rows), total(&all.total))
+}
