@@ -168,6 +168,25 @@ crate::declare::operations! {
             DELETE "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin, shared(&["/name"], &[]);
     }
 
+    /// Recycle bins, on the frontend.
+    group RecycleBins: RecycleBinHandler {
+        /// The settings of a filesystem's recycle bin.
+        recycle_bin(path name: String) -> RecycleBin,
+            GET "/v1/filesystems/{name}/recycle-bin", ReadOnly, shared(&["/name"], &[]);
+        /// Switches the recycle bin on or off, or changes how long it keeps entries.
+        recycle_bin_set(path name: String, body request: SetRecycleBin) -> RecycleBin,
+            PUT "/v1/filesystems/{name}/recycle-bin", Admin, shared(&["/name"], &[]);
+        /// The latest entries of the recycle bin, or those at and below an old path.
+        recycle_bin_entries(path name: String, query path: Option<String>) -> DeletedEntries,
+            GET "/v1/filesystems/{name}/recycle-bin/entries", Admin, shared(&["/name"], &[]);
+        /// Takes a file or a whole directory out of the recycle bin. It overwrites nothing.
+        recycle_bin_restore(path name: String, body request: RestoreDeleted) -> (),
+            POST "/v1/filesystems/{name}/recycle-bin/restore", Admin, shared(&["/name"], &[]);
+        /// Deletes all entries of the recycle bin for good, or those at and below an old path.
+        recycle_bin_empty(path name: String, query path: Option<String>) -> DeletedTotal,
+            DELETE "/v1/filesystems/{name}/recycle-bin/entries", Admin, shared(&["/name"], &[]);
+    }
+
     /// Archives of snapshots, on the frontend.
     group Archives: ArchiveHandler {
         /// The filesystems' archives of snapshots in object stores, and the restores in progress.

@@ -39,6 +39,7 @@ mod outage;
 mod permissions;
 mod quotas;
 mod ready;
+mod recycle_bin;
 #[cfg(test)]
 mod reference_tests;
 mod report;
@@ -85,6 +86,7 @@ pub use outage::*;
 pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
 pub use quotas::*;
 pub use ready::ready_route;
+pub use recycle_bin::*;
 pub use report::*;
 pub use server::{AdminError, AdminListeners};
 pub use shares::*;

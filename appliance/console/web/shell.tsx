@@ -32,6 +32,7 @@ import { MountTokens } from "./pages/mount-tokens";
 import { Network } from "./pages/network";
 import { Nodes } from "./pages/nodes";
 import { Quotas } from "./pages/quotas";
+import { RecycleBin } from "./pages/recycle-bin";
 import { Shares } from "./pages/shares";
 import { Snapshots } from "./pages/snapshots";
 import { Tier } from "./pages/tier";
@@ -53,6 +54,7 @@ const SECTIONS: [string, Entry[]][] = [
       ["files", "Files", icons.FolderOpen, Files, "admin"],
       ["quotas", "Quotas", icons.PieChart, Quotas],
       ["snapshots", "Snapshots", icons.Camera, Snapshots],
+      ["recycle-bin", "Recycle bin", icons.Trash2, RecycleBin, "admin"],
       ["tier", "Object tier", icons.Cloud, Tier],
     ],
   ],
@@ -91,7 +93,7 @@ const SECTIONS: [string, Entry[]][] = [
 
 /** The pages that exist inside a tenant. */
 const OF_TENANTS =
-  "filesystems files snapshots quotas shares exports buckets mount-tokens users directory kerberos administrators".split(
+  "filesystems files snapshots recycle-bin quotas shares exports buckets mount-tokens users directory kerberos administrators".split(
     " ",
   );
 const TENANT_SECTIONS: typeof SECTIONS = [

@@ -69,6 +69,7 @@ impl Control for ClusterMember {
             }),
             call @ (Routed::Filesystems(_)
             | Routed::Snapshots(_)
+            | Routed::RecycleBins(_)
             | Routed::Archives(_)
             | Routed::Quotas(_)
             | Routed::Tier(_)

@@ -45,6 +45,7 @@ pub(crate) struct CoreAdmin {
     pub(crate) tier: crate::tier::TierAdmin,
     pub(crate) encodings: crate::encryption::EncodingAdmin,
     pub(crate) snapshots: crate::snapshots::SnapshotAdmin,
+    pub(crate) recycle_bins: crate::recycle_bin::RecycleBinAdmin,
     pub(crate) archives: crate::archives::ArchiveAdmin,
     random: Arc<dyn Random>,
     started: Instant,
@@ -87,6 +88,7 @@ impl CoreAdmin {
         env::spawn(crate::inconsistencies::watch(Arc::downgrade(&files)));
         let snapshots = crate::snapshots::SnapshotAdmin::start(&files, &shared);
         CoreAdmin {
+            recycle_bins: crate::recycle_bin::RecycleBinAdmin::start(&files, &shared),
             archives: crate::archives::ArchiveAdmin::start(&files, &shared),
             encodings: crate::encryption::EncodingAdmin::start(files.clone()),
             quotas: crate::quotas::QuotaAdmin::start(&files, &shared),

@@ -20,6 +20,7 @@ mod mount_tokens;
 mod owner;
 mod quotas;
 mod recovery;
+mod recycle_bin;
 mod single_node;
 mod snapshots;
 mod tier;

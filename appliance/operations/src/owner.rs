@@ -49,6 +49,7 @@ impl Control for OwnerAdmin {
             Routed::Storage(call) => call.run(self),
             Routed::Filesystems(call) => call.run(&self.core),
             Routed::Snapshots(call) => call.run(&self.core.snapshots),
+            Routed::RecycleBins(call) => call.run(&self.core.recycle_bins),
             Routed::Archives(call) => call.run(&self.core.archives),
             Routed::Quotas(call) => call.run(&self.core.quotas),
             Routed::Tier(call) => call.run(&self.core.tier),

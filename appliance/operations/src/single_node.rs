@@ -55,6 +55,7 @@ impl Control for SingleNode {
             Routed::Disks(call) => call.run(&self.disks),
             Routed::Filesystems(call) => call.run(core),
             Routed::Snapshots(call) => call.run(&core.snapshots),
+            Routed::RecycleBins(call) => call.run(&core.recycle_bins),
             Routed::Archives(call) => call.run(&core.archives),
             Routed::Quotas(call) => call.run(&core.quotas),
             Routed::Tier(call) => call.run(&core.tier),

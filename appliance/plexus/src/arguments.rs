@@ -167,6 +167,9 @@ pub(crate) enum Command {
     /// Take, compare and restore snapshots
     #[command(subcommand)]
     Snapshot(crate::snapshot::SnapshotCommand),
+    /// Keep deleted files for a time, and restore them
+    #[command(subcommand)]
+    RecycleBin(crate::recycle_bin::RecycleBinCommand),
     /// Limit the bytes and files of tenants, filesystems, directories, users and groups
     #[command(subcommand)]
     Quota(crate::quota::QuotaCommand),

@@ -36,6 +36,7 @@ mod printable;
 mod progress;
 mod quota;
 mod reachability;
+mod recycle_bin;
 mod reference;
 mod remote;
 mod run;

@@ -61,6 +61,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Archive(command) => crate::archive::run(command, &client, &out).await?,
         Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
+        Command::RecycleBin(command) => crate::recycle_bin::run(command, &client, &out).await?,
         Command::Quota(command) => crate::quota::run(command, &client, &out).await?,
         Command::Drive(DriveCommand::Resize(command)) => {
             crate::layout::resize(command, &client, &out).await?
