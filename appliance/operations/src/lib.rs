@@ -21,6 +21,7 @@ mod owner;
 mod placement;
 mod quotas;
 mod recovery;
+mod recycle_bin;
 mod single_node;
 mod snapshots;
 mod tier;

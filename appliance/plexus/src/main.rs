@@ -37,6 +37,7 @@ mod printable;
 mod progress;
 mod quota;
 mod reachability;
+mod recycle_bin;
 mod reference;
 mod remote;
 mod run;
