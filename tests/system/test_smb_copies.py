@@ -20,7 +20,7 @@ from smbprotocol.tree import TreeConnect
 READ, WRITE, DELETE = 0x8000_0000, 0x4000_0000, 0x1_0000
 DIRECTORY, DELETE_ON_CLOSE, REPARSE_POINT = 0x1, 0x1000, 0x20_0000
 READ_ONLY, ARCHIVE, NORMAL = 0x1, 0x20, 0x80
-BASIC, RENAME, LINK, FULL_EA, MODE, END_OF_FILE = 4, 10, 11, 15, 16, 20
+BASIC, RENAME, LINK, NAMES, FULL_EA, MODE, END_OF_FILE = 4, 10, 11, 12, 15, 16, 20
 SET_REPARSE_POINT, GET_INTEGRITY, SET_INTEGRITY, DUPLICATE, DUPLICATE_EX = 0x900A4, 0x9027C, 0x9C280, 0x98344, 0x983E8
 LENGTH_MISMATCH, INVALID, DENIED, TYPE_MISMATCH = 0xC000_0004, 0xC000_000D, 0xC000_0022, 0xC000_0024
 FORCED_CLOSED, NOT_SUPPORTED, CLOSED, INVALID_EA = 0xC000_00B6, 0xC000_00BB, 0xC000_0128, 0x8000_0013
@@ -251,6 +251,13 @@ class Copies(Share):
         instance(other, 6)
         with self.refused(CLOSED):
             first.write(b"late")
+
+    def check_patterns_find_a_final_period_or_space(self, tree):
+        for name in ["end1.", "end2 ", "end3.txt"]:
+            create(tree, name).close()
+        for pattern, listed in [('end?"', "end1\uf029"), ("end*.", "end1\uf029"), ("end* ", "end2\uf028")]:
+            found = create(tree, "", READ, DIRECTORY).query_directory(pattern, NAMES)
+            self.assertEqual([it["file_name"].get_value().decode("utf-16-le") for it in found], [listed])
 
     def check_malformed_changes_are_refused(self, tree):
         stream = create(tree, "strict:stream")

@@ -16,7 +16,7 @@ pub(crate) use types::upper_case as upper;
 const FORBIDDEN: [char; 8] = ['"', '*', ':', '<', '>', '?', '\\', '|'];
 const PRIVATE_BASE: u32 = 0xF000;
 /// What Windows drops from the end of a name, and its spelling there.
-const ENDS: [(char, char); 2] = [(' ', '\u{F028}'), ('.', '\u{F029}')];
+pub(crate) const ENDS: [(char, char); 2] = [(' ', '\u{F028}'), ('.', '\u{F029}')];
 /// A byte is escaped as this plus its value.
 const BYTE_BASE: u32 = 0xEF00;
 

@@ -1,6 +1,6 @@
 //! Patterns of directory queries (MS-FSA 2.1.4.4).
 
-use crate::names::{composed, upper};
+use crate::names::{ENDS, composed, upper};
 use types::Name;
 
 pub(crate) const WILDCARDS: [char; 5] = ['*', '?', '<', '>', '"'];
@@ -10,8 +10,14 @@ pub(crate) fn is_vetoed(patterns: &[String], name: &Name) -> bool {
     patterns.iter().any(|pattern| matches(pattern, &String::from_utf8_lossy(name.as_bytes())))
 }
 
-/// Whether `name` matches, ignoring case and the Unicode form.
+/// Whether `name` matches, ignoring case, the Unicode form, and the mapping of a final space or period.
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    let unmap = |(plain, private): (char, char)| Some(format!("{}{plain}", name.strip_suffix(private)?));
+    matches_in_any_form(pattern, name)
+        || ENDS.into_iter().find_map(unmap).is_some_and(|plain| matches_in_any_form(pattern, &plain))
+}
+
+fn matches_in_any_form(pattern: &str, name: &str) -> bool {
     let is_ascii = pattern.is_ascii() && name.is_ascii();
     matches_as_spelled(pattern, name)
         || (!is_ascii && matches_as_spelled(&composed(pattern), &composed(name)))
