@@ -22,9 +22,10 @@ DIRECTORY, DELETE_ON_CLOSE, REPARSE_POINT = 0x1, 0x1000, 0x20_0000
 READ_ONLY, ARCHIVE, NORMAL = 0x1, 0x20, 0x80
 BASIC, RENAME, LINK, NAMES, FULL_EA, MODE, END_OF_FILE = 4, 10, 11, 12, 15, 16, 20
 SET_REPARSE_POINT, GET_INTEGRITY, SET_INTEGRITY, DUPLICATE, DUPLICATE_EX = 0x900A4, 0x9027C, 0x9C280, 0x98344, 0x983E8
+STREAM_SNAPSHOTS = 0x90440
 LENGTH_MISMATCH, INVALID, DENIED, TYPE_MISMATCH = 0xC000_0004, 0xC000_000D, 0xC000_0022, 0xC000_0024
 FORCED_CLOSED, NOT_SUPPORTED, CLOSED, INVALID_EA = 0xC000_00B6, 0xC000_00BB, 0xC000_0128, 0x8000_0013
-PENDING = 0x103
+PENDING, INVALID_REPARSE_DATA = 0x103, 0xC000_0278
 LONG_AGO_SECONDS = 10**9
 LONG_AGO, FREEZE, THAW = (LONG_AGO_SECONDS + 11_644_473_600) * 10**7, -1, -2
 
@@ -273,8 +274,16 @@ class Copies(Share):
         ]:
             with self.refused(status):
                 change(stream, kind, data)
-        with self.refused(INVALID):
-            create(tree, "strict", options=0x30)
+
+    def check_contradictory_options_are_refused(self, tree):
+        for options in [0x30, 0x10_0100, DELETE_ON_CLOSE]:
+            with self.subTest(options), self.refused(INVALID):
+                create(tree, "contradictory", READ, options)
+
+    def check_controls_are_refused_with_the_statuses_of_windows(self, tree):
+        for code, status in [(STREAM_SNAPSHOTS, NOT_SUPPORTED), (SET_REPARSE_POINT, INVALID_REPARSE_DATA)]:
+            with self.subTest(code), self.refused(status):
+                control(create(tree, "controlled"), code, bytes(7))
 
     def check_one_connection_has_many_users_and_watches(self, tree):
         connection = tree.session.connection

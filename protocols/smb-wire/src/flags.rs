@@ -105,6 +105,7 @@ pub mod option {
     /// FILE_SYNCHRONOUS_IO_ALERT and FILE_SYNCHRONOUS_IO_NONALERT, which exclude each other.
     pub const SYNCHRONOUS: u32 = 0x30;
     pub const NON_DIRECTORY: u32 = 0x40;
+    pub const COMPLETE_IF_OPLOCKED: u32 = 0x100;
     pub const DELETE_ON_CLOSE: u32 = 0x1000;
     pub const OPEN_BY_FILE_ID: u32 = 0x2000;
     pub const BACKUP_INTENT: u32 = 0x4000;

@@ -19,7 +19,8 @@ pub fn encode(target: &str, unparsed_bytes: usize) -> Vec<u8> {
 /// The substitute name in the reparse data of a link.
 pub fn decode(input: &[u8]) -> SmbResult<String> {
     let input = Fields(input);
-    if input.u32(0).map_err(|_| Status::IO_REPARSE_DATA_INVALID)? != TAG {
+    let header = Fields(input.slice(0, 8).map_err(|_| Status::IO_REPARSE_DATA_INVALID)?);
+    if header.u32(0)? != TAG {
         return Err(Status::NOT_SUPPORTED);
     }
     let target = || Fields(input.slice(8, input.size16(4)?)?).text(12 + input.size16(8)?, input.size16(10)?);

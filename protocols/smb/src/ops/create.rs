@@ -103,6 +103,8 @@ fn validate(request: &Create) -> SmbResult<()> {
     let may_delete = wanted(request) & (access::DELETE | access::MAXIMUM_ALLOWED) != 0;
     if has(option::RESERVED)
         || request.options & option::SYNCHRONOUS == option::SYNCHRONOUS
+        || (has(option::COMPLETE_IF_OPLOCKED) && has(option::RESERVE_OPFILTER))
+        || (has(option::DELETE_ON_CLOSE) && !may_delete)
         || request.attributes & attribute::VOLUME != 0
         || request.share_access & !sharing::ALL != 0
         || (has(option::DIRECTORY)
@@ -111,10 +113,7 @@ fn validate(request: &Create) -> SmbResult<()> {
         Err(Status::INVALID_PARAMETER)
     } else if has(option::OPEN_BY_FILE_ID | option::RESERVE_OPFILTER) {
         Err(Status::NOT_SUPPORTED)
-    } else if request.desired_access & access::RESERVED != 0
-        || request.desired_access == 0
-        || (has(option::DELETE_ON_CLOSE) && !may_delete)
-    {
+    } else if request.desired_access & access::RESERVED != 0 || request.desired_access == 0 {
         Err(Status::ACCESS_DENIED)
     } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
         Err(refusal)

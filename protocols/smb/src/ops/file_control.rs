@@ -52,6 +52,8 @@ pub(super) async fn run(call: &Call<'_>, open: &Arc<Open>, request: &Ioctl) -> S
                 _ => Err(Status::INVALID_PARAMETER),
             }
         }
+        // As on Windows Server 2019, which does not allow this control (MS-SMB2 3.3.5.15).
+        fsctl::STREAM_SNAPSHOTS => Err(Status::NOT_SUPPORTED),
         _ => Err(Status::INVALID_DEVICE_REQUEST),
     }
 }
