@@ -10,6 +10,8 @@ use std::sync::Mutex;
 const KNOWN_FAILURES: &str = include_str!("../../../known-failures/smbtorture");
 /// All tests that are compared with Samba, without the prefix `smb2.`.
 const ALL_TESTS: &str = include_str!("torture-tests.txt");
+/// A known failure that passes when the server wins a race with the client.
+const RACY_TEST: &str = "lease.rename_wait";
 /// Most tests mostly sleep.
 const CONCURRENT_TESTS: usize = 8;
 const TRIES: usize = 3;
@@ -133,7 +135,8 @@ fn all_tests() {
     let mut outcomes = outcomes.into_inner().unwrap();
     let passes = outcomes.iter().filter(|(_, outcome, _)| *outcome == "success").count();
     println!("{passes} of {} tests pass", outcomes.len());
-    outcomes.retain(|(test, outcome, _)| (*outcome == "failure") != known.contains(test));
+    outcomes
+        .retain(|(test, outcome, _)| *test != RACY_TEST && (*outcome == "failure") != known.contains(test));
     outcomes.iter().for_each(|(test, outcome, output)| println!("unexpected {outcome} of {test}:\n{output}"));
     assert!(outcomes.is_empty() && passes >= PASSES_MIN);
 }
