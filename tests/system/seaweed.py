@@ -15,6 +15,7 @@ from pathlib import Path
 import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
+from botocore.handlers import add_expect_header
 from harness import REPOSITORY, TIMEOUT_SECONDS, free_port, wait_for
 
 WEED = REPOSITORY / "target/peers/seaweedfs/bin/weed"
@@ -113,7 +114,7 @@ class Seaweed:
 
     @staticmethod
     def client(endpoint):
-        return boto3.client(
+        client = boto3.client(
             "s3",
             endpoint_url=endpoint,
             aws_access_key_id=ACCESS_KEY,
@@ -121,6 +122,9 @@ class Seaweed:
             region_name="us-east-1",
             config=Config(s3={"addressing_style": "path"}, proxies={}, retries={"max_attempts": 1}),
         )
+        # After an empty PUT with "Expect: 100-continue", the next request stalls until boto3's timeout of 60 s.
+        client.meta.events.unregister("before-call.s3", add_expect_header)
+        return client
 
     def bucket(self, name):
         """Creates a bucket, and waits until it takes objects."""
