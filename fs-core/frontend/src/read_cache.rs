@@ -163,6 +163,7 @@ impl ReadCache {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::sync::LazyLock;
 
     fn byte(stripe: u64, at: u32) -> u8 {
         (u64::from(at) * 31 + u64::from(at >> 12) + stripe) as u8
@@ -227,6 +228,10 @@ mod tests {
         assert_eq!(stream().missed, before);
     }
 
+    /// Computed once, because a debug build takes far longer to generate these bytes than to cache them.
+    static STRIPES: LazyLock<[Bytes; 4]> =
+        LazyLock::new(|| [0, 1, 2, 3].map(|stripe| content(stripe, 0..5 * WINDOW / 2)));
+
     proptest! {
         #[test]
         fn cached_bytes_match_the_stripe(
@@ -235,10 +240,11 @@ mod tests {
             let (cache, length) = (ReadCache::new(6 << 20), 5 * WINDOW / 2);
             for (stripe, at, bytes, put) in steps {
                 let range = at..length.min(at + bytes);
+                let expected = STRIPES[stripe as usize].slice(range.start as usize..range.end as usize);
                 if put {
-                    cache.put(StripeId(stripe), length, at, &content(stripe, range));
-                } else if let Some(data) = cache.get(StripeId(stripe), range.clone()) {
-                    prop_assert_eq!(data, content(stripe, range));
+                    cache.put(StripeId(stripe), length, at, &expected);
+                } else if let Some(data) = cache.get(StripeId(stripe), range) {
+                    prop_assert_eq!(data, expected);
                 }
             }
         }
