@@ -48,7 +48,9 @@ class Joining(Domain):
         daemon.plexus("directory", "rotate")
         daemon.plexus("directory", "register", "--address", "127.0.0.22", "--address", "127.0.0.23")
 
-        before = report(daemon)
+        # A probe in the background sets these.
+        probed = {"server": None, "outage": None}
+        before = report(daemon) | probed
         for options, cause in [
             (["--base", "OU=None,DC=corp,DC=test"], "does not exist"),
             (["--base", "DC=other,DC=test"], "does not exist"),
@@ -56,7 +58,7 @@ class Joining(Domain):
             (["--server", "dc.corp.test", "--server", "none.corp.test"], "none.corp.test"),
         ]:
             self.assertIn(cause, join(daemon, "ONE", *options, status=1))
-        self.assertEqual(report(daemon), before)
+        self.assertEqual(report(daemon) | probed, before)
         daemon.plexus("directory", "test")
         for option in ["--users", "--groups"]:
             self.assertIn("none@corp.test", daemon.plexus("share", "set", "default", option, "none@corp.test", status=1))
