@@ -24,6 +24,7 @@ class Selftest(harness.Case):
         self.assertEqual(self.run_script(share, "good").returncode, 2, "a report is never replaced")
 
         daemon.plexus("quota", "set", "default/a share", "--bytes", "1M")
+        harness.wait_for("the count", lambda: not daemon.get("/v1/filesystems/default/quotas")["counting"])
         done = self.run_script(share, "bad")
         self.assertEqual(done.returncode, 1, done)
         self.assertIn("FAIL saves: copy", (self.scratch / "bad").read_text())
