@@ -1,6 +1,7 @@
 """The object tier with lost and archived objects, over a slow link, and on a copy of the server."""
 
 import copy
+import os
 import re
 import signal
 import subprocess
@@ -126,6 +127,7 @@ class Identical(SafetyCase):
         site.s3 = site.daemon.s3(site.key)
         site.daemon.data.mkdir(mode=0o700)
         source.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, source.process.pid, os.WSTOPPED)
         files = [it for it in source.data.glob(pattern) if it.name != "location" and not it.is_socket()]
         subprocess.run(["cp", "-a", *files, site.daemon.data], check=True)
         source.process.send_signal(signal.SIGCONT)
