@@ -141,7 +141,9 @@ pub(crate) fn note_written(server: &Server, open: &Open) {
         server.time_corrections.pending.lock().remove(&file);
     } else if !state.closed {
         state.times.has_corrected = true;
-        let correction = Correction { written: server.clock.now(), pinned, writer: open.ctx.clone() };
+        // The write is audited, and its times are no request of the client.
+        let writer = Ctx { origin: None, ..open.ctx.clone() };
+        let correction = Correction { written: server.clock.now(), pinned, writer };
         server.time_corrections.pending.lock().insert(file, correction);
     }
 }

@@ -215,7 +215,7 @@ impl Quotas<'_> {
             }
             // The record of a persistent SMB handle, without which a file could not even be deleted.
             Action::Put(namespace::Put { dir, source: PutSource::Content { .. }, values, .. })
-                if values.is_empty() =>
+                if values.iter().all(|(name, _)| name.as_bytes().starts_with(b"smb.")) =>
             {
                 let is_system = self.is_in_system_directory(file(*dir)).await?;
                 need.retain(|_| !is_system);
