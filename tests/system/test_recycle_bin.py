@@ -59,6 +59,7 @@ class BinCase(Case):
     def check_names(self):
         home, long = self.directory("names"), "é" * 126 + ".md"
         self.assertFalse((home / BIN).exists())
+        self.refused(errno.EPERM, os.mkdir, home / BIN)
         for text in ["first", "second"]:
             for name in ["a.txt", long]:
                 (home / name).write_text(text)
@@ -86,6 +87,10 @@ class BinCase(Case):
         self.assertIn("does not exist", self.bin("restore", "names/a.txt", "--to", "none/b", status=1))
         self.bin("restore", "names/a.txt", "--to", "names/b.txt")
         self.assertEqual((home / "b.txt").read_text(), "second and more")
+        with open(home / "b.txt") as file:
+            (home / "b.txt").unlink()
+            self.assertIn("deleted 1 entry", self.bin("empty", "names", "--yes"))
+            self.assertEqual(file.read(), "second and more")
 
     def check_trees(self):
         home = self.directory("tree", 0o750)

@@ -137,6 +137,7 @@ impl BinSweeper {
         let (now, mut by_age) = (bins.now(), BTreeMap::<u64, u64>::new());
         let gain = |attr: &types::Attr| match shortage {
             _ if attr.kind == FileKind::Directory || attr.flags.has(Flags::PROTECTING) => 0,
+            _ if attr.links > 1 => 0,
             Shortage::Data { .. } => attr.used,
             Shortage::Metadata => 1,
         };

@@ -120,6 +120,12 @@ impl RecycleBins<'_> {
             _ => return Ok(()),
         };
         let Some((index, _)) = self.in_use(fs).await? else { return Ok(()) };
+        // An entry of that name would hide the bin from all users of its directory.
+        let new_name = action.names()[usize::from(matches!(action, Action::Rename { .. }))];
+        if new_name.is_some_and(|(_, name)| name.as_bytes().eq_ignore_ascii_case(RECYCLE_BIN_NAME.as_bytes()))
+        {
+            return Err(FsError::NotPermitted);
+        }
         for ino in gaining {
             if self.is_in_bin(index.ino, FileId { fs, ino }).await? {
                 return Err(FsError::NotPermitted);
