@@ -144,6 +144,15 @@ class Copies(Share):
         create(tree, "read", READ).read(0, 4)
         self.assertGreater(basic(reader)["atime"], LONG_AGO)
 
+    def check_a_read_after_a_write_advances_the_access_time(self, tree):
+        set_basic(create(tree, "reread"), atime=LONG_AGO)
+        file = create(tree, "reread")
+        file.write(b"data")
+        written = basic(file)["atime"]
+        self.assertGreater(written, LONG_AGO)
+        file.read(0, 4)
+        self.assertGreater(basic(file)["atime"], written)
+
     def check_writing_a_stream_changes_its_file(self, tree):
         for name, options in [("tagged file", 0), ("tagged directory", DIRECTORY)]:
             file, stream = create(tree, name, options=options), create(tree, f"{name}:tags")

@@ -71,8 +71,8 @@ struct Pinned {
 #[derive(Default)]
 pub(crate) struct Times {
     pinned: Pinned,
-    /// The access time at the open, as long as I/O has to advance it.
-    outdated_atime: Option<Time>,
+    /// The access time at the open, for each kind of [`Io`] that has yet to advance it.
+    outdated_atime: [Option<Time>; 2],
     has_corrected: bool,
 }
 
@@ -111,19 +111,25 @@ pub(crate) fn note_opened(call: &Call<'_>, open: &Open, attr: &Attr) {
         || call.server.clock.now().seconds.saturating_sub(attr.atime.seconds) >= DAY_SECONDS;
     let is_writable = attr.file.fs.is_live() && call.tree.disk().is_ok_and(|disk| !disk.share.read_only);
     if is_outdated && is_writable && open.extra.base.is_none() {
-        open.state.lock().times.outdated_atime = Some(attr.atime);
+        open.state.lock().times.outdated_atime = [Some(attr.atime); 2];
     }
 }
 
-/// Advances the access time, at most once for each open. A failure does not fail the I/O.
-pub(crate) async fn note_accessed(call: &Call<'_>, open: &Open) {
+/// A read shows in the access time even if a write has advanced that before.
+pub(crate) enum Io {
+    Read,
+    Write,
+}
+
+/// Advances the access time, at most once for each open and kind of I/O. A failure does not fail the I/O.
+pub(crate) async fn note_accessed(call: &Call<'_>, open: &Open, io: Io) {
     // A file that was created within the last second costs no further command.
     let is_past = |atime: &mut Time| {
         Time { seconds: atime.seconds.saturating_add(1), ..*atime } <= call.server.clock.now()
     };
     let is_due = {
         let times = &mut open.state.lock().times;
-        times.pinned.atime.is_none() && times.outdated_atime.take_if(is_past).is_some()
+        times.pinned.atime.is_none() && times.outdated_atime[io as usize].take_if(is_past).is_some()
     };
     if is_due {
         let ctx = Ctx { impatient: true, ..call.ctx.clone() };

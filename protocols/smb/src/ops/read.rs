@@ -3,6 +3,7 @@
 use crate::call::{Call, Reply};
 use crate::open::{Open, check_range};
 use crate::status::io_status;
+use crate::times;
 use smb_wire::flags::access;
 use smb_wire::request::Read;
 use smb_wire::{SmbResult, Status, reply};
@@ -17,7 +18,7 @@ pub(super) async fn read(call: &Call<'_>, open: &Open, request: &Read) -> SmbRes
         return Err(Status::END_OF_FILE);
     }
     open.state.lock().position = offset + data.len() as u64;
-    crate::times::note_accessed(call, open).await;
+    times::note_accessed(call, open, times::Io::Read).await;
     telemetry::SMB.read(data.len());
     Ok(Reply::ok(reply::read(&data)))
 }

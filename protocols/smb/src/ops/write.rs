@@ -40,7 +40,7 @@ pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbR
         if write_through {
             times::flush(call.server, open).await?;
         }
-        times::note_accessed(call, open).await;
+        times::note_accessed(call, open, times::Io::Write).await;
     }
     telemetry::SMB.wrote(request.data.len());
     Ok(Reply::ok(reply::write(length)))
