@@ -43,15 +43,16 @@ impl Worker {
             && self.obstacle(map).is_none()
     }
 
-    /// Returns whether it has passed all stripes.
+    /// Returns whether it has passed all stripes. One that fails does not hold up the others.
     async fn widen(&self, map: &ClusterMap) -> Result<bool, Failure> {
         if map.scheme.data() == 1 {
             return Ok(true);
         }
         let (table, lost) = (map.table(), self.keeper.lost_stripes());
         let mut walk = StripeWalk::new(&self.files).await?;
+        let mut result: Result<bool, Failure> = Ok(true);
         while self.may_widen(map) {
-            let Some((fs, mut stripes)) = walk.next().await? else { return Ok(true) };
+            let Some((fs, mut stripes)) = walk.next().await? else { return result };
             stripes.retain(|it| {
                 !lost.contains(&it.stripe)
                     && stripe_place(*it).is_ok_and(|place| place.widening_group(&table).is_some())
@@ -66,7 +67,7 @@ impl Worker {
                 self.free(&mut superseded, true).await;
                 for (_, error) in failed? {
                     if !matches!(error.downcast_ref(), Some(DataError::Lost(_))) {
-                        return Err(error);
+                        result = Err(error);
                     }
                 }
             }
