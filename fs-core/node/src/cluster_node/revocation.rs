@@ -37,7 +37,10 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     let _service = node.port.register(SERVICE, Access::Nodes, service, wire::limits());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        close_unlisted(&node);
+        // A node of an earlier release would lose its own connections with each new key.
+        if node.cluster_version() >= namespace::VERSION_7 {
+            close_unlisted(&node);
+        }
     }
 }
 
