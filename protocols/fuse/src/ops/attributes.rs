@@ -92,7 +92,7 @@ pub(crate) fn setattr(
                 Ok(async move {
                     let GetAttrReply { attr, .. } = vfs.getattr(&ctx, vfs::GetAttr { file }).await?;
                     // A truncate that removes only the failed append is right, whoever asks for it.
-                    let is_own = attr.size == written_end || attr.size <= size;
+                    let is_own = attr.size == written_end || attr.size == size;
                     if Some(attr.size) == own_end || (is_own && !is_rollback) {
                         // Another mount may append meanwhile. The guard flushes, which a doubtful append cannot.
                         let if_ctime = (own_end != Some(attr.size)).then_some(attr.ctime);
