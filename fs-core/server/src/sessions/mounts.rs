@@ -503,7 +503,8 @@ fn parse(text: &str) -> Option<Mounts> {
         };
         Some((client, process))
     };
-    lines.map(mount).collect()
+    let voided = "0".repeat(32);
+    lines.filter(|line| !line.starts_with(&voided)).map(mount).collect()
 }
 
 #[cfg(test)]
