@@ -87,9 +87,6 @@ class OneNode(Repair):
         daemon.plexus("drive", "add", self.scratch / "new")
         daemon.plexus("drive", "remove", places[0]["drive"])
         wait_for("the drain", lambda: places[0]["drive"] not in drives(daemon))
-        daemon.plexus("drive", "add", self.scratch / "fourth")
-        daemon.plexus("protection", "set", "3+1")
-        until(daemon, "the new protection", lambda now: now["layout"]["work"] is None)
         rest = self.s3.get_object(Bucket="bucket", Key="file-000", Range="bytes=65536-")["Body"].read()
         self.assertTrue(rest == content("file-000", SIZE)[65536:], "the intact blocks have moved")
         self.assertRegex("".join(losses(daemon)), "it has data of default/buckets/bucket/file-000$")
@@ -126,7 +123,7 @@ class ReturningNode(Repair):
 
 @long_run("scaling")
 class Stuck(Repair):
-    def test_a_full_record_of_lost_stripes_stands_for_further_ones(self):
+    def test_more_lost_stripes_than_the_record_takes_hold_up_no_work(self):
         daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
         self.put(daemon, 3)
         places = daemon.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"]
@@ -135,6 +132,7 @@ class Stuck(Repair):
         with open(places[0]["file"], "r+b") as file:
             file.seek(places[0]["offset"])
             file.write(bytes(16))
+        shutil.rmtree(daemon.data / f"drive-{places[2]['drive']}")
         # The count and the ids of stripes whose files have just been deleted, as varints.
         numbers = [20_000, *range(100_000, 120_000)]
         record = b"".join(bytes([it & 127 | 128, it >> 7 & 127 | 128, it >> 14]) for it in numbers)
@@ -144,12 +142,17 @@ class Stuck(Repair):
         self.assertEqual(now["background"]["scrubbed"]["lost"], 1)
         daemon.kill()
         (daemon.data / "lost-stripes").write_bytes(b"\1" + record)
-        shutil.rmtree(daemon.data / f"drive-{places[2]['drive']}")
         daemon.start()
         daemon.plexus("drive", "replace", places[2]["drive"])
         wait_for("the rebuild", lambda: set(drives(daemon).values()) == {"serving"})
         self.assertNotIn("cannot move or rebuild", (daemon.directory / "log").read_text())
         until(daemon, "the review", lambda now: now["background"]["scrubbed"]["lost"] == 1)
+        daemon.plexus("drive", "add", self.scratch / "fourth")
+        daemon.plexus("protection", "set", "3+1")
+        until(daemon, "the new protection", lambda now: now["layout"]["work"] is None)
+        self.delete("file-000")
+        settled(daemon)
+        self.check()
 
     def test_a_new_drive_ends_a_rebuild_that_lacks_space(self):
         daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
