@@ -5,6 +5,7 @@ import re
 import signal
 import socket
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -284,6 +285,18 @@ class Failures(Case):
             delays += time.monotonic() - start >= 5
             time.sleep(0.2)
         self.assertEqual(delays, 1)
+
+    def test_a_share_works_after_its_connection_has_waited_for_the_directory(self):
+        daemon, server = self.daemon(), self.slapd()
+        server.join(daemon)
+        daemon.plexus("user", "create", "carl", "--uid", 2000, "--gid", 2000, "--password-stdin", stdin=PASSWORD)
+        daemon.plexus("share", "set", "team", "--filesystem", "default", "--force-group", "staff@example.test")
+        # A new policy empties the cache.
+        daemon.plexus("directory", "policy", "--lowest-gid", 500)
+        gids(daemon, "ann")
+        server.process.send_signal(signal.SIGSTOP)
+        threading.Timer(9, server.process.send_signal, [signal.SIGCONT]).start()
+        self.assert_logs_on(daemon, "carl")
 
     def test_known_users_survive_the_restart_of_a_cluster(self):
         daemon, server = self.daemon(), self.slapd()

@@ -88,10 +88,12 @@ impl Compound {
                 };
                 let mut work = std::pin::pin!(work);
                 let slow = tokio::time::timeout(INTERIM_AFTER, member.waiter.blocked());
+                // The header of an asynchronous reply has no place for the id of a new tree (MS-SMB2 2.2.1.1).
+                let may_be_async = ![command::SESSION_SETUP, command::TREE_CONNECT].contains(&head.command);
                 tokio::select! {
                     biased;
                     result = &mut work => result,
-                    _ = slow, if head.command != command::SESSION_SETUP => {
+                    _ = slow, if may_be_async => {
                         out.flags |= header::ASYNC;
                         out.async_id = head.message_id;
                         let interim = Header { status: Status::PENDING.0, ..out };
