@@ -139,16 +139,17 @@ class ActiveDirectory(Domain):
             self.assertIn(number, daemon.plexus("quota", "set", "default", option, name, "--bytes", "1M"))
             self.assertIn("none in a directory", daemon.plexus("quota", "remove", "default", option, "x", status=1))
         command = [daemon.programs / "plexus", "--data", daemon.data, "share", "set", "default"]
-        command += ["--users", "ann,CORP\\bob,@CORP\\staff"]
-        command += ["--groups", "Domain Users,staff@crop.test,inner@corp.test,administrators,7"]
+        command += ["--users", "ann,CORP\\bob"]
+        command += ["--groups", "Domain Users,stuff,inner@corp.test,administrators,7"]
         warnings = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True).stderr
         expected = [
             "plexus: ann in --users admits nobody: write ann@corp.test",
-            "plexus: @CORP\\staff in --users admits nobody: name a group in --groups, without the @",
             "plexus: Domain Users in --groups admits nobody: write Domain Users@corp.test",
-            "plexus: staff@crop.test in --groups admits nobody: there is no such group yet",
+            "plexus: stuff in --groups admits nobody: there is no such group yet",
         ]
         self.assertEqual(warnings.splitlines(), expected)
+        for option, name in [("--users", "@CORP\\staff"), ("--groups", "staff@crop.test")]:
+            self.assertIn("the directory has no", daemon.plexus("share", "set", "default", option, name, status=1))
 
     def test_ntlm_is_passed_through_and_a_join_opens_no_share(self):
         # With a cache of one second, every request would load the 1,000 groups again.
