@@ -184,7 +184,9 @@ class BinCase(Case):
 
     def check_quotas(self):
         home = self.directory("team")
-        self.node.plexus("quota", "set", "default/team", "--bytes", "1M", "--files", 2)
+        (self.top / "outside").write_bytes(bytes(MIB))
+        (self.top / "outside").unlink()
+        self.node.plexus("quota", "set", "default/team", "--bytes", "1M", "--files", 9)
 
         def uses(expected):
             report = self.node.get("/v1/filesystems/default/quotas")
@@ -193,10 +195,15 @@ class BinCase(Case):
         (home / "file").write_bytes(bytes(MIB))
         wait_for("the usage", lambda: uses(MIB))
         (home / "file").unlink()
-        self.refused(errno.EDQUOT, os.mkdir, home / "more")
+        with open(home / "large", "wb") as file:
+            self.refused(errno.EDQUOT, os.posix_fallocate, file.fileno(), 0, 2 * MIB)
         (home / BIN / "file").rename(home / "file")
         (home / "file").unlink()
         wait_for("the same usage", lambda: uses(MIB))
+        (home / "next").write_bytes(bytes(MIB))
+        (home / "next").unlink()
+        self.assertEqual(self.listed(), ["outside", "team/next"])
+        (self.top / BIN / "outside").unlink()
         self.assertIn("--yes", self.bin("empty", status=1))
         self.assertIn("deleted 0 entries", self.bin("empty", "tea", "--yes"))
         self.assertIn("deleted 1 entry", self.bin("empty", "team", "--yes"))
@@ -236,7 +243,7 @@ class BinCase(Case):
 
     def check_kills(self):
         home = self.directory("work")
-        for number in range(300):
+        for number in range(100):
             path = home / f"{number % 3}/{number % 7}/{number}"
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(str(number))

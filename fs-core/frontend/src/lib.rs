@@ -64,6 +64,7 @@ pub use parts::{
     Stripes, Usage, Verified, View,
 };
 pub use propose::run_to_completion;
+pub use quotas::recycle::QuotaDemand;
 pub use quotas::{
     QuotaAmount, QuotaInfo, QuotaLimit, QuotaLimits, QuotaList, QuotaTarget, Quotas, TENANT_QUOTAS,
 };

@@ -17,6 +17,7 @@ mod load;
 mod manage;
 mod moves;
 mod owners;
+pub(crate) mod recycle;
 mod snapshots;
 mod upkeep;
 

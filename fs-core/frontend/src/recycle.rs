@@ -38,6 +38,7 @@ crate::core::service! {
 pub struct RecycleState {
     table: RwLock<BTreeMap<FsId, Cached>>,
     generation: AtomicU64,
+    pub(crate) demands: crate::quotas::recycle::QuotaDemands,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

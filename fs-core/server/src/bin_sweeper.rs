@@ -84,15 +84,40 @@ async fn follow_space(weak: WeakSweeper) {
         if purged.is_some_and(|last| last.elapsed() < pause) {
             continue;
         }
-        match this.make_space(shortage).await {
-            Ok(0) => {}
-            Ok(files) => {
-                tracing::warn!(files, "space is low: the oldest files in recycle bins were purged early")
-            }
-            Err(error) => tracing::warn!(%error, "space is low, and the recycle bins cannot be purged now"),
+        let entries = this.make_space(shortage).await;
+        if entries > 0 {
+            tracing::warn!(entries, "space is low: the oldest entries of recycle bins were purged early");
         }
         purged = Some(Instant::now());
     }
+}
+
+async fn follow_quotas(weak: WeakSweeper) {
+    while let Some(this) = poll(&weak).await {
+        let quotas = this.files.quotas();
+        for demand in quotas.take_demands() {
+            if let Some(shortage) = quotas.shortage(&demand) {
+                let entries = this.make_space(shortage).await;
+                if entries == 0 {
+                    continue;
+                }
+                tracing::info!(
+                    entries,
+                    "a quota is full: its oldest entries in the recycle bin were purged early"
+                );
+                // The space of a large file returns in the background.
+                let begun = Instant::now();
+                while quotas.shortage(&demand).is_some() && begun.elapsed() < URGENT_SETTLE_TIME {
+                    sleep(POLL_INTERVAL / 20).await;
+                }
+            }
+            demand.satisfy();
+        }
+    }
+}
+
+fn logged<T>(result: FsResult<T>) -> Option<T> {
+    result.inspect_err(|error| tracing::warn!(%error, "a recycle bin cannot yield its space now")).ok()
 }
 
 impl BinSweeper {
@@ -100,6 +125,7 @@ impl BinSweeper {
     pub fn start(&self) {
         let weak = (Arc::downgrade(&self.files), Arc::downgrade(&self.shared));
         env::spawn(follow_expiry(weak.clone()));
+        env::spawn(follow_quotas(weak.clone()));
         env::spawn(follow_space(weak));
     }
 
@@ -130,30 +156,45 @@ impl BinSweeper {
         bins.reload(fs).await
     }
 
-    /// Purges the oldest files of all filesystems, and returns their number. A first walk finds the age from which
-    /// on there is enough.
-    async fn make_space(&self, shortage: Shortage) -> FsResult<u64> {
-        let bins = self.files.recycle_bins();
-        let (now, mut by_age) = (bins.now(), BTreeMap::<u64, u64>::new());
-        let gain = |attr: &types::Attr| match shortage {
-            _ if attr.kind == FileKind::Directory || attr.flags.has(Flags::PROTECTING) => 0,
-            _ if attr.links > 1 => 0,
-            Shortage::Data { .. } => attr.used,
-            Shortage::Metadata => 1,
-        };
-        let mut walks = Vec::new();
-        for fs in bins.filesystems() {
-            // A filesystem that is being restored must not keep the others from yielding.
-            let Ok(mut walk) = bins.walk(fs).await else { continue };
-            while let Some(entry) = walk.next_entry().await? {
-                let sum = by_age.entry(age_class(now, entry.deleted)).or_default();
-                *sum = sum.saturating_add(gain(&entry.attr));
-            }
-            walks.push(bins.walk(fs).await?);
+    /// What the purge of an entry would free; `None` if this shortage must not purge it.
+    fn gain(&self, shortage: Shortage, entry: &BinEntry) -> Option<u64> {
+        let attr = &entry.attr;
+        let is_linked = attr.kind != FileKind::Directory && attr.links > 1;
+        let frees = u64::from(!(is_linked || entry.names.is_empty() || attr.flags.has(Flags::PROTECTING)));
+        match shortage {
+            Shortage::Data { .. } => Some(frees * attr.used),
+            Shortage::Metadata => Some(frees),
+            Shortage::Quota { key, .. } if !self.files.quotas().is_charged(key, attr) => None,
+            Shortage::Quota { of_files: true, .. } => Some(frees),
+            Shortage::Quota { .. } => Some(frees * attr.used).filter(|bytes| *bytes > 0),
         }
-        let mut wanted =
-            if let Shortage::Data { bytes, .. } = shortage { bytes } else { METADATA_PURGE_FILES };
-        let (mut youngest, mut files) = (0, 0);
+    }
+
+    /// Purges the oldest entries that relieve a shortage, and returns their number. A first walk finds the age from
+    /// which on there is enough. A filesystem that fails does not keep the others from yielding.
+    async fn make_space(&self, shortage: Shortage) -> u64 {
+        let bins = self.files.recycle_bins();
+        let (now, mut filesystems) = (bins.now(), bins.filesystems());
+        let (least, mut wanted) = match shortage {
+            Shortage::Data { bytes, .. } => (0, bytes),
+            Shortage::Metadata => (0, METADATA_PURGE_FILES),
+            Shortage::Quota { key, needed, margin, .. } => {
+                filesystems.retain(|fs| self.files.quotas().spans(key, *fs));
+                (needed, needed.saturating_add(margin))
+            }
+        };
+        let mut by_age = BTreeMap::<u64, u64>::new();
+        for fs in filesystems.clone() {
+            let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
+            while let Some(Some(entry)) = logged(walk.next_entry().await) {
+                let sum = by_age.entry(age_class(now, entry.deleted)).or_default();
+                *sum = sum.saturating_add(self.gain(shortage, &entry).unwrap_or(0));
+            }
+        }
+        if by_age.values().copied().fold(0, u64::saturating_add) < least {
+            return 0;
+        }
+        let (mut youngest, mut purged) = (0, 0);
         for (age, sum) in by_age.into_iter().rev() {
             if sum >= wanted {
                 youngest = age;
@@ -161,19 +202,19 @@ impl BinSweeper {
             }
             wanted -= sum;
         }
-        for mut walk in walks {
-            while let Some(entry) = walk.next_entry().await? {
+        for fs in filesystems {
+            let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
+            while let Some(Some(entry)) = logged(walk.next_entry().await) {
                 let age = age_class(now, entry.deleted);
-                if age < youngest || (age == youngest && wanted == 0) {
-                    continue;
-                }
-                let is_purged = self.purge(&entry).await?;
-                files += u64::from(is_purged && entry.attr.kind != FileKind::Directory);
+                let is_due = age > youngest || (age == youngest && wanted > 0);
+                let Some(gain) = self.gain(shortage, &entry).filter(|_| is_due) else { continue };
+                let Some(is_purged) = logged(self.purge(&entry).await) else { break };
+                purged += u64::from(is_purged && !entry.names.is_empty());
                 if is_purged && age == youngest {
-                    wanted = wanted.saturating_sub(gain(&entry.attr));
+                    wanted = wanted.saturating_sub(gain);
                 }
             }
         }
-        Ok(files)
+        purged
     }
 }

@@ -75,6 +75,8 @@ pub(crate) enum Upkeep {
     Quota(QuotaCall),
     /// From cluster version 7.
     InvalidateRecycleBin(FsId),
+    /// Has the recycle bin make space for so many bytes and files in a quota. From cluster version 7.
+    DemandQuota((FsId, namespace::quotas::records::Target), [u64; 2]),
 }
 
 /// The reply to an [`Upkeep`] request.
@@ -182,6 +184,9 @@ impl Peers<'_> {
                 Err(error) => return Err(error),
             },
             Upkeep::InvalidateRecycleBin(fs) => self.core.recycle_bins().invalidate(fs),
+            Upkeep::DemandQuota(key, amount) => {
+                return Ok(Answer::Number(self.core.quotas().demand(key, amount).await.into()));
+            }
             Upkeep::ForgetUsage => *self.core.counted.lock().await = None,
             Upkeep::SumFilesystems => return self.sum_own_filesystems().await.map(Answer::Filesystems),
             Upkeep::ExpectEncoding { has_key } => self.core.encodings().expect_any(has_key),

@@ -121,6 +121,13 @@ impl Quotas<'_> {
     /// hold a file's locks.
     pub(crate) async fn wait_for_quota(self, refusal: Refusal, wait: &mut Timeout) -> Result<(), FsError> {
         let end = *wait.end.get_or_insert_with(|| Instant::now() + TIMEOUT);
+        if let Refusal::Exceeded(key, amount) = refusal
+            && Instant::now() < end
+            && Box::pin(self.ask_recycle_bin(key, amount.both())).await?
+        {
+            wait.claims.clear();
+            return Ok(());
+        }
         match refusal {
             Refusal::Unclaimed(_, _) if Instant::now() > end + TIMEOUT => Err(FsError::Delay),
             Refusal::Unclaimed(key, amount) => {

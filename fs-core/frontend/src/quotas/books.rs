@@ -15,7 +15,7 @@ pub(super) type Need = Vec<(Key, Amount)>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Refusal {
     /// It does not fit beside the committed usage.
-    Exceeded,
+    Exceeded(Key, Amount),
     /// It does not fit beside this quota's reservations, which may be more than their changes will need.
     Undecided(Key),
     /// It is more than this owner may admit or refuse without asking the others.
@@ -326,7 +326,7 @@ impl Books {
                 return Err(Refusal::Unclaimed(key, amount));
             }
             if exceeds(used) {
-                return Err(Refusal::Exceeded);
+                return Err(Refusal::Exceeded(key, amount));
             }
             if exceeds(used.plus(reserved)) {
                 undecided = Some(key);
@@ -392,7 +392,10 @@ mod tests {
         let mut books = books(Limit { hard: Some(100), soft: None });
         set_used(&mut books, 50, 2, 0);
         set_used(&mut books, 99, 1, 0);
-        assert_eq!(books.reserve(&vec![(USER, bytes(51))], 0, false), Err(Refusal::Exceeded));
+        assert_eq!(
+            books.reserve(&vec![(USER, bytes(51))], 0, false),
+            Err(Refusal::Exceeded(USER, bytes(51)))
+        );
         assert_eq!(books.reserve(&vec![(USER, bytes(50))], 0, false), Ok(()));
         assert_eq!(books.reserve(&vec![(USER, bytes(1))], 0, false), Err(Refusal::Undecided(USER)));
         books.release(USER, bytes(50));
@@ -405,7 +408,7 @@ mod tests {
         let need = vec![(USER, bytes(1))];
         set_used(&mut books, 101, 1, 1000);
         assert_eq!(books.reserve(&need, 1009, false), Ok(()));
-        assert_eq!(books.reserve(&need, 1010, false), Err(Refusal::Exceeded));
+        assert_eq!(books.reserve(&need, 1010, false), Err(Refusal::Exceeded(USER, bytes(1))));
         set_used(&mut books, 100, 2, 1011);
         set_used(&mut books, 200, 3, 1012);
         assert_eq!(books.reserve(&need, 1021, false), Ok(()));

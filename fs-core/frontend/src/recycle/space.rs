@@ -2,12 +2,13 @@
 
 use super::RecycleBins;
 use crate::{Room, Space};
-use types::FsError;
+use namespace::quotas::records::Target;
+use types::{FsError, FsId};
 
 /// On small drives 5 % would be less than a few writes, so the threshold is this, or an eighth of them.
 const THRESHOLD_BYTES_MIN: u64 = 32 << 20;
 
-/// What the drives lack.
+/// What is lacking.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shortage {
     /// Space for data.
@@ -19,6 +20,17 @@ pub enum Shortage {
     },
     /// Space for metadata.
     Metadata,
+    /// Space in a quota.
+    Quota {
+        /// The quota.
+        key: (FsId, Target),
+        /// Whether the amounts are files; else they are bytes.
+        of_files: bool,
+        /// What a waiting request lacks. Freeing less is useless.
+        needed: u64,
+        /// How much more to free.
+        margin: u64,
+    },
 }
 
 impl RecycleBins<'_> {
@@ -51,11 +63,14 @@ impl RecycleBins<'_> {
         }))
     }
 
+    pub(crate) async fn has_bins(self, fs: FsId) -> bool {
+        matches!(Box::pin(self.stored(fs)).await, Ok(Some((_, 1.., _))))
+    }
+
     /// Whether a write that finds no space should wait for a purge.
     pub(crate) async fn will_yield(self) -> bool {
         for fs in self.state.filesystems() {
-            if self.low_space().is_some() && matches!(Box::pin(self.stored(fs)).await, Ok(Some((_, 1.., _))))
-            {
+            if self.low_space().is_some() && self.has_bins(fs).await {
                 return true;
             }
         }
