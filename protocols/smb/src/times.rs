@@ -14,8 +14,8 @@ use crate::server::Server;
 use crate::status::status;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
-use smb_wire::SmbResult;
 use smb_wire::set_info::{Basic, TimeChange};
+use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,7 +157,8 @@ pub(crate) fn note_written(server: &Server, open: &Open) {
 /// Records a change of the content that is already durable, and makes its times durable too.
 pub(crate) async fn note_committed(server: &Server, open: &Open) -> SmbResult<()> {
     note_written(server, open);
-    flush(server, open).await
+    // The request has had its effect, and must not be run again.
+    flush(server, open).await.map_err(|it| if it == Status::RETRY { Status::IO_TIMEOUT } else { it })
 }
 
 /// Sets the archive attribute after a change of a file's names, streams, extended attributes or security. The
@@ -281,6 +282,10 @@ async fn store_pending(server: &Server, file: FileId, is_last_attempt: bool) -> 
 async fn store(server: &Server, file: FileId, correction: &Correction) -> FsResult<()> {
     let ctx = &correction.writer;
     let stored = server.vfs.getattr(ctx, GetAttr { file }).await?.attr;
+    // A later write through an open without pinned times has withdrawn the correction.
+    if !server.time_corrections.pending.lock().contains_key(&file) {
+        return Ok(());
+    }
     let set = SetAttr {
         mtime: Some(correction.mtime(&stored)).filter(|mtime| *mtime != stored.mtime).map(SetTime::At),
         flags: stored.flags.has(Flags::BACKED_UP).then_some(SET_ARCHIVE),

@@ -36,9 +36,10 @@ pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbR
         state.position = offset + length as u64;
     }
     if length > 0 {
-        times::note_written(call.server, open);
         if write_through {
-            times::flush(call.server, open).await?;
+            times::note_committed(call.server, open).await?;
+        } else {
+            times::note_written(call.server, open);
         }
         times::note_accessed(call, open, times::Io::Write).await;
     }
