@@ -197,6 +197,8 @@ class BinCase(Case):
         (home / "file").unlink()
         with open(home / "large", "wb") as file:
             self.refused(errno.EDQUOT, os.posix_fallocate, file.fileno(), 0, 2 * MIB)
+        # A copy gets no space from its own source.
+        self.refused(errno.EDQUOT, shutil.copyfile, home / BIN / "file", home / "large")
         (home / BIN / "file").rename(home / "file")
         (home / "file").unlink()
         wait_for("the same usage", lambda: uses(MIB))

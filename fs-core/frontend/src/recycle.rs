@@ -5,8 +5,10 @@
 //! - `directory`: the name `.recycle-bin`, under which each directory offers its bin.
 //! - `walk`: lists and purges entries.
 //! - `space`: when entries must yield.
+//! - `readers`: which entries must not.
 
 mod directory;
+mod readers;
 mod space;
 mod walk;
 
@@ -21,7 +23,7 @@ use crate::{Room, ops};
 use metadata::Locking;
 use namespace::recycle::{self, Disposal};
 use namespace::{Action, Create, Exists, NodeSpec, Reply};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::{Cred, FileId, FsError, FsId, InodeId, Mode, SetAttr};
@@ -38,6 +40,7 @@ crate::core::service! {
 pub struct RecycleState {
     table: RwLock<BTreeMap<FsId, Cached>>,
     generation: AtomicU64,
+    reads: Mutex<readers::Reads>,
     pub(crate) demands: crate::quotas::recycle::QuotaDemands,
 }
 

@@ -4,11 +4,11 @@
 use crate::Coherent;
 use crate::recall::coherent::recycle;
 use frontend::{BinEntry, Frontend, Shortage};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::{FileKind, Flags, FsId, Time};
+use types::{FileId, FileKind, Flags, FsId, Time};
 use vfs::FsResult;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -170,7 +170,22 @@ impl BinSweeper {
         }
     }
 
-    /// Purges the oldest entries that relieve a shortage, and returns their number. A first walk finds the age from
+    /// The directories from whose bins a client may be copying entries that this shortage would purge.
+    async fn bins_with_readers(&self, shortage: Shortage, fs: FsId) -> FsResult<HashSet<FileId>> {
+        let (bins, mut found) = (self.files.recycle_bins(), HashSet::new());
+        let mut walk = bins.walk(fs).await?;
+        while let Some(entry) = walk.next_entry().await? {
+            if !found.contains(&entry.origin)
+                && self.gain(shortage, &entry).is_some()
+                && bins.has_reader(&entry).await?
+            {
+                found.insert(entry.origin);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Purges the oldest entries that relieve a shortage, and returns their number. One walk finds the age from
     /// which on there is enough. A filesystem that fails does not keep the others from yielding.
     async fn make_space(&self, shortage: Shortage) -> u64 {
         let bins = self.files.recycle_bins();
@@ -183,12 +198,21 @@ impl BinSweeper {
                 (needed, needed.saturating_add(margin))
             }
         };
+        let mut spared = HashSet::new();
+        for fs in std::mem::take(&mut filesystems) {
+            if let Some(found) = logged(self.bins_with_readers(shortage, fs).await) {
+                spared.extend(found);
+                filesystems.push(fs);
+            }
+        }
+        let gain_of =
+            |entry: &BinEntry| self.gain(shortage, entry).filter(|_| !spared.contains(&entry.origin));
         let mut by_age = BTreeMap::<u64, u64>::new();
         for fs in filesystems.clone() {
             let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
             while let Some(Some(entry)) = logged(walk.next_entry().await) {
                 let sum = by_age.entry(age_class(now, entry.deleted)).or_default();
-                *sum = sum.saturating_add(self.gain(shortage, &entry).unwrap_or(0));
+                *sum = sum.saturating_add(gain_of(&entry).unwrap_or(0));
             }
         }
         if by_age.values().copied().fold(0, u64::saturating_add) < least {
@@ -207,7 +231,7 @@ impl BinSweeper {
             while let Some(Some(entry)) = logged(walk.next_entry().await) {
                 let age = age_class(now, entry.deleted);
                 let is_due = age > youngest || (age == youngest && wanted > 0);
-                let Some(gain) = self.gain(shortage, &entry).filter(|_| is_due) else { continue };
+                let Some(gain) = gain_of(&entry).filter(|_| is_due) else { continue };
                 let Some(is_purged) = logged(self.purge(&entry).await) else { break };
                 purged += u64::from(is_purged && !entry.names.is_empty());
                 if is_purged && age == youngest {

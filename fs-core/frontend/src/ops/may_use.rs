@@ -26,6 +26,9 @@ pub(crate) async fn may_use(
     open: Option<OpenId>,
     access: OpenAccess,
 ) -> Result<(), FsError> {
+    if access.read {
+        fe.recycle_bins().note_read(file);
+    }
     // An open file exists, so the inode need not be read.
     if let Some(open) = open
         && allows(fe, open, file, access)

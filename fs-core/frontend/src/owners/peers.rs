@@ -77,6 +77,8 @@ pub(crate) enum Upkeep {
     InvalidateRecycleBin(FsId),
     /// Has the recycle bin make space for so many bytes and files in a quota. From cluster version 7.
     DemandQuota((FsId, namespace::quotas::records::Target), [u64; 2]),
+    /// Whether a client reads a file that went to the recycle bin at that time. From cluster version 7.
+    IsReadSince(FileId, types::Time),
 }
 
 /// The reply to an [`Upkeep`] request.
@@ -186,6 +188,9 @@ impl Peers<'_> {
             Upkeep::InvalidateRecycleBin(fs) => self.core.recycle_bins().invalidate(fs),
             Upkeep::DemandQuota(key, amount) => {
                 return Ok(Answer::Number(self.core.quotas().demand(key, amount).await.into()));
+            }
+            Upkeep::IsReadSince(file, deleted) => {
+                return Ok(Answer::Number(self.core.recycle_bins().is_read_since(file, deleted).into()));
             }
             Upkeep::ForgetUsage => *self.core.counted.lock().await = None,
             Upkeep::SumFilesystems => return self.sum_own_filesystems().await.map(Answer::Filesystems),

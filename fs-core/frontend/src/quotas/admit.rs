@@ -123,10 +123,12 @@ impl Quotas<'_> {
         let end = *wait.end.get_or_insert_with(|| Instant::now() + TIMEOUT);
         if let Refusal::Exceeded(key, amount) = refusal
             && Instant::now() < end
-            && Box::pin(self.ask_recycle_bin(key, amount.both())).await?
         {
+            // A claim would hold up the writers at other owners meanwhile.
             wait.claims.clear();
-            return Ok(());
+            if Box::pin(self.ask_recycle_bin(key, amount.both())).await? {
+                return Ok(());
+            }
         }
         match refusal {
             Refusal::Unclaimed(_, _) if Instant::now() > end + TIMEOUT => Err(FsError::Delay),
