@@ -6,7 +6,14 @@ import uuid
 
 import test_smb_copies as smb
 from harness import wait_for
-from test_smb_copies import DIRECTORY, LONG_AGO, LONG_AGO_SECONDS, basic, create, set_basic
+from test_smb_copies import (
+    DIRECTORY,
+    LONG_AGO,
+    LONG_AGO_SECONDS,
+    basic,
+    create,
+    set_basic,
+)
 
 
 class Times(smb.Share):
