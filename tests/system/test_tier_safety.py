@@ -127,7 +127,8 @@ class Identical(SafetyCase):
         site.s3 = site.daemon.s3(site.key)
         site.daemon.data.mkdir(mode=0o700)
         source.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, source.process.pid, os.WSTOPPED)
+        if source.process.returncode is None:
+            os.waitid(os.P_PID, source.process.pid, os.WSTOPPED)
         files = [it for it in source.data.glob(pattern) if it.name != "location" and not it.is_socket()]
         subprocess.run(["cp", "-a", *files, site.daemon.data], check=True)
         source.process.send_signal(signal.SIGCONT)
