@@ -20,8 +20,10 @@ pub const VERSION_7: u32 = 7;
 pub const VERSION_8: u32 = 8;
 /// Format 10: independent shard groups, and heartbeats through the first owner.
 pub const VERSION_9: u32 = 9;
+/// Format 11: replication to another cluster, and compound requests.
+pub const VERSION_10: u32 = 10;
 /// The highest cluster version that this release implements.
-pub const NEWEST_VERSION: u32 = VERSION_9;
+pub const NEWEST_VERSION: u32 = VERSION_10;
 
 impl Action {
     /// The lowest cluster version at which this may be logged.
