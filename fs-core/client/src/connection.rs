@@ -111,6 +111,8 @@ pub(crate) struct Connection {
     pub(crate) known: bool,
     /// The slots of all owners, as this one knows them.
     pub(crate) map: OwnerMap,
+    /// The daemon's [`wire::REVISION`].
+    pub(crate) revision: u32,
     /// How the daemon was found, if it is an owner of a cluster.
     search: Option<(Finder, Found)>,
 }
@@ -216,6 +218,11 @@ impl Greeting<'_> {
             }
         };
         let Answer::Hello { instance, known } = answer else { return Err(ConnectError::Confused) };
-        Ok(Connection { member, instance, known, map, search: None })
+        let revision = match member.call(Call::Revision, Bytes::new(), None).await {
+            Ok((Answer::Revision(revision), _)) => revision,
+            Ok(_) | Err(FabricError::Protocol(_)) => 0,
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Connection { member, instance, known, map, revision, search: None })
     }
 }

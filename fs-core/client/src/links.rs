@@ -15,7 +15,7 @@ use rpc::callback::WriteSeq;
 use rpc::wire::{Answer, Call};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, OwnedRwLockReadGuard, RwLock, watch};
 use tokio::time::Instant;
@@ -52,6 +52,8 @@ pub(crate) struct Link {
     pub(crate) limits: CallLimits,
     /// The number of a head session's latest expiry at this owner.
     pub(crate) expiry: AtomicU64,
+    /// The [`rpc::wire::REVISION`] of the latest connection. Changes only under the recovery lock.
+    pub(crate) revision: AtomicU32,
 }
 
 /// A link with a connection on which it has recovered.
@@ -72,6 +74,11 @@ pub(crate) struct RecoveryGuard {
 }
 
 impl Connected {
+    /// Whether the owner decodes the calls of this [`rpc::wire::REVISION`]. Its successor may not.
+    pub(crate) fn understands(&self, revision: u32) -> bool {
+        self.link.revision.load(Ordering::Acquire) >= revision
+    }
+
     /// Blocks the next recovery. Returns `None` if the connection has ended.
     pub(crate) async fn guard(&self) -> Option<RecoveryGuard> {
         let _recovery = self.link.recovery.clone().read_owned().await;

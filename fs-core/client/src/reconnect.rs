@@ -176,6 +176,7 @@ impl Keeper {
         let (shared, link, client) = (&*self.shared, &*self.link, &greeted.member);
         // Once this lock is held, every reply from the previous connection is recorded.
         let _alone = link.recovery.write().await;
+        link.revision.store(greeted.revision, Ordering::Release);
         let recovery =
             Recovery { shared, link, client, scope: &Scope::of(shared, link.owner, client).await? };
         match &shared.head {

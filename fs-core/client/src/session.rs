@@ -29,7 +29,7 @@ use crate::{callbacks, flush, reconnect};
 use parking_lot::Mutex;
 use rpc::wire::Call;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
@@ -148,6 +148,9 @@ impl VfsClient {
         let map =
             connection.as_ref().map_or_else(|| OwnerMap::single(0), |connection| connection.map.clone());
         let links = Arc::new(Links::new(map, matches!(address, Address::Token(_))));
+        if let (Some(connection), Some(first)) = (&connection, links.all().first()) {
+            first.revision.store(connection.revision, Ordering::Release);
+        }
         links.set(OwnerId::FIRST, connection.as_ref().map(|connection| connection.member.clone()));
         let channels = Channels::new(options.session);
         let (opens, retained) = (Opens::default(), Retained::default());

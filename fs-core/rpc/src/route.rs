@@ -24,6 +24,7 @@ pub fn of_call(call: &Call) -> Route {
         | Call::RelayedFor(_)
         | Call::Locate(_)
         | Call::Join
+        | Call::Revision
         | Call::Hello { .. }
         | Call::HeadHello { .. }
         | Call::Probe

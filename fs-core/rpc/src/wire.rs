@@ -17,6 +17,9 @@ use vfs::{
 /// The protocol's name and version. A daemon of another version refuses the connection.
 pub const SERVICE: &str = "vfs/16";
 
+/// Counts the releases that have added calls or requests to [`SERVICE`]. Releases up to 0.9 have revision 0.
+pub const REVISION: u32 = 1;
+
 /// Why the first of several owners refuses the services of a sole owner. A mount of an earlier release shows this
 /// text. Later ones recognise it and use [`group_service`], so it must not change.
 pub const SEVERAL_OWNERS: &str = "this mount's release is too old for a cluster with several owners: \
@@ -259,6 +262,8 @@ pub enum Call {
     Relay(crate::relay::Target),
     /// From a relay: the address of the mount with a token whose calls follow.
     RelayedFor(SocketAddr),
+    /// Asks for the daemon's [`REVISION`], after the greeting. One of revision 0 cannot decode this or any later call.
+    Revision,
 }
 
 impl Query for Call {
@@ -353,6 +358,8 @@ pub enum Answer {
     },
     /// Reply to [`Call::Locate`], in the order of its files.
     Located(Vec<OwnerId>),
+    /// Reply to [`Call::Revision`]. Through a relay, it is the lower of the relay's and the owner's.
+    Revision(u32),
 }
 
 /// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.

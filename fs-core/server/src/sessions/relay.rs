@@ -103,6 +103,9 @@ impl Relay {
         let upstream = self.upstreams.lock().get(&peer.connection)?.clone()?;
         loop {
             match upstream.call(call.clone(), payload.clone(), None).await {
+                Ok((Answer::Revision(revision), data)) => {
+                    return Some((Answer::Revision(revision.min(wire::REVISION)), data));
+                }
                 Ok(answer) => return Some(answer),
                 Err(FabricError::Busy) => {}
                 Err(FabricError::Closed | FabricError::TimedOut) => return None,

@@ -325,6 +325,7 @@ impl Handler<Call, Answer> for Service {
                 (Answer::Noted, Bytes::new())
             }
             Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
+            Call::Revision => (Answer::Revision(wire::REVISION), Bytes::new()),
             Call::ProbeTrees => {
                 let answer = self.vfs.supports_trees().await.then_some(TreeAnswer::Supported);
                 (Answer::Tree(answer.ok_or(FsError::NotSupported)), Bytes::new())

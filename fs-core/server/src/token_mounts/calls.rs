@@ -73,7 +73,7 @@ impl Gate {
                 // Every number has an owner, and none is delayed: that would show which of many guesses are plausible.
                 files.iter_mut().for_each(|file| *file = sealer.unseal_file(*file).unwrap_or(*file));
             }
-            Call::Probe | Call::Join | Call::ProbeTrees => {}
+            Call::Probe | Call::Join | Call::ProbeTrees | Call::Revision => {}
             _ => return Err(Box::new(None)),
         }
         Ok(call)
