@@ -15,7 +15,7 @@ pub(crate) const LISTEN: OptionSpec<Config> = OptionSpec {
     unit: "",
     meaning: "The address of the cluster port, used if `plexus cluster create` or `join` is given no \
               --address; \"auto\" is the machine's routed address with port 7440. Changing it to another \
-              address moves the node there. A single node opens the port with its first mount token.",
+              address moves the node there. A single node opens the port with its first mount or replication token.",
     fits: "\"auto\", or an address and a port that the other nodes can reach, such as \"10.0.0.1:7440\"",
     reload: Reload::Cold,
     read: |config, value| {

@@ -33,7 +33,15 @@ const MAP_FILE: &str = "cluster-map";
 /// Where the node runs. An empty file says that it may be a copy of another. Format: docs/formats/tier.md.
 pub const LOCATION_FILE: &str = "location";
 /// What a single node keeps outside its drives, beside the settings of the protocol servers.
-const FILES: [&str; 5] = [IDENTITY_FILE, MAP_FILE, cluster_key::ENVELOPE_FILE, "authority", "mount-tokens"];
+const FILES: [&str; 7] = [
+    IDENTITY_FILE,
+    MAP_FILE,
+    cluster_key::ENVELOPE_FILE,
+    "authority",
+    "mount-tokens",
+    "replications",
+    "replicas",
+];
 
 /// One copy.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The cluster's certificate authority, which issues the certificates of nodes and their mounts (ECDSA P-256).
 
-use fabric::{Credentials, endorsement};
+use fabric::{Credentials, SenderCredentials, endorsement};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
@@ -109,6 +109,19 @@ impl Authority {
         let (from, until) = validity(&own.certificate).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
         set_validity(&mut params, from + BACKDATING, until - from)?;
         self.sign(params, &key)
+    }
+
+    /// Issues a new key with which another cluster sends a replica. It ends by revocation, and no server can use it.
+    ///
+    /// # Errors
+    /// As [`Authority::issue`].
+    pub fn issue_for_sender(&self, now: i64) -> Result<SenderCredentials, AuthorityError> {
+        let mut params = CertificateParams::new([fabric::SENDER_NAME.to_owned()])?;
+        params.distinguished_name = common_name("Plexus replication");
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        set_validity(&mut params, now, AUTHORITY_VALIDITY)?;
+        let Credentials { certificate, key, .. } = self.sign(params, &KeyPair::generate()?)?;
+        Ok(SenderCredentials { fingerprint: self.fingerprint(), certificate, key })
     }
 
     fn certify(&self, node: u32, key: &KeyPair, now: i64) -> Result<Credentials, AuthorityError> {

@@ -24,10 +24,12 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";
 /// The state files of a single node, which joining makes obsolete.
-const SINGLE_NODE_FILES: [&str; 13] = [
+const SINGLE_NODE_FILES: [&str; 15] = [
     "head-session",
     "authority",
     "mount-tokens",
+    "replications",
+    "replicas",
     "cluster-map",
     "exports",
     "s3-keys",

@@ -27,6 +27,8 @@ const DATA_FILES: &[&str] = &[
     "node",
     "authority",
     "mount-tokens",
+    "replications",
+    "replicas",
     "exports",
     "trusted",
     "mounts",

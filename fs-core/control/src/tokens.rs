@@ -1,4 +1,4 @@
-//! The text form of join and mount tokens, and the cluster's record of the join tokens it has issued.
+//! The text form of join, mount and replication tokens, and the cluster's record of the join tokens it has issued.
 //!
 //! A token is one word: a prefix with its kind and version, then unpadded URL-safe Base64 of its fields
 //! (`postcard`) and their CRC32C.
@@ -14,6 +14,7 @@ use std::str::FromStr;
 
 const JOIN: &str = "join";
 const MOUNT: &str = "mount";
+const REPLICATION: &str = "replication";
 const VERSION: &str = "1";
 const VALIDITY_SECONDS: i64 = 60 * 60;
 /// How long after its expiry a token is still reported as used or expired rather than unknown.
@@ -104,6 +105,24 @@ impl FromStr for MountToken {
     fn from_str(text: &str) -> Result<MountToken, TokenError> {
         let (fingerprint, secret) = parse_token(text, MOUNT)?;
         Ok(MountToken { fingerprint, secret })
+    }
+}
+
+/// What another cluster needs to send snapshots into one filesystem. The receiver knows which.
+pub struct ReplicationToken(pub fabric::SenderCredentials);
+
+impl fmt::Display for ReplicationToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_token(f, REPLICATION, &self.0)
+    }
+}
+
+impl FromStr for ReplicationToken {
+    type Err = TokenError;
+
+    /// Ignores surrounding white space, such as the last newline of a file.
+    fn from_str(text: &str) -> Result<ReplicationToken, TokenError> {
+        parse_token(text, REPLICATION).map(ReplicationToken)
     }
 }
 

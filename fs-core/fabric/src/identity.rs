@@ -257,13 +257,22 @@ fn verify(
     verify_server_cert_signed_by_trust_anchor(&parsed, &roots(authority)?, &[], now, algorithms)
 }
 
-/// The configuration of a client without a certificate that accepts any node of one authority.
-pub(crate) fn pinned_config(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let mut config = ClientConfig::builder_with_provider(PROVIDER.clone())
+/// The configuration of a client that accepts any node of one authority. Only a `sender` has a certificate.
+pub(crate) fn pinned_config(
+    fingerprint: [u8; 32],
+    sender: Option<&crate::SenderCredentials>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinnedAuthority(fingerprint)))
-        .with_no_client_auth();
+        .with_custom_certificate_verifier(Arc::new(PinnedAuthority(fingerprint)));
+    let mut config = match sender {
+        Some(own) => builder.with_client_auth_cert(
+            vec![CertificateDer::from(own.certificate.clone())],
+            PrivatePkcs8KeyDer::from(own.key.clone()).into(),
+        )?,
+        None => builder.with_no_client_auth(),
+    };
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))

@@ -23,6 +23,7 @@ mod over_rdma;
 mod peer;
 mod peer_keys;
 mod port;
+mod sender;
 mod server;
 pub mod sim;
 mod tls;
@@ -34,6 +35,7 @@ pub use over_rdma::{RdmaUsage, enable_rdma, rdma_usage};
 pub use peer::{Peer, Who};
 pub use peer_keys::{KeyedConnection, KeyedConnections};
 pub use port::{Access, Port, Registration, not_a_member, not_offered};
+pub use sender::{SENDER_NAME, SenderCredentials};
 pub use server::serve_unix;
 
 use bytes::Bytes;

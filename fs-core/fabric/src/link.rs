@@ -77,7 +77,7 @@ impl Address {
                 .await
             }
             Address::Pinned { address, fingerprint } => {
-                let config = pinned_config(*fingerprint)
+                let config = pinned_config(*fingerprint, None)
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
                 tls::connect(*address, address.ip().into(), config, None, service, limits).await
             }

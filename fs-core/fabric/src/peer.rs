@@ -19,6 +19,7 @@ pub struct Peer {
 
 #[derive(Default)]
 struct Control {
+    sender_key: Option<[u8; 32]>,
     authenticated: AtomicBool,
     disconnected: AtomicBool,
     on_disconnect: Notify,
@@ -39,7 +40,7 @@ pub enum Who {
     },
     /// A node of the cluster, proven by its certificate.
     Node(u32),
-    /// A client of the cluster port without a certificate.
+    /// A client of the cluster port without the certificate of a node or a mount.
     Guest(SocketAddr),
     /// A mount on the node with this id, proven by the node's socket or [endorsement](crate::endorsement).
     Mount(u32),
@@ -68,6 +69,18 @@ impl Peer {
     pub(crate) fn new(who: Who) -> Peer {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         Peer { connection: NEXT.fetch_add(1, Ordering::Relaxed), who, control: Arc::default() }
+    }
+
+    /// A guest that has proven this key of a sender.
+    pub(crate) fn sender(address: SocketAddr, key: [u8; 32]) -> Peer {
+        let control = Arc::new(Control { sender_key: Some(key), ..Control::default() });
+        Peer { control, ..Peer::new(Who::Guest(address)) }
+    }
+
+    /// The [`key_fingerprint`](crate::key_fingerprint) of a caller with [`SenderCredentials`](crate::SenderCredentials).
+    #[must_use]
+    pub fn sender_key(&self) -> Option<[u8; 32]> {
+        self.control.sender_key
     }
 
     /// Ends the connection. No further reply is sent: calls under way fail with

@@ -44,6 +44,8 @@ pub enum Access {
     Mounts,
     /// Also clients without a certificate. The handler authenticates them; see [`Peer::set_authenticated`].
     Anyone,
+    /// Only other clusters with a sender's certificate, which opens no other service. See [`Peer::sender_key`].
+    Senders,
     /// No peer. Each is refused with this reason.
     Nobody(&'static str),
 }
@@ -273,6 +275,8 @@ impl Inner {
         let accepting = TlsAcceptor::from(self.identity.configs().server).accept(stream);
         let mut stream = timeout(HANDSHAKE, accepting).await.map_err(|_| FabricError::TimedOut)??;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let sender = certificate.and_then(|leaf| crate::sender::key_of(leaf));
+        let certificate = certificate.filter(|_| sender.is_none());
         let node = certificate
             .map(|leaf| node_of(leaf).ok_or(FabricError::Protocol("a certificate that names no node")))
             .transpose()?;
@@ -283,11 +287,15 @@ impl Inner {
             .or(certificate.map(|leaf| &leaf[..]))
             .map(|leaf| key_fingerprint(leaf).ok_or(FabricError::Protocol("a certificate without a key")))
             .transpose()?;
-        let peer = Peer::new(match node {
+        let who = match node {
             Some(node) if endorser.is_some() => Who::Mount(node),
             Some(node) => Who::Node(node),
             None => Who::Guest(address),
-        });
+        };
+        let peer = match sender {
+            Some(key) => Peer::sender(address, key),
+            None => Peer::new(who),
+        };
         after_handshake(stream.get_mut().0, &peer);
         let _tracked = node
             .zip(key)
@@ -352,10 +360,13 @@ impl Inner {
         }
         let missing = || not_offered(self.identity.node(), name);
         let service = lock(&self.services).get(name).cloned().ok_or_else(missing)?;
+        if (service.access == Access::Senders) != peer.sender_key().is_some() {
+            return Err("replication needs a replication token, which opens nothing else".to_owned());
+        }
         let is_allowed = match service.access {
             Access::Nodes => matches!(peer.who, Who::Node(_)),
             Access::Mounts => peer.who.node().is_some(),
-            Access::Anyone => true,
+            Access::Anyone | Access::Senders => true,
             Access::Nobody(reason) => return Err(reason.to_owned()),
         };
         if !is_allowed {
