@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use serve::Export;
 use settings::DEFAULT_FILESYSTEM;
+use settings::users::CarriedUser;
 use vfs::Vfs;
 
 impl Heads {
@@ -45,6 +46,17 @@ impl Heads {
             groups.retain(|name| !old.options.groups.contains(name));
         }
         self.users.directory.check_names(&users, &groups).await
+    }
+
+    /// The local users, for the replica of a filesystem.
+    pub fn carried_users(&self) -> Vec<CarriedUser> {
+        self.users.carried()
+    }
+
+    /// Adds a user that has come with a replica.
+    pub async fn adopt_user(&self, user: CarriedUser) -> Result<(), ControlError> {
+        self.keys.delete_orphans(&self.users, &user.name).await?;
+        self.users.adopt(user).await
     }
 
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.

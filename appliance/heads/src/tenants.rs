@@ -102,6 +102,11 @@ impl TenantHeads {
         Some(self.started(tenant)?.heads.files.clone())
     }
 
+    /// The handler of a tenant's settings, if its servers have started.
+    pub fn heads_of(&self, tenant: &str) -> Option<Arc<Heads>> {
+        Some(self.started(tenant)?.heads.clone())
+    }
+
     /// The servers of a tenant, if they have started.
     pub(crate) fn started(&self, tenant: &str) -> Option<Arc<Served>> {
         if tenant == vfs::tenant::DEFAULT {

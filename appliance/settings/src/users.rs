@@ -1,10 +1,12 @@
 //! Local users: validation, storage in the data directory, and the table that the SMB server reads.
 
 mod administrators;
+mod carried;
 mod free_id;
 mod groups;
 mod names;
 
+pub use carried::CarriedUser;
 pub use names::check_name_version;
 
 use crate::directories::DirectoryStore;
