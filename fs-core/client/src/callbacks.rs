@@ -96,6 +96,9 @@ where
                 Callback::Invalidate(change) => {
                     shared.beside.told(change.what);
                     shared.known.told(change.what);
+                    if let Some(head) = &shared.head {
+                        head.paths.invalidate(change.what.file());
+                    }
                     let mut telling = Box::pin(told(change.what));
                     // Usually the listener has nothing to do and completes at once.
                     if telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {

@@ -5,7 +5,7 @@
 //!
 //! - Each change carries a call ID, by which the owner executes it once over a reconnect, and a request
 //!   identity, by which the shards do so over a change of owner.
-//! - It is granted no cache leases, and delegations only for its clients.
+//! - It is granted cache leases only on the upper directories of paths, and delegations only for its clients.
 //! - Its write verifier stays the same over a change of owner, because it replays the writes itself.
 //! - State that the owner has taken from a client is never acquired again silently: the opens fail.
 //!
@@ -16,6 +16,7 @@ pub(crate) mod break_polls;
 pub(crate) mod delegations;
 mod handles;
 mod operations;
+pub(crate) mod paths;
 mod recover;
 mod watch;
 mod write_order;
@@ -27,7 +28,7 @@ use crate::retained::Noted;
 use crate::session::{Backoff, Shared, exchange};
 use bytes::Bytes;
 use fabric::FabricError;
-pub(crate) use handles::HandleRecord;
+pub(crate) use handles::{HandleRecord, stat_handle};
 use parking_lot::Mutex;
 pub(crate) use recover::reclaim_open;
 use rpc::wire::{self, Call, CallId, CallSlot, HeadClient, Piggyback, RequestNote};
@@ -93,6 +94,7 @@ pub(crate) struct HeadSession {
     verifiers: Mutex<Verifiers>,
     write_order: Arc<WriteOrder>,
     pub(crate) delegations: delegations::Delegations,
+    pub(crate) paths: paths::PathCache,
     /// Changes only during a recovery.
     is_local: AtomicBool,
 }
@@ -126,6 +128,7 @@ impl HeadSession {
             verifiers: Mutex::new(Verifiers { common: verifier, latest: verifier, of_file: HashMap::new() }),
             write_order: Arc::default(),
             delegations: Default::default(),
+            paths: Default::default(),
             is_local: AtomicBool::new(false),
         }
     }
@@ -263,6 +266,9 @@ impl Shared {
             let owner = reach(&self.links, to, &ctx, in_doubt_since.is_none() && !releases(request)).await?;
             let permit = owner.link.limits.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;
             let Some(mut guard) = owner.guard().await else { continue };
+            if matches!(request, Request::LookupPath(_) | Request::StatHandle(_)) && !owner.understands(1) {
+                return Err(FsError::NotSupported);
+            }
             let client = &owner.member;
             let expiries = head.expiries.load(Ordering::Acquire);
             if relies_on_state {

@@ -241,6 +241,8 @@ impl Opens {
             | Request::PollBreaks(_)
             | Request::ListHolders(_)
             | Request::CheckName(_)
+            | Request::LookupPath(_)
+            | Request::StatHandle(_)
             | Request::CreateStream(_)
             | Request::ListStreams(_)
             | Request::UseWatcher(_)

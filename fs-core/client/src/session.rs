@@ -133,7 +133,7 @@ impl VfsClient {
     pub fn for_heads(address: Address, options: ClientOptions) -> VfsClient {
         let head = HeadSession::new(options.session);
         let client = VfsClient::start(address, options, None, Some(head));
-        // The session holds no cache leases, but must discard retained writes that others overwrite.
+        // The session must drop cached paths that change, and retained writes that others overwrite.
         let listening = callbacks::listen(client.shared.clone(), Arc::new(|_| std::future::ready(())));
         client.tasks.lock().push(env::spawn(listening).abort_handle());
         client

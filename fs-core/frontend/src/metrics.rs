@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Calls of mounts, which the server counts.
 pub static MOUNT_CALLS: AtomicU64 = AtomicU64::new(0);
+/// Calls of head sessions, which the server counts.
+pub static HEAD_CALLS: AtomicU64 = AtomicU64::new(0);
 pub(crate) static COMMANDS: AtomicU64 = AtomicU64::new(0);
 pub(crate) static BATCHES: AtomicU64 = AtomicU64::new(0);
 pub(crate) static BATCH_CHANGES: AtomicU64 = AtomicU64::new(0);
@@ -12,9 +14,10 @@ pub static REFUSED_BATCHES: AtomicU64 = AtomicU64::new(0);
 
 /// The name, help text and value of each counter.
 #[must_use]
-pub fn samples() -> [(&'static str, &'static str, u64); 5] {
+pub fn samples() -> [(&'static str, &'static str, u64); 6] {
     [
         ("plexus_mount_calls_total", "Calls of FUSE mounts, without polls for callbacks.", &MOUNT_CALLS),
+        ("plexus_head_calls_total", "Calls of the NFS, SMB and S3 servers, without polls.", &HEAD_CALLS),
         ("plexus_metadata_commands_total", "Commands submitted to the metadata shards.", &COMMANDS),
         ("plexus_write_behind_batches_total", "Batches of buffered changes that were applied.", &BATCHES),
         ("plexus_write_behind_changes_total", "Changes in applied batches.", &BATCH_CHANGES),

@@ -311,6 +311,10 @@ macro_rules! with_operations {
             grant_write(GrantWrite) -> GrantWriteReply;
             /// Commits granted stripes.
             write_direct(WriteDirect) -> WriteReply;
+            /// Looks up the names of a path, ignoring case.
+            lookup_path(LookupPath) -> LookupPathReply;
+            /// Opens a handle and closes it again.
+            stat_handle(StatHandle) -> StatHandleReply;
         }
     };
 }

@@ -373,6 +373,14 @@ impl Vfs for Model {
         Err(FsError::NotSupported)
     }
 
+    async fn lookup_path(&self, ctx: &Ctx, request: LookupPath) -> FsResult<LookupPathReply> {
+        request.run(self, ctx, &|_| false).await
+    }
+
+    async fn stat_handle(&self, ctx: &Ctx, request: StatHandle) -> FsResult<StatHandleReply> {
+        request.run(self, ctx).await
+    }
+
     async fn use_handle(&self, _ctx: &Ctx, _request: UseHandle) -> FsResult<HandleState> {
         Err(FsError::NotSupported)
     }

@@ -16,6 +16,7 @@ use rpc::wire::{Answer, Call};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::time::Instant;
 use types::{Delegation, DelegationId, FileId};
 use vfs::{
     AskHolder, BoxFuture, CallbackHandler, ClientId, Delegate, HeadCallback, HolderQuestion, NotDelegated,
@@ -28,6 +29,8 @@ const HELD_MAX: usize = 4096;
 const CONCURRENT_RECLAIMS: usize = 64;
 /// How long after the first owner the others may return from a common outage without a loss of delegations.
 const RETURN_MARGIN: Duration = Duration::from_secs(3);
+/// How long a client is not offered delegations of an owner that had none to spare. Each refusal costs a call.
+const FULL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A holder and its file.
 type Key = (ClientId, FileId);
@@ -39,6 +42,8 @@ pub(crate) struct Delegations {
     /// The head's handler, and how long its clients have to return a recalled delegation.
     subscriber: OnceLock<(CallbackHandler, Duration)>,
     table: Mutex<Table>,
+    /// When an owner has recently had no delegation to spare for a client.
+    refusals: Mutex<HashMap<(ClientId, OwnerId), Instant>>,
 }
 
 #[derive(Default)]
@@ -223,13 +228,15 @@ impl HeadSession {
         let (key, claim) =
             ((client, request.file), if request.reclaim { Claim::OfClient } else { Claim::New });
         loop {
-            let (Connected { member: owner, .. }, _guard) =
+            let (Connected { member: owner, link }, _guard) =
                 shared.links.enter(To::File(request.file)).await.map_err(|_| NotDelegated::Full)?;
             // An owner waits a lease only for a client that has a record.
             if !self.is_kept(client) {
                 return Err(NotDelegated::NotSupported);
             }
-            let is_full = self.delegations.table.lock().held.len() >= HELD_MAX;
+            let refused = self.delegations.refusals.lock().get(&(client, link.owner)).copied();
+            let is_full = refused.is_some_and(|at| at.elapsed() < FULL_PAUSE)
+                || self.delegations.table.lock().held.len() >= HELD_MAX;
             if is_full && !request.reclaim && !shared.is_local() {
                 return Err(NotDelegated::Full);
             }
@@ -237,6 +244,11 @@ impl HeadSession {
             let outcome = self.delegations.take(&owner, key, request.kind, claim).await;
             if !matches!(outcome, Ok(Ok(_))) {
                 self.delegations.remove(id);
+            }
+            if matches!(outcome, Ok(Err(NotDelegated::Full))) {
+                let mut refusals = self.delegations.refusals.lock();
+                refusals.retain(|_, at| at.elapsed() < FULL_PAUSE);
+                refusals.insert((client, link.owner), Instant::now());
             }
             match outcome {
                 Err(FabricError::Closed) => owner.close(),

@@ -59,28 +59,46 @@ impl HandleRecord {
     }
 }
 
+/// Records a handle that an owner has opened, and gives it an ID of this session. Call with the reply's recovery guard.
+fn record(shared: &Shared, ctx: &Ctx, request: OpenHandle, reply: OpenHandleReply) -> OpenHandleReply {
+    let OpenHandle { handle, target, cache } = request;
+    let locks = if let HandleTarget::Resume { locks, .. } = target { locks } else { Vec::new() };
+    let open = shared.opens.add(OpenFile {
+        file: reply.attr.file,
+        client: ctx.client,
+        access: OpenAccess { read: handle.mode.access.read, write: handle.mode.access.write },
+        deny: OpenAccess::default(),
+        there: Some(reply.open),
+        is_lost: false,
+        loss: None,
+        handle: Some(Box::new(HandleRecord { handle, name: reply.name.clone(), locks, cache })),
+    });
+    if let Some(name) = reply.name.as_ref().filter(|name| name.version > 0) {
+        shared.share_name(reply.attr.file, name);
+    }
+    OpenHandleReply { open, ..reply }
+}
+
+/// Opens and closes a handle. The ID of a closed one is never valid.
+pub(crate) async fn stat_handle(
+    shared: &Shared,
+    ctx: &Ctx,
+    request: StatHandle,
+) -> FsResult<StatHandleReply> {
+    let (Reply::StatHandle(reply), _guard) = shared.change(ctx, request.clone().into()).await? else {
+        return Err(FsError::Io);
+    };
+    let opened = record(shared, ctx, request.0, reply.opened);
+    if reply.is_closed {
+        shared.opens.remove(opened.open)?;
+    }
+    Ok(StatHandleReply { opened, is_closed: reply.is_closed })
+}
+
 impl Shared {
     pub(crate) async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
-        let (handle, cache) = (request.handle.clone(), request.cache);
-        let locks = match &request.target {
-            HandleTarget::Resume { locks, .. } => locks.clone(),
-            _ => Vec::new(),
-        };
-        let (reply, _guard) = forwarded::open_handle(self, ctx, request).await?;
-        let open = self.opens.add(OpenFile {
-            file: reply.attr.file,
-            client: ctx.client,
-            access: OpenAccess { read: handle.mode.access.read, write: handle.mode.access.write },
-            deny: OpenAccess::default(),
-            there: Some(reply.open),
-            is_lost: false,
-            loss: None,
-            handle: Some(Box::new(HandleRecord { handle, name: reply.name.clone(), locks, cache })),
-        });
-        if let Some(name) = reply.name.as_ref().filter(|name| name.version > 0) {
-            self.share_name(reply.attr.file, name);
-        }
-        Ok(OpenHandleReply { open, ..reply })
+        let (reply, _guard) = forwarded::open_handle(self, ctx, request.clone()).await?;
+        Ok(record(self, ctx, request, reply))
     }
 
     pub(crate) async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {

@@ -2,7 +2,7 @@
 
 use super::{FAREWELL, Shared, VfsClient, all_owners};
 use crate::callbacks;
-use crate::heads::delegations;
+use crate::heads::{delegations, paths, stat_handle};
 use crate::links::{Scope, To};
 use futures_util::FutureExt;
 use std::future::Future;
@@ -224,6 +224,14 @@ operations! {
 
     async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
         self.shared.detached(ctx, |shared, ctx| async move { shared.open_handle(&ctx, request).await }).await
+    }
+
+    async fn lookup_path(&self, ctx: &Ctx, request: LookupPath) -> FsResult<LookupPathReply> {
+        paths::lookup_path(&self.shared, ctx, request).await
+    }
+
+    async fn stat_handle(&self, ctx: &Ctx, request: StatHandle) -> FsResult<StatHandleReply> {
+        self.shared.detached(ctx, |shared, ctx| async move { stat_handle(&shared, &ctx, request).await }).await
     }
 
     async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {

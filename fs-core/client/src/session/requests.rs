@@ -158,7 +158,16 @@ impl Shared {
     pub(crate) async fn change(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
         if self.head.is_some() {
             Box::pin(self.commit_before(ctx, &request)).await?;
-            return self.send(ctx, &request, None).await;
+            let mark = self.retained.mark();
+            let answer = self.send(ctx, &request, None).await?;
+            // Heads answer queries from these attributes.
+            if let Reply::Open(OpenReply { attr, .. })
+            | Reply::OpenHandle(OpenHandleReply { attr, .. })
+            | Reply::StatHandle(StatHandleReply { opened: OpenHandleReply { attr, .. }, .. }) = &answer.0
+            {
+                self.retained.saw(mark, attr);
+            }
+            return Ok(answer);
         }
         // Requests for an absent owner must not use up the channels.
         self.links.reach(self.destination(&request)).await?;

@@ -4,7 +4,15 @@ use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
 use types::{FileId, FsError};
-use vfs::{Ctx, LookupFolded, LookupFoldedReply};
+use vfs::{Ctx, LookupFolded, LookupFoldedReply, LookupPath, LookupPathReply};
+
+pub(crate) async fn lookup_path(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: LookupPath,
+) -> Result<LookupPathReply, FsError> {
+    request.run(fe, ctx, &|dir| fe.holds.foreign(dir).is_some()).await
+}
 
 pub(crate) async fn lookup_folded(
     fe: &Frontend,

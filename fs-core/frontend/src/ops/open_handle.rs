@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use types::{AccessMask, Cred, FileId, FileKind, FsError, Mode, SetAttr};
 use vfs::{
     CacheRequest, Caching, Ctx, EntryPath, Handle, HandleLock, HandleMode, HandleTarget, Mkdir, Mknod,
-    NodeKind, OpenAccess, OpenHandle, OpenHandleReply, OpenId, OpenName, Rights,
+    NodeKind, OpenAccess, OpenHandle, OpenHandleReply, OpenId, OpenName, Rights, StatHandle, StatHandleReply,
 };
 
 pub(crate) async fn open_handle(
@@ -59,6 +59,14 @@ pub(crate) async fn open_handle(
         }
     };
     reply(fe, file, open).await
+}
+
+pub(crate) async fn stat_handle(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: StatHandle,
+) -> Result<StatHandleReply, FsError> {
+    request.run(fe, ctx).await
 }
 
 /// Describes a handle that has been registered, or closes it.

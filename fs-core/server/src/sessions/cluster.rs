@@ -165,7 +165,11 @@ impl ClusterHandler {
     }
 
     async fn dispatch(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
-        match (call, self.heads.session_of(peer)) {
+        let session = self.heads.session_of(peer);
+        if session.is_some() && serves_a_client(&call) {
+            frontend::metrics::HEAD_CALLS.fetch_add(1, Ordering::Relaxed);
+        }
+        match (call, session) {
             (Call::HeadHello { session, is_new, holding }, None) if matches!(peer.who, Who::Node(_)) => {
                 self.holdings.lock().extend(holding.map(|holding| (peer.connection, holding)));
                 (Box::pin(self.heads.hello(peer, session, is_new)).await, Bytes::new())
@@ -202,6 +206,16 @@ impl ClusterHandler {
             }
             (call, _) => Box::pin(self.mounts.handle(peer, call, payload)).await,
         }
+    }
+}
+
+/// Whether a head session makes this call for one of its clients, rather than to poll or to stay connected.
+fn serves_a_client(call: &Call) -> bool {
+    match call {
+        Call::Head { request, .. } | Call::Request { request, .. } => {
+            !matches!(request, vfs::Request::PollBreaks(_) | vfs::Request::UseWatcher(_))
+        }
+        call => matches!(call, Call::Delegation { .. } | Call::HasOpen { .. }),
     }
 }
 

@@ -7,6 +7,7 @@
 mod calls;
 mod delegations;
 mod expiry;
+mod paths;
 
 use crate::recall::coherent::Coherent;
 use crate::recall::delegations::Unreachable;

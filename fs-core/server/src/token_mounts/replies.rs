@@ -122,6 +122,8 @@ impl Session {
             | Reply::ListHolders(_)
             | Reply::NameHandle(_)
             | Reply::CheckName(_)
+            | Reply::LookupPath(_)
+            | Reply::StatHandle(_)
             | Reply::CreateStream(_)
             | Reply::ListStreams(_)
             | Reply::UseWatcher(_) => return Err(FsError::NotSupported),

@@ -7,6 +7,7 @@ mod fail_over;
 mod floating;
 mod handles;
 mod owners;
+mod paths;
 mod proxy;
 mod reconnect;
 pub(crate) mod requests;

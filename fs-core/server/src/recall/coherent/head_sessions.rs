@@ -1,5 +1,5 @@
 //! Coherence for head sessions. A session retains the unstable writes of all its clients, so the session is
-//! the party that receives callbacks and is fenced. It is granted no cache leases.
+//! the party that receives callbacks and is fenced.
 
 use super::{ALL, Coherent};
 use crate::recall::delegations::DelegationTable;

@@ -392,6 +392,14 @@ operations! {
         Ok(ListHoldersReply { delegations, ..self.inner.list_holders(ctx, request).await? })
     }
 
+    async fn lookup_path(&self, ctx: &Ctx, request: LookupPath) -> FsResult<LookupPathReply> {
+        request.run(self, ctx, &|dir| self.holds.foreign(dir).is_some()).await
+    }
+
+    async fn stat_handle(&self, ctx: &Ctx, request: StatHandle) -> FsResult<StatHandleReply> {
+        request.run(self, ctx).await
+    }
+
     async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {
         // The handles that other heads have yet to reclaim may bear on the answer.
         self.all_are_back(ctx).await?;

@@ -4,7 +4,7 @@
 //! is resent after a reconnect gets that outcome. This covers the state that lives only in the owner's memory,
 //! such as opens and locks; across a change of owner, the request's identity in the shard's log does the rest.
 
-use super::{Heads, Table};
+use super::{Heads, Table, paths};
 use bytes::Bytes;
 use fabric::Peer;
 use rpc::callback::WriteSeq;
@@ -158,6 +158,9 @@ impl Heads {
             (_, Some(_)) => Err(FsError::Invalid),
             (Request::EndClient(end), None) if !ctx.again => {
                 Box::pin(self.end_for(session, end.client)).await.map(Reply::EndClient)
+            }
+            (Request::LookupPath(path), None) => {
+                Box::pin(paths::lookup_path(&self.vfs, session, &ctx, path)).await.map(Reply::LookupPath)
             }
             (request @ Request::Stage(_), None) => {
                 // The next owner keeps the nameless file only if it expects the client to reclaim it.
