@@ -48,6 +48,9 @@ pub(crate) struct Compound<'a> {
     pub(crate) saved: Option<Place>,
     pub(crate) current_stateid: Option<Stateid>,
     pub(crate) saved_stateid: Option<Stateid>,
+    /// The attributes with which OPEN has found the current file, while only operations that read them follow. Those were
+    /// received before the OPEN ran, so they may take effect at the same moment.
+    pub(crate) opened: Option<types::Attr>,
     /// `None` before SEQUENCE and in requests outside of sessions.
     pub(crate) slot: Option<SlotUse>,
     /// In NFSv4.0: the client that the latest client id or stateid named.
@@ -90,6 +93,7 @@ pub(crate) async fn run(
         saved: None,
         current_stateid: None,
         saved_stateid: None,
+        opened: None,
         slot: None,
         named: None,
         is_last: head.count == 1,
@@ -462,6 +466,9 @@ impl Compound<'_> {
 
     async fn run_op(&mut self, mut args: Args) -> Result<Reply, Status> {
         let _timer = crate::metered::timer(args.op());
+        if !matches!(args.op(), Op::Getfh | Op::Access | Op::Getattr) {
+            self.opened = None;
+        }
         self.resolve_owners(&mut args).await?;
         if self.caller.uses_kerberos() {
             Box::pin(self.check_io_rights(&args)).await?;

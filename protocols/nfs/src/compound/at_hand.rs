@@ -139,6 +139,7 @@ impl Compound<'_> {
     pub(crate) fn set_current(&mut self, place: Place) {
         self.current = Some(place);
         self.current_stateid = None;
+        self.opened = None;
     }
 }
 

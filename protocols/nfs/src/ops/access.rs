@@ -23,6 +23,11 @@ pub(super) async fn access(c: &mut Compound<'_>, args: AccessArgs) -> Result<Acc
         }
         Place::File(file) => file.clone(),
     };
+    // In a snapshot, the attributes alone do not decide.
+    if let Some(attr) = c.opened.as_ref().filter(|attr| attr.file.fs.is_live()) {
+        let rights = ::access::granted(&file.cred, &attr.into());
+        return Ok(translate(&file, (attr.kind, rights), c.minor, args.access));
+    }
     Ok(access_to(c.vfs(), &c.ctx(&file)?, &file, c.minor, args.access).await?.0)
 }
 
@@ -36,7 +41,11 @@ pub(crate) async fn access_to(
 ) -> Result<(AccessOk, types::Attr), Status> {
     let request = vfs::Access { file: file.file, mask: AccessMask::ALL };
     let reply = vfs.access(ctx, request).await.or_status()?;
-    let mut meaningful = match reply.attr.kind {
+    Ok((translate(file, (reply.attr.kind, reply.granted), minor, asked), reply.attr))
+}
+
+fn translate(file: &FileRef, (kind, rights): (FileKind, AccessMask), minor: u32, asked: u32) -> AccessOk {
+    let mut meaningful = match kind {
         FileKind::Directory => READ | LOOKUP | MODIFY | EXTEND | DELETE,
         _ => READ | MODIFY | EXTEND | EXECUTE,
     };
@@ -44,15 +53,15 @@ pub(crate) async fn access_to(
         meaningful |= XAREAD | XAWRITE | XALIST;
     }
     let mut granted = 0;
-    if reply.granted.contains(AccessMask::READ) {
+    if rights.contains(AccessMask::READ) {
         granted |= READ | XAREAD | XALIST;
     }
-    if reply.granted.contains(AccessMask::WRITE) && file.is_writable() {
+    if rights.contains(AccessMask::WRITE) && file.is_writable() {
         granted |= MODIFY | EXTEND | DELETE | XAWRITE;
     }
-    if reply.granted.contains(AccessMask::EXECUTE) {
+    if rights.contains(AccessMask::EXECUTE) {
         granted |= LOOKUP | EXECUTE;
     }
     let supported = asked & meaningful;
-    Ok((AccessOk { supported, access: supported & granted }, reply.attr))
+    AccessOk { supported, access: supported & granted }
 }

@@ -24,7 +24,10 @@ pub(super) async fn attributes(c: &Compound<'_>, wanted: &Bitmap) -> Result<Attr
         }
         Place::File(file) => {
             let ctx = c.ctx(file)?;
-            let attr = c.vfs().getattr(&ctx, GetAttr { file: file.file }).await.or_status()?.attr;
+            let attr = match &c.opened {
+                Some(attr) => attr.clone(),
+                None => c.vfs().getattr(&ctx, GetAttr { file: file.file }).await.or_status()?.attr,
+            };
             if attr.kind == FileKind::Directory && wanted.contains(CHANGE) && c.minor > 0 {
                 c.shared.seen.told(ctx.client, file.file, c.sight(&attr)?);
             }

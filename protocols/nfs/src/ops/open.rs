@@ -113,7 +113,15 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
 
     c.set_current(Place::File(file));
     c.current_stateid = Some(stateid);
+    c.opened = has_all_writes(&plan.request, &reply).then(|| reply.attr.clone());
     Ok(answer(stateid, &reply, plan, delegation))
+}
+
+/// Whether the attributes in the reply are certain to include what other clients had buffered.
+fn has_all_writes(request: &Open, reply: &OpenReply) -> bool {
+    !request.reclaim
+        && request.deny == OpenAccess::default()
+        && (request.create.is_none() || request.access.write || reply.created)
 }
 
 fn answer(stateid: Stateid, reply: &OpenReply, plan: Plan, delegation: OpenDelegation) -> OpenOk {
