@@ -41,6 +41,14 @@ pub(crate) fn file_info(attr: &Attr, root: FileId, name: Option<&Name>) -> FileI
 
 /// The most that the user can open an inode with; `parent` is `None` for the root of the share.
 pub(crate) async fn maximal_access(call: &Call<'_>, attr: &Attr, parent: Option<FileId>) -> SmbResult<u32> {
+    match parent {
+        Some(parent) => maximal_access_in(call, attr, Some(&getattr(call, parent).await?)),
+        None => maximal_access_in(call, attr, None),
+    }
+}
+
+/// Like [`maximal_access`], if the attributes of the parent have just been read.
+pub(crate) fn maximal_access_in(call: &Call<'_>, attr: &Attr, parent: Option<&Attr>) -> SmbResult<u32> {
     let (cred, object) = (&call.ctx.cred, Object::from(attr));
     // Whoever can look a name up sees its attributes.
     let mut rights = crate::privileges::rights(cred, &object) | access::READ_ATTRIBUTES | access::SYNCHRONIZE;
@@ -61,13 +69,11 @@ pub(crate) async fn maximal_access(call: &Call<'_>, attr: &Attr, parent: Option<
     }
     // The core decides again when the name is removed; this lets the client hear of a refusal at the open.
     rights &= !access::DELETE;
-    if let Some(parent) = parent {
-        let parent = getattr(call, parent).await?;
-        if may_delete(cred, &(&parent).into(), &object)
-            && sticky_allows(cred, parent.mode, parent.uid, attr.uid)
-        {
-            rights |= access::DELETE;
-        }
+    if let Some(parent) = parent
+        && may_delete(cred, &parent.into(), &object)
+        && sticky_allows(cred, parent.mode, parent.uid, attr.uid)
+    {
+        rights |= access::DELETE;
     }
     let is_writable = attr.file.fs.is_live() && !call.tree.disk()?.share.read_only;
     Ok(if is_writable { rights } else { rights & READ_ONLY_ACCESS })

@@ -2,6 +2,7 @@
 
 use crate::connection::Connection;
 use crate::ops::opening::Opening;
+use crate::related::Related;
 use crate::server::Server;
 use crate::session::Session;
 use crate::tree::Tree;
@@ -27,6 +28,7 @@ pub(crate) struct Call<'a> {
     pub(crate) weight: usize,
     pub(crate) session: &'a Arc<Session>,
     pub(crate) head: &'a Header,
+    pub(crate) related: &'a Related,
     /// Set in a CREATE whose open the client gets.
     pub(crate) opening: Option<&'a Opening>,
 }

@@ -5,6 +5,7 @@ use crate::config::{CREDIT_BYTES, FRAME_BYTES_MAX, IO_BYTES_MAX};
 use crate::connection::Connection;
 use crate::crypto::Keys;
 use crate::ops;
+use crate::related::{Related, needs_only_open};
 use crate::server::Server;
 use crate::session::Session;
 use aws_lc_rs::error::Unspecified;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use smb_wire::flags::{command, header};
 use smb_wire::header::HEADER_BYTES;
 use smb_wire::negotiate::Dialect;
-use smb_wire::request::HandleId;
+use smb_wire::request::{HandleId, HandleRequest};
 use smb_wire::{Header, Request, SmbResult, Status, reply};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,8 @@ impl Compound {
     pub(crate) async fn run(self, server: &Server, connection: &Connection) {
         let mut replies = Vec::new();
         let mut before: Option<Inherited> = None;
-        for member in &self.members {
+        let mut related = Related::default();
+        for (index, member) in self.members.iter().enumerate() {
             let mut head = member.header;
             let inherited = before.filter(|_| head.has(header::RELATED));
             if let Some(inherited) = inherited {
@@ -65,6 +67,11 @@ impl Compound {
             let mut handle = inherited.map_or(Ok(None), |inherited| inherited.handle);
             let mut out =
                 Header { flags: header::REPLY | head.flags & header::RELATED, next_command: 0, ..head };
+            if inherited.is_none() || ![command::QUERY_INFO, command::CLOSE].contains(&head.command) {
+                let closes = head.command == command::CREATE
+                    && self.only_queries_and_closes(connection, session.as_deref(), index + 1);
+                related = Related { closes, ..Related::default() };
+            }
 
             let result = {
                 let work = async {
@@ -81,6 +88,7 @@ impl Compound {
                         connection,
                         session: session.as_ref(),
                         member,
+                        related: &related,
                         weight: self.weight,
                         is_encrypted: self.encrypted_by.is_some(),
                     };
@@ -141,6 +149,28 @@ impl Compound {
             replies = connection.refused_writes.collect(replies, || connection.is_idle()).await;
         }
         self.send(connection, replies).await;
+    }
+
+    /// Whether the requests from `first` on are valid, and use the handle before them as [`Related::closes`] says.
+    fn only_queries_and_closes(
+        &self,
+        connection: &Connection,
+        session: Option<&Session>,
+        first: usize,
+    ) -> bool {
+        for Member { header: head, message, .. } in &self.members[first..] {
+            if !head.has(header::RELATED)
+                || ![command::QUERY_INFO, command::CLOSE].contains(&head.command)
+                || self.verify(connection, head, message, session).is_err()
+            {
+                return false;
+            }
+            match decode(head, message, &mut Ok(None)) {
+                Ok(Request::OnHandle(_, HandleRequest::QueryInfo(query))) if needs_only_open(&query) => {}
+                other => return matches!(other, Ok(Request::OnHandle(_, HandleRequest::Close { .. }))),
+            }
+        }
+        false
     }
 
     /// Whether this is a CHANGE_NOTIFY, alone or after the CREATE of its directory.

@@ -23,6 +23,8 @@ pub(crate) struct Extra {
     pub(crate) link: Mutex<Option<FileId>>,
     /// The index of the extended attribute that the next query starts with.
     pub(crate) next_ea: AtomicUsize,
+    /// The core has already closed the handle, ahead of the CLOSE in the compound of its CREATE.
+    pub(crate) is_released: bool,
 }
 
 impl Open {

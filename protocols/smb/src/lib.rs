@@ -38,6 +38,7 @@ mod path;
 mod persistent;
 mod privileges;
 mod refused_writes;
+mod related;
 mod security;
 mod server;
 mod session;

@@ -151,6 +151,9 @@ impl Open {
 
     /// Ends the handle in the core. The last handle of a delete-pending name removes the name.
     async fn release(&self, server: &Server) -> FsResult<()> {
+        if self.extra.is_released {
+            return Ok(());
+        }
         let vfs = &*server.vfs;
         // A directory that still has entries is not deleted on close (MS-FSA 2.1.5.5).
         let deletes = self.state.lock().mode & option::DELETE_ON_CLOSE != 0;

@@ -32,6 +32,7 @@ mod write;
 use crate::call::{Call, Reply};
 use crate::compound::Member;
 use crate::connection::Connection;
+use crate::related::Related;
 use crate::server::Server;
 use crate::session::Session;
 use crate::tree::Handle;
@@ -53,6 +54,7 @@ pub(crate) struct Scope<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) session: Option<&'a Arc<Session>>,
     pub(crate) member: &'a Member,
+    pub(crate) related: &'a Related,
     pub(crate) weight: usize,
     pub(crate) is_encrypted: bool,
 }
@@ -122,6 +124,7 @@ async fn on_connection(scope: &Scope<'_>, head: &Header, request: &Request) -> S
         weight,
         session,
         head,
+        related: scope.related,
         opening: None,
     };
     let mut _running = None;

@@ -13,7 +13,7 @@ use smb_wire::{SmbResult, Status};
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 use types::{Attr, Cred, FileId, FileKind, FsError, Name};
-use vfs::{Ctx, EntryPath, LookupFolded, LookupParent};
+use vfs::{Ctx, EntryPath, LookupFolded, LookupParent, LookupPath, PATH_NAMES_MAX, PathEnd};
 
 mod links;
 
@@ -24,26 +24,57 @@ pub(crate) fn spelled(entry: &EntryPath) -> String {
     entry.prefix.clone() + &names::spelled(&entry.name)
 }
 
+/// A lookup that a CREATE has made along with those of the directories before it.
+pub(crate) struct Prefetched {
+    dir: FileId,
+    name: Name,
+    end: Box<PathEnd>,
+}
+
+impl Prefetched {
+    /// The attributes of `dir`, if they came with the lookup.
+    pub(crate) fn directory(&self, dir: FileId) -> Option<&Attr> {
+        self.end.parent.as_ref().filter(|_| self.dir == dir)
+    }
+}
+
 /// The entry as it is stored, whose name may differ in case, and its inode.
 pub(crate) async fn find(call: &Call<'_>, entry: &EntryPath) -> SmbResult<Option<(EntryPath, Attr)>> {
+    find_with(call, entry, None).await
+}
+
+/// Like [`find`], without a request if `known` is the lookup of this entry.
+pub(crate) async fn find_with(
+    call: &Call<'_>,
+    entry: &EntryPath,
+    known: Option<&Prefetched>,
+) -> SmbResult<Option<(EntryPath, Attr)>> {
     if call.tree.disk()?.vetoes(&entry.name) {
         return Ok(None);
     }
     let lookup = LookupFolded { dir: entry.dir, name: entry.name.clone() };
-    let found = match call.vfs.lookup_folded(call.ctx, lookup).await {
+    let found = match known {
+        Some(known) if entry.is(known.dir, &known.name) => known.end.found.clone().ok_or(FsError::NotFound),
+        _ => call.vfs.lookup_folded(call.ctx, lookup).await,
+    };
+    let found = match found {
         Ok(found) => found,
         Err(FsError::NotFound) => return Ok(None),
         Err(FsError::Stale) => return Err(Status::OBJECT_PATH_NOT_FOUND),
         Err(error) => return Err(status(error)),
     };
-    // It must not count as missing, or a rename could replace it.
-    if crate::wildcard::was_vetoed(&call.tree.disk()?.share.options.veto, &found.name, found.attr.file.ino) {
-        return Err(Status::ACCESS_DENIED);
-    }
+    check_former_name(call, &found.name, found.attr.file)?;
     if entry.dir.fs.listed().is_some() && !Box::pin(was_in_share(call, found.attr.file)).await? {
         return Ok(None);
     }
     Ok(Some((EntryPath { name: found.name, ..entry.clone() }, found.attr)))
+}
+
+/// Refuses an entry whose name was vetoed before the recycle bin changed it. It must not count as missing, or a rename
+/// could replace it.
+fn check_former_name(call: &Call<'_>, name: &Name, file: FileId) -> SmbResult<()> {
+    let was_vetoed = crate::wildcard::was_vetoed(&call.tree.disk()?.share.options.veto, name, file.ino);
+    if was_vetoed { Err(Status::ACCESS_DENIED) } else { Ok(()) }
 }
 
 /// Whether a directory of a snapshot was in the share then. It may have been moved in since.
@@ -76,11 +107,12 @@ struct Walk {
     below: Vec<(FileId, Name)>,
     /// The components of links' targets so far.
     link_steps: usize,
+    known: Option<Prefetched>,
 }
 
 impl Walk {
     fn new(root: FileId) -> Walk {
-        Walk { root, below: Vec::new(), link_steps: 0 }
+        Walk { root, below: Vec::new(), link_steps: 0, known: None }
     }
 
     fn dir(&self) -> FileId {
@@ -100,7 +132,7 @@ impl Walk {
         if readings.iter().any(|name| Ok(name) != new.as_ref()) {
             for name in readings {
                 let entry = self.entry(name);
-                if Box::pin(find(call, &entry)).await?.is_some() {
+                if Box::pin(find_with(call, &entry, self.known.as_ref())).await?.is_some() {
                     return Ok(entry);
                 }
             }
@@ -116,13 +148,47 @@ impl Walk {
         Ok(())
     }
 
-    /// Walks to the directory of the last component, which need not exist. `None` is the root of the share.
+    /// Enters the leading directories of a path with one request, as far as their first readings lead. Keeps the lookup
+    /// at which that ends.
+    async fn prefetch(&mut self, call: &Call<'_>, path: &str) -> SmbResult<()> {
+        let (disk, mut wanted) = (call.tree.disk()?, Vec::new());
+        for (component, _) in components(path)?.into_iter().take(PATH_NAMES_MAX) {
+            match names::readings(component, Forms::AsSent).unwrap_or_default().into_iter().next() {
+                Some(name) if !disk.vetoes(&name) => wanted.push(name),
+                _ => break,
+            }
+        }
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let reply = match call
+            .vfs
+            .lookup_path(call.ctx, LookupPath { dir: self.root, names: wanted.clone() })
+            .await
+        {
+            Ok(reply) => reply,
+            Err(error @ (FsError::Delay | FsError::Grace | FsError::Uncertain)) => return Err(status(error)),
+            // Single lookups show which refusal comes first.
+            Err(_) => return Ok(()),
+        };
+        for passed in reply.passed {
+            check_former_name(call, &passed.name, passed.file)?;
+            self.below.push((passed.file, passed.name));
+        }
+        if let (Some(end), Some(name)) = (reply.end, wanted.get(self.below.len())) {
+            self.known = Some(Prefetched { dir: self.dir(), name: name.clone(), end });
+        }
+        Ok(())
+    }
+
+    /// Walks on to the directory of the last component, which need not exist. `None` is the root of the share.
     async fn descend(&mut self, call: &Call<'_>, path: &str, forms: Forms) -> SmbResult<Option<EntryPath>> {
         let (disk, mut components) = (call.tree.disk()?, components(path)?);
         let Some((last, _)) = components.pop() else { return Ok(None) };
-        for (component, _) in components {
-            let found = find_in(call, self.dir(), component).await?;
-            let (name, attr) = found.ok_or(Status::OBJECT_PATH_NOT_FOUND)?;
+        for (component, _) in components.into_iter().skip(self.below.len()) {
+            let entry = self.choose(call, component, Forms::Any).await?;
+            let found = find_with(call, &entry, self.known.as_ref()).await?;
+            let (EntryPath { name, .. }, attr) = found.ok_or(Status::OBJECT_PATH_NOT_FOUND)?;
             match attr.kind {
                 FileKind::Symlink if disk.share.options.follow_links => {
                     if let Some((name, attr)) = Box::pin(self.follow(call, &name, attr.file)).await? {
@@ -158,23 +224,24 @@ pub(crate) async fn resolve_create<'a>(
     root: FileId,
     request: &'a Create,
     is_stream: bool,
-) -> SmbResult<(Cow<'a, Create>, Option<EntryPath>)> {
+) -> SmbResult<(Cow<'a, Create>, Option<EntryPath>, Option<Prefetched>)> {
     let (disk, mut walk) = (call.tree.disk()?, Walk::new(root));
     let (creates, has) = (request.disposition.creates(), |options: u32| request.options & options != 0);
     let replaces = creates && request.disposition != Disposition::OpenIf && !is_stream;
     let forms = if replaces { replaced_forms(call) } else { Forms::Any };
+    walk.prefetch(call, &request.path).await?;
     let mut entry = walk.descend(call, &request.path, forms).await?;
     if creates && entry.as_ref().is_some_and(|entry| disk.vetoes(&entry.name)) {
         return Err(Status::ACCESS_DENIED);
     }
     if disk.share.options.follow_links
         && let Some(last) = &entry
-        && let Some((link, attr)) = find(call, last).await?
+        && let Some((link, attr)) = find_with(call, last, walk.known.as_ref()).await?
         && attr.kind == FileKind::Symlink
     {
         if !is_stream && concerns_name(request) {
             let options = (request.options | option::OPEN_REPARSE_POINT) & !option::DIRECTORY;
-            return Ok((Cow::Owned(Create { options, ..request.clone() }), entry));
+            return Ok((Cow::Owned(Create { options, ..request.clone() }), entry, walk.known));
         }
         match Box::pin(walk.follow(call, &link.name, attr.file)).await {
             Ok(Some((name, _))) => entry = Some(walk.entry(name)),
@@ -191,11 +258,13 @@ pub(crate) async fn resolve_create<'a>(
         && !has(option::DIRECTORY)
         && let Some(last) = &entry
         && (has(option::NON_DIRECTORY)
-            || find(call, last).await?.map_or(creates, |(_, attr)| attr.kind == FileKind::File))
+            || find_with(call, last, walk.known.as_ref())
+                .await?
+                .map_or(creates, |(_, attr)| attr.kind == FileKind::File))
     {
         return Err(Status::OBJECT_NAME_INVALID);
     }
-    Ok((Cow::Borrowed(request), entry))
+    Ok((Cow::Borrowed(request), entry, walk.known))
 }
 
 /// Whether a request is to create, delete or rename a name, which must not happen to a link's target.
@@ -214,10 +283,10 @@ pub(crate) async fn leads_to(call: &Call<'_>, request: &Create, entry: Option<En
     let path = request.path.split(':').next().unwrap_or_default().to_owned();
     let request = Create { path, ..request.clone() };
     match resolve_create(call, call.tree.disk()?.root, &request, true).await {
-        Ok((_, Some(found))) => {
+        Ok((_, Some(found), _)) => {
             Ok(entry.is_some_and(|entry| entry.dir == found.dir && entry.name.eq_ignore_case(&found.name)))
         }
-        Ok((_, None)) => Ok(entry.is_none()),
+        Ok((_, None, _)) => Ok(entry.is_none()),
         Err(Status::RETRY) => Err(Status::RETRY),
         Err(_) => Ok(false),
     }

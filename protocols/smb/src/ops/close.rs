@@ -13,7 +13,11 @@ pub(super) async fn close(
 ) -> SmbResult<Reply> {
     call.tree.remove(id)?;
     open.close(call.server).await?;
-    // A file that the close deleted has no attributes.
-    let info = if query_attributes { open.current_info(call).await.ok() } else { None };
+    let info = match call.related.opened.get() {
+        _ if !query_attributes => None,
+        Some(opened) if open.extra.is_released => Some(opened.info),
+        // A file that the close deleted has no attributes.
+        _ => open.current_info(call).await.ok(),
+    };
     Ok(Reply::ok(reply::close(info.as_ref())))
 }

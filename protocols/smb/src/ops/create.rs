@@ -1,8 +1,10 @@
 //! CREATE (MS-SMB2 3.3.5.9, MS-FSA 2.1.5.1): opens or creates a file or directory.
 
-use crate::attrs::{self, maximal_access};
+use crate::attrs;
 use crate::call::{Call, Created, Reply};
 use crate::open::{Open, OpenState, check_deletable};
+use crate::path::Prefetched;
+use crate::related::OpenedInfo;
 use crate::status::{handle_status, status};
 use crate::tree::Handle;
 use crate::{dos, path, security};
@@ -12,7 +14,7 @@ use smb_wire::reply::{self, CreateAction, CreateContext};
 use smb_wire::request::{Create, Disposition};
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
-use types::{Attr, FileKind, Mode, SetAttr};
+use types::{Attr, FileId, FileKind, Mode, SetAttr};
 use vfs::{CheckName, EntryPath, HandleMode, HandleOp, HandleTarget, OpenHandleReply, Rights, SetAttrOf};
 
 pub(super) const FILE_MODE: Mode = Mode(0o644);
@@ -37,20 +39,22 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let (request, entry) = path::resolve_create(call, root, request, stream.is_some()).await?;
-    let request: &Create = &request;
+    let (request, entry, known) = path::resolve_create(call, root, request, stream.is_some()).await?;
+    let (request, known) = (&*request, known.as_ref());
     let parent = entry.as_ref().map(|entry| entry.dir);
     let mut extra = crate::extra::Extra::default();
     let Opened { core, entry, access, action } = match (entry, stream) {
         (None, Some(_)) if previous.is_some() => return Err(Status::OBJECT_NAME_NOT_FOUND),
         (entry, Some(name)) => {
-            let (opened, base) = Box::pin(super::stream::open(call, request, entry, name)).await?;
+            let (opened, base) = Box::pin(super::stream::open(call, request, entry, known, name)).await?;
             extra.base = Some(base);
             opened
         }
-        (Some(entry), None) => open_entry(call, request, &entry).await?,
-        (None, None) => open_existing(call, request, None, &attrs::getattr(call, root).await?).await?,
+        (Some(entry), None) => open_entry(call, request, &entry, known).await?,
+        (None, None) => open_existing(call, request, None, &attrs::getattr(call, root).await?, None).await?,
     };
+    extra.is_released = super::opening::is_released(call);
+    let delete_pending = core.name.is_some_and(|name| name.deleter.is_some());
     let mut attr = core.attr;
     let open = Arc::new(Open {
         file: attr.file,
@@ -88,13 +92,28 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
         if let Some(base) = &open.extra.base {
             attr = attrs::getattr(call, base.file).await.unwrap_or(attr);
         }
-        contexts.extend(maximal_access(call, &attr, parent).await.map(CreateContext::MaximalAccess));
+        contexts.extend(maximal_access(call, &attr, parent, known).await.map(CreateContext::MaximalAccess));
     }
     if request.contexts.on_disk_id {
         contexts.push(CreateContext::OnDiskId { file: info.id, volume: attr.file.fs.0.into() });
     }
     contexts.extend(request.contexts.apple.map(|query| crate::apple::negotiate(call, query)));
+    if action == CreateAction::Opened && open.extra.base.is_none() {
+        call.related.opened.get_or_init(|| OpenedInfo { info, delete_pending });
+    }
     Ok(Reply::ok(reply::create(action, &info, handle, &contexts)).creating(Created::Handle(handle)))
+}
+
+async fn maximal_access(
+    call: &Call<'_>,
+    attr: &Attr,
+    parent: Option<FileId>,
+    known: Option<&Prefetched>,
+) -> SmbResult<u32> {
+    match parent.and_then(|parent| known?.directory(parent)) {
+        Some(parent) => attrs::maximal_access_in(call, attr, Some(parent)),
+        None => attrs::maximal_access(call, attr, parent).await,
+    }
 }
 
 fn validate(request: &Create) -> SmbResult<()> {
@@ -141,13 +160,21 @@ pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
 }
 
 /// Fails with `RETRY` if other clients keep creating or removing the name.
-async fn open_entry(call: &Call<'_>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
+async fn open_entry(
+    call: &Call<'_>,
+    request: &Create,
+    entry: &EntryPath,
+    mut first: Option<&Prefetched>,
+) -> SmbResult<Opened> {
     for _ in 0..TRIES {
-        match path::find(call, entry).await? {
-            Some((stored, attr)) => match Box::pin(open_existing(call, request, Some(stored), &attr)).await {
-                Err(Status::FILE_DELETED) => {}
-                result => return result,
-            },
+        let known = first.take();
+        match path::find_with(call, entry, known).await? {
+            Some((stored, attr)) => {
+                match Box::pin(open_existing(call, request, Some(stored), &attr, known)).await {
+                    Err(Status::FILE_DELETED) => {}
+                    result => return result,
+                }
+            }
             None if request.disposition.creates() => match Box::pin(create_new(call, request, entry)).await {
                 Err(Status::OBJECT_NAME_COLLISION) if request.disposition != Disposition::Create => {}
                 Err(Status::FILE_DELETED) => return Err(Status::OBJECT_PATH_NOT_FOUND),
@@ -182,10 +209,10 @@ async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> Smb
     let flags = dos::first_flags(kind, request.attributes);
     let set = SetAttr { flags, mode_before_umask: Some(Mode(0o777)), ..secured };
     let target = |set| HandleTarget::New { entry: entry.clone(), directory, mode, set };
-    let core = match open_handle(call, request, access, target(set)).await {
+    let core = match open_handle(call, request, access, target(set), kind).await {
         // Cluster version 1 stores neither flags nor ACLs.
         Err(Status::NOT_SUPPORTED) => {
-            Box::pin(open_handle(call, request, access, target(SetAttr::default()))).await?
+            Box::pin(open_handle(call, request, access, target(SetAttr::default()), kind)).await?
         }
         result => result?,
     };
@@ -197,8 +224,9 @@ async fn open_existing(
     request: &Create,
     entry: Option<EntryPath>,
     attr: &Attr,
+    known: Option<&Prefetched>,
 ) -> SmbResult<Opened> {
-    let access = match check_existing(call, request, entry.as_ref(), attr).await {
+    let access = match check_existing(call, request, entry.as_ref(), attr, known).await {
         Ok(access) => access,
         Err(refusal) => {
             // DELETE_PENDING comes before every other refusal.
@@ -217,7 +245,7 @@ async fn open_existing(
     };
     let for_execution = access & access::ANY_READ == access::EXECUTE;
     let target = HandleTarget::Existing { file: attr.file, entry: entry.clone(), for_execution };
-    let core = open_handle(call, request, opening, target).await?;
+    let core = open_handle(call, request, opening, target, attr.kind).await?;
     Ok(Opened { core, entry, access, action })
 }
 
@@ -227,6 +255,7 @@ async fn check_existing(
     request: &Create,
     entry: Option<&EntryPath>,
     attr: &Attr,
+    known: Option<&Prefetched>,
 ) -> SmbResult<u32> {
     let (is_directory, truncate) = (attr.kind == FileKind::Directory, request.disposition.truncates());
     let is_link = attr.kind == FileKind::Symlink;
@@ -245,7 +274,7 @@ async fn check_existing(
     if is_directory && truncate {
         return Err(Status::INVALID_PARAMETER);
     }
-    let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
+    let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir), known).await?;
     // Clients ask to read a link in order to get its target, and to write it in order to set that.
     let no_data = match is_link {
         true if maximal & access::WRITE_ATTRIBUTES != 0 => {
@@ -273,13 +302,14 @@ pub(super) async fn open_handle(
     request: &Create,
     access: u32,
     target: HandleTarget,
+    kind: FileKind,
 ) -> SmbResult<OpenHandleReply> {
     let handle = vfs::Handle {
         id: call.server.next_id(),
         mode: share_mode(access, request.share_access),
         delete_on_close: (request.options & option::DELETE_ON_CLOSE != 0).then(|| call.ctx.cred.clone()),
     };
-    super::opening::open_handle(call, request, access, (handle, target)).await
+    super::opening::open_handle(call, request, access, (handle, target), kind).await
 }
 
 /// Empties the file, and gives up the write access if the open had it only for that.

@@ -14,16 +14,16 @@ use smb_wire::continuity::{Granted, LeaseContext, Wishes, level, set_oplock_leve
 use smb_wire::flags::{access, capability, header, option};
 use smb_wire::negotiate::Dialect;
 use smb_wire::reply::{CreateAction, CreateContext};
-use smb_wire::request::{Create, HandleId};
+use smb_wire::request::{Create, Disposition, HandleId};
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::Instant;
-use types::{FileId, FileKind};
+use types::{FileKind, FsError};
 use vfs::{
-    CacheKey, CacheRequest, CacheState, Caching, Ctx, GetAttr, HandleTarget, OpenHandle, OpenHandleReply,
-    OpenIntent,
+    CacheKey, CacheRequest, CacheState, Caching, Ctx, HandleTarget, OpenHandle, OpenHandleReply, OpenIntent,
+    StatHandle,
 };
 
 /// The pause between attempts. Each attempt also waits for a while in the core, and ends as soon as it can go on.
@@ -34,6 +34,8 @@ const ATTRIBUTE_ACCESS: u32 = access::READ_ATTRIBUTES | access::WRITE_ATTRIBUTES
 pub(crate) struct Opening {
     wishes: Wishes,
     has_waited: bool,
+    /// Nothing needs the handle after the open, so the core may close it at once.
+    is_brief: bool,
     progress: Mutex<Progress>,
 }
 
@@ -43,6 +45,7 @@ struct Progress {
     lease: Option<(Arc<Lease>, CacheState)>,
     order: Option<OwnedRwLockReadGuard<()>>,
     oplock_level: u8,
+    is_released: bool,
 }
 
 /// Marks a create GUID as in progress.
@@ -76,9 +79,14 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
         // The client replays the request on another channel if this one is lost.
         call.waiter.outlive_connection();
     }
+    let is_brief = call.related.closes
+        && wishes == Wishes::default()
+        && request.disposition == Disposition::Open
+        && request.options & option::DELETE_ON_CLOSE == 0
+        && !request.path.contains(':');
     let (deadline, mut has_waited) = (Instant::now() + RETRY_TIMEOUT, false);
     loop {
-        let opening = Opening { wishes, has_waited, progress: Mutex::default() };
+        let opening = Opening { wishes, has_waited, is_brief, progress: Mutex::default() };
         let attempt = Call { opening: Some(&opening), ..*call };
         match Box::pin(super::create::create(&attempt, request)).await {
             Err(Status::RETRY) if Instant::now() > deadline => return Err(Status::IO_TIMEOUT),
@@ -138,11 +146,12 @@ pub(super) async fn open_handle(
     request: &Create,
     granted: u32,
     (handle, target): (vfs::Handle, HandleTarget),
+    kind: FileKind,
 ) -> SmbResult<OpenHandleReply> {
     let mut cache = CacheRequest { intent: intent(request, granted), ..CacheRequest::default() };
     let existing = if let HandleTarget::Existing { file, .. } = &target { Some(*file) } else { None };
     let ctx = Ctx { impatient: existing.is_some(), ..call.ctx.clone() };
-    let Some(Opening { wishes, has_waited, progress }) = call.opening else {
+    let Some(Opening { wishes, has_waited, is_brief, progress }) = call.opening else {
         return privileges::open_handle(call, &ctx, OpenHandle { handle, target, cache }).await;
     };
     let client = call.connection.client_guid();
@@ -167,7 +176,9 @@ pub(super) async fn open_handle(
     }
     if cache.key.is_some() {
         let is_v2 = wishes.lease.is_some_and(|lease| lease.epoch.is_some());
-        match kind(call, request, existing).await? {
+        match kind {
+            // This includes links and special files.
+            _ if request.options & option::NON_DIRECTORY != 0 => {}
             FileKind::File => {}
             FileKind::Directory if is_v2 && leases_directories(call) => {
                 cache.wanted = cache.wanted.for_directory();
@@ -181,9 +192,20 @@ pub(super) async fn open_handle(
         order = Some(lease.order.clone().read_owned().await);
     }
     let opening = OpenHandle { handle: handle.clone(), target, cache };
+    if *is_brief {
+        match call.vfs.stat_handle(&ctx, StatHandle(opening.clone())).await {
+            Err(FsError::NotSupported) => {}
+            reply => {
+                let reply = reply.map_err(handle_status)?;
+                *progress.lock() =
+                    Progress { handle: Some(handle), is_released: reply.is_closed, ..Progress::default() };
+                return Ok(reply.opened);
+            }
+        }
+    }
     let reply = privileges::open_handle(call, &ctx, opening).await?;
     *progress.lock() =
-        Progress { handle: Some(handle), lease: lease.zip(reply.cache), order, oplock_level: 0 };
+        Progress { handle: Some(handle), lease: lease.zip(reply.cache), order, ..Progress::default() };
     Ok(reply)
 }
 
@@ -192,14 +214,9 @@ fn leases_directories(call: &Call<'_>) -> bool {
     negotiated.is_some_and(|it| it.terms.capabilities & capability::DIRECTORY_LEASING != 0)
 }
 
-async fn kind(call: &Call<'_>, request: &Create, existing: Option<FileId>) -> SmbResult<FileKind> {
-    match existing {
-        _ if request.options & option::DIRECTORY != 0 => Ok(FileKind::Directory),
-        Some(file) if request.options & option::NON_DIRECTORY == 0 => {
-            Ok(call.vfs.getattr(call.ctx, GetAttr { file }).await.map_err(handle_status)?.attr.kind)
-        }
-        _ => Ok(FileKind::File),
-    }
+/// Whether the core has already closed the handle of this CREATE.
+pub(super) fn is_released(call: &Call<'_>) -> bool {
+    call.opening.is_some_and(|opening| opening.progress.lock().is_released)
 }
 
 /// Completes an open that its tree has got, and returns the contexts for the reply. Closes it on failure.

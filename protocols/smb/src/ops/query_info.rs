@@ -1,8 +1,10 @@
 //! QUERY_INFO (MS-SMB2 3.3.5.20).
 
 use super::{ea, file_control, stream};
+use crate::attrs::getattr;
 use crate::call::{Call, Reply};
 use crate::open::Open;
+use crate::related::OpenedInfo;
 use crate::status::status;
 use smb_wire::file_info::{self, OpenInfo};
 use smb_wire::flags::info_type;
@@ -10,6 +12,15 @@ use smb_wire::fs_info::{self, Volume};
 use smb_wire::request::QueryInfo;
 use smb_wire::{SmbResult, Status, reply};
 use vfs::{HandleOp, StatFs, StatFsReply};
+
+async fn current(call: &Call<'_>, open: &Open) -> SmbResult<OpenedInfo> {
+    if let Some(opened) = call.related.opened.get() {
+        return Ok(*opened);
+    }
+    let (state, attr) = tokio::join!(open.apply(call.vfs, HandleOp::Query), getattr(call, open.shown()));
+    let delete_pending = state.map_err(status)?.name.is_some_and(|name| name.deleter.is_some());
+    Ok(OpenedInfo { info: open.info_with(call, &attr?).await?, delete_pending })
+}
 
 pub(super) async fn query_info(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<Reply> {
     let fs = open.file.fs;
@@ -30,9 +41,7 @@ pub(super) async fn query_info(call: &Call<'_>, open: &Open, request: &QueryInfo
             file_info::streams(&stream::information(call, open.of_file()).await?)
         }
         info_type::FILE => {
-            let now = open.apply(call.vfs, HandleOp::Query).await.map_err(status)?;
-            let delete_pending = now.name.is_some_and(|name| name.deleter.is_some());
-            let (info, path) = (open.current_info(call).await?, &open.path());
+            let (OpenedInfo { info, delete_pending }, path) = (current(call, open).await?, &open.path());
             let ea_size = if request.class == file_info::EA {
                 ea::size(call, open.of_file().shown()).await?
             } else {

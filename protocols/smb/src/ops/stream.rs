@@ -6,7 +6,7 @@ use super::create::{self, Opened};
 use crate::attrs::{getattr, maximal_access};
 use crate::call::Call;
 use crate::open::{Open, OpenState};
-use crate::path;
+use crate::path::{self, Prefetched};
 use crate::status::{handle_status, status};
 use parking_lot::Mutex;
 use smb_wire::chain::Chain;
@@ -66,9 +66,10 @@ pub(super) async fn open(
     call: &Call<'_>,
     request: &Create,
     entry: Option<EntryPath>,
+    known: Option<&Prefetched>,
     name: &Name,
 ) -> SmbResult<(Opened, Arc<Open>)> {
-    let (base, maximal) = open_file(call, request, entry).await?;
+    let (base, maximal) = open_file(call, request, entry, known).await?;
     match open_stream(call, request, &base, maximal, name).await {
         Ok(opened) => Ok((opened, Arc::new(base))),
         Err(refusal) => base.close(call.server).await.and(Err(refusal)),
@@ -76,12 +77,17 @@ pub(super) async fn open(
 }
 
 /// Also returns the most that the user may do with the file's streams.
-async fn open_file(call: &Call<'_>, request: &Create, entry: Option<EntryPath>) -> SmbResult<(Open, u32)> {
+async fn open_file(
+    call: &Call<'_>,
+    request: &Create,
+    entry: Option<EntryPath>,
+    known: Option<&Prefetched>,
+) -> SmbResult<(Open, u32)> {
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     let (entry, attr) = match entry {
         None => (None, getattr(call, call.tree.disk()?.root).await?),
-        Some(entry) => match path::find(call, &entry).await? {
+        Some(entry) => match path::find_with(call, &entry, known).await? {
             Some((stored, attr)) => (Some(stored), attr),
             None if request.disposition.creates() => {
                 let attr = Box::pin(create_file(call, request, &entry)).await?;
@@ -196,7 +202,7 @@ async fn open_stream(
     let target =
         HandleTarget::Existing { file: stream.attr.file, entry: entry.clone(), for_execution: false };
     let root = vfs::Ctx { cred: Cred::root(), ..call.ctx.clone() };
-    match create::open_handle(&Call { ctx: &root, ..*call }, request, opening, target).await {
+    match create::open_handle(&Call { ctx: &root, ..*call }, request, opening, target, FileKind::File).await {
         Ok(core) => Ok(Opened { core, entry, access: base.access, action }),
         // Another client has deleted the stream since it was listed.
         Err(Status::FILE_DELETED) => Err(Status::RETRY),
