@@ -38,6 +38,8 @@ pub(crate) struct State {
     pub(crate) write_backs: u64,
     /// The number of the last one that succeeded. All that was written before it began is durable.
     pub(crate) durable_write_back: u64,
+    /// The bytes that the callers who wait for the next write-back could each have stored inline, summed.
+    pub(crate) inline_allowance: usize,
     /// Consecutive failed write-backs.
     pub(crate) failures: u32,
     /// A write-back is in the queue.

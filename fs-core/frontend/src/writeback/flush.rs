@@ -10,24 +10,28 @@ use crate::inode::active::{ActiveInode, Held, State};
 use crate::propose::{TRIES, run_to_completion, unexpected};
 use crate::writeback::dirty::Dirty;
 use crate::{PlacedStripe, Purpose, StripeError};
-use batches::{Batch, EXTENTS_PER_COMMAND, Packed, batches_of, in_commands, pack, shorter};
+use batches::{Batch, EXTENTS_PER_COMMAND, Packed, batches_of, in_commands, inline_extents, pack, shorter};
 use bytes::{Bytes, BytesMut};
 use env::SpawnIn;
 use env::aligned::joined;
 use namespace::records::{Body, Inode};
-use namespace::{APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Channels, Extent, Failure, Reply};
+use namespace::{APPENDS_PER_COMMAND, Action, Append, Appended, Channels, Extent, Failure, Reply};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use types::limits::{INLINE_FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
+use types::limits::{COMMAND_BYTES_MAX, INLINE_FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
 use types::{ByteRange, Cred, FileId, FsError, InodeId, RequestId};
 
 /// Bytes of one file written concurrently: enough that drives write some while they sync others.
 const BYTES_AT_ONCE: usize = 64 << 20;
 /// Limit on concurrent stripes, which matters when free space is fragmented.
 const STRIPES_AT_ONCE_MAX: usize = 64;
+/// The most that a write-back for several callers stores inline: half of a command.
+const GROUP_INLINE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 2;
+/// With so many inline bytes at this owner, destaging has fallen behind, and such write-backs go to stripes.
+const GROUP_BACKLOG_MAX: u64 = 64 << 20;
 
 /// The requests of a write-back that no command has yet recorded as complete.
 struct Unnoted(Vec<(RequestId, ByteRange)>);
@@ -80,6 +84,8 @@ struct Taken {
     dirty: Dirty,
     /// The change attribute that readers of this data have seen.
     change_at_least: u64,
+    /// See [`State::inline_allowance`].
+    inline_allowance: usize,
 }
 
 impl Taken {
@@ -129,6 +135,7 @@ impl WriteBack<'_> {
                 state.queued = false;
                 return Ok(());
             }
+            state.inline_allowance = (state.inline_allowance + inline_max).min(GROUP_INLINE_BYTES_MAX);
             state.write_backs + 1
         };
         let (this, active) = (self.core.clone(), active.clone());
@@ -156,6 +163,9 @@ impl WriteBack<'_> {
             applied.inspect_err(|_| active.state.lock().queued = false)?;
         }
         let Some(taken) = self.take_dirty(active) else { return Ok(()) };
+        // Small writes that share a write-back must not cost the flushes of a stripe, which each alone would not.
+        let keeps_up = self.core.ledger.inline() < GROUP_BACKLOG_MAX;
+        let inline_max = if keeps_up { inline_max.max(taken.inline_allowance) } else { inline_max };
         let result = self.write_dirty(active.file, &taken, inline_max).await;
         self.written_back(active, result)
     }
@@ -165,6 +175,7 @@ impl WriteBack<'_> {
         debug_assert!(active.flushing.try_lock().is_err(), "a file has one write-back at a time");
         let mut state = active.state.lock();
         state.queued = false;
+        let inline_allowance = std::mem::take(&mut state.inline_allowance);
         self.restore_dirty(&mut state);
         if state.is_clean() {
             return None;
@@ -173,7 +184,7 @@ impl WriteBack<'_> {
         state.in_flight = Some(dirty.clone());
         state.dirty_since = None;
         state.write_backs += 1;
-        Some(Taken { dirty, change_at_least: state.change_seen })
+        Some(Taken { dirty, change_at_least: state.change_seen, inline_allowance })
     }
 
     /// Ends a write-back. `result` is the file's new change attribute, or the error that kept the data from
@@ -312,8 +323,7 @@ impl WriteBack<'_> {
         }
         // The metadata have only the cluster's key, so data in them would outlive the filesystem's.
         if dirty.bytes() <= inline_max as u64 && !self.core.encodings().is_encrypted(file.fs).await? {
-            let inline = |(offset, runs)| Extent { offset, source: Changed::Inline(joined(runs)) };
-            let extents: Vec<Extent> = stretches.into_iter().map(inline).collect();
+            let extents = inline_extents(stretches);
             let batch = |extents: &[Extent]| Batch { extents: extents.to_vec(), ..Batch::default() };
             return Ok(extents.chunks(EXTENTS_PER_COMMAND).map(batch).collect());
         }

@@ -2,10 +2,12 @@
 
 use crate::writeback::in_flight::InFlightGuard;
 use bytes::Bytes;
+use env::aligned::joined;
 use namespace::{Changed, Extent, NewStripe, STRIPES_PER_COMMAND};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use types::ByteRange;
+use types::limits::INLINE_WRITE_BYTES_MAX;
 
 /// Extents per command; the state machine accepts somewhat more.
 pub(super) const EXTENTS_PER_COMMAND: usize = 128;
@@ -41,6 +43,19 @@ impl Batch {
         let kept = |extent: &&Extent| matches!(extent.source, Changed::Inline(_));
         self.extents.iter().filter(kept).map(Extent::length).sum()
     }
+}
+
+/// Extents that carry the stretches themselves.
+pub(super) fn inline_extents(stretches: Vec<(u64, Vec<Bytes>)>) -> Vec<Extent> {
+    let mut extents = Vec::new();
+    for (offset, runs) in stretches {
+        let data = joined(runs);
+        for at in (0..data.len()).step_by(INLINE_WRITE_BYTES_MAX) {
+            let part = data.slice(at..data.len().min(at + INLINE_WRITE_BYTES_MAX));
+            extents.push(Extent { offset: offset + at as u64, source: Changed::Inline(part) });
+        }
+    }
+    extents
 }
 
 /// A stripe to write, and the runs of the file that it holds.
@@ -185,7 +200,6 @@ fn cut(extent: Extent, at: u64) -> (Extent, Extent) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use env::aligned::joined;
     use proptest::prelude::*;
     use types::{GroupId, StripeId};
 
