@@ -35,6 +35,10 @@ const DRAINED: f64 = 3.0;
 const MOVES: usize = 12;
 const MOVES_ASIDE: usize = 5;
 const EXTENTS: usize = 320;
+/// Where clients commit writes in groups, a command moves this many groups, up to `GROUP_MOVES_MAX` extents. It shares
+/// a log entry with one group, so with fewer moves than that group has extents it could not keep up.
+const GROUPS: usize = 4;
+const GROUP_MOVES_MAX: usize = 48;
 /// Pause after an error.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest pause after a stripe.
@@ -183,7 +187,9 @@ impl Maintenance<'_> {
             Err(StripeError::Narrow { bytes_max }) => return Ok(Folded::Narrow(bytes_max)),
             Err(error) => return Err(crate::writeback::flush::data_error(error)),
         };
-        let commands = commands(runs, &self.state.digest_key, pace).await;
+        let grouped = GROUPS * self.state.activity.group_extents.load(Ordering::Relaxed);
+        let most = moves_of_one(pace).max(grouped.min(GROUP_MOVES_MAX));
+        let commands = commands(runs, &self.state.digest_key, most, pace).await;
         self.relocate(fs, place, commands, &self.state.progress.folded, pace).await?;
         Ok(Folded::Done)
     }
@@ -237,8 +243,7 @@ async fn joined(runs: &[Run], pace: &mut Pace) -> Bytes {
 
 /// Builds the moves for runs laid out consecutively in a stripe, grouped into as few commands as the limits
 /// allow.
-async fn commands(runs: &[Run], key: &[u8; 16], pace: &mut Pace) -> Vec<Vec<Move>> {
-    let most = moves_of_one(pace);
+async fn commands(runs: &[Run], key: &[u8; 16], most: usize, pace: &mut Pace) -> Vec<Vec<Move>> {
     let mut commands: Vec<Vec<Move>> = Vec::new();
     let (mut at, mut extents) = (0, 0);
     for run in runs {
@@ -294,7 +299,7 @@ mod tests {
         };
         for runs in [vec![run(1); 300], vec![run(100); 10], vec![run(320), run(1), run(319), run(320)]] {
             let mut end = 0;
-            for command in commands(&runs, &[1; 16], &mut Pace::awaited()).await {
+            for command in commands(&runs, &[1; 16], MOVES, &mut Pace::awaited()).await {
                 let replaced = command.iter().map(|m| m.length as usize / 2).sum::<usize>();
                 assert!(command.len() <= MOVES && replaced <= EXTENTS);
                 for moved in command {

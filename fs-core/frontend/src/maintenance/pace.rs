@@ -1,7 +1,7 @@
 //! Rate limiting for background work.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,6 +30,16 @@ pub(crate) struct Activity {
     /// The written bytes that are stored inline in the metadata until they are destaged.
     pub(crate) kept: AtomicU64,
     pub(crate) reads: AtomicU64,
+    /// The most inline extents in one of the latest write-backs that had any.
+    pub(super) group_extents: AtomicUsize,
+}
+
+impl Activity {
+    /// Notes a write-back with so many inline extents. A larger one is forgotten by one extent each time.
+    pub(crate) fn note_group(&self, extents: usize) {
+        let earlier = self.group_extents.load(Ordering::Relaxed).saturating_sub(1);
+        self.group_extents.store(extents.max(earlier), Ordering::Relaxed);
+    }
 }
 
 /// Spreads steps over time, to match the rate at which clients create work.

@@ -324,6 +324,7 @@ impl WriteBack<'_> {
         // The metadata have only the cluster's key, so data in them would outlive the filesystem's.
         if dirty.bytes() <= inline_max as u64 && !self.core.encodings().is_encrypted(file.fs).await? {
             let extents = inline_extents(stretches);
+            self.core.maintenance().activity.note_group(extents.len());
             let batch = |extents: &[Extent]| Batch { extents: extents.to_vec(), ..Batch::default() };
             return Ok(extents.chunks(EXTENTS_PER_COMMAND).map(batch).collect());
         }

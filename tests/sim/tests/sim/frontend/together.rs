@@ -1,17 +1,17 @@
 //! Small files that nobody makes durable are written back together, and so are synced writes to one file.
 
-use crate::frontend::rig::{Real, Rig, attr, clear, directory, file, read, unlink, write};
+use crate::frontend::rig::{Real, Rig, asking, attr, clear, directory, file, read, unlink, write};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use map::{Machine, MapError, OrderedMapMut};
-use namespace::{Action, Command, Namespace};
+use namespace::Namespace;
 use sim::parts::MemoryShards;
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use types::FileId;
-use vfs::{Durability, Vfs, Write, WriteOffset};
+use types::{FileId, RequestId};
+use vfs::{Ctx, Durability, Vfs, Write, WriteOffset};
 
 async fn written(real: &Real, dir: FileId, count: usize) -> Vec<(FileId, Vec<u8>)> {
     let mut files = Vec::new();
@@ -96,13 +96,12 @@ async fn whoever_is_removed_meanwhile_takes_nothing_from_the_others() {
     }
 }
 
-/// Counts the commands that commit data.
+/// Counts all commands.
 struct Counting(Arc<AtomicUsize>);
 
 impl Machine for Counting {
     fn apply(&self, map: &mut dyn OrderedMapMut, bytes: &Bytes) -> Result<Bytes, MapError> {
-        let commits = matches!(Command::decode(bytes).unwrap().action, Action::Commit { .. });
-        self.0.fetch_add(commits.into(), Ordering::Relaxed);
+        self.0.fetch_add(1, Ordering::Relaxed);
         Namespace.apply(map, bytes)
     }
 
@@ -115,27 +114,65 @@ impl Machine for Counting {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn synced_writes_to_one_file_commit_together() {
-    let (mut rig, commits) = (Rig::new(256 << 10), Arc::new(AtomicUsize::new(0)));
-    rig.shards =
-        MemoryShards::running(Arc::new(Counting(commits.clone())), 1, &Weather::delaying(1, 100)).unwrap();
-    let (real, top) = rig.start().await;
-    let (file, mut writers) = (file(&real, top, "database").await, tokio::task::JoinSet::new());
-    for writer in 0..16 {
+const WRITERS: u64 = 16;
+const ROUNDS: u64 = 64;
+const WRITES: u64 = WRITERS * ROUNDS;
+
+/// A synced write of 4 KiB. Consecutive writes are `stride` blocks apart.
+fn synced(file: FileId, (writer, round): (u64, u64), stride: u64) -> (Ctx, Write) {
+    let block = (round * WRITERS + writer) * stride;
+    let (offset, data) = (WriteOffset::At(block * 4096), vec![(block % 251) as u8 + 1; 4096].into());
+    let id = RequestId { client: 7, channel: writer as u32, sequence: round + 1, step: 0 };
+    (asking(id), Write { file, open: None, offset, data, durability: Durability::File })
+}
+
+async fn write_in_parallel(real: &Real, file: FileId, stride: u64) {
+    let mut writers = tokio::task::JoinSet::new();
+    for writer in 0..WRITERS {
         let real = real.clone();
         writers.spawn(async move {
-            for round in 0..20 {
-                let (offset, data) = (WriteOffset::At((round * 16 + writer) * 4096), vec![7; 4096].into());
-                let request = Write { file, open: None, offset, data, durability: Durability::File };
-                real.write(&crate::frontend::rig::root(), request).await.unwrap();
+            for round in 0..ROUNDS {
+                let (ctx, request) = synced(file, (writer, round), stride);
+                real.write(&ctx, request).await.unwrap();
             }
         });
     }
     writers.join_all().await;
-    assert!(commits.load(Ordering::Relaxed) <= 16 * 20 / 4, "{commits:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn sixteen_synced_writers_need_under_a_fifth_of_a_flush_and_a_command_for_a_write() {
+    for stride in [1, 3] {
+        let (mut rig, commands) = (Rig::new(1 << 20), Arc::new(AtomicUsize::new(0)));
+        let machine = Arc::new(Counting(commands.clone()));
+        rig.shards = MemoryShards::running(machine, 1, &Weather::delaying(1, 100)).unwrap();
+        let (real, top) = rig.start().await;
+        write_in_parallel(&real, file(&real, top, "database").await, stride).await;
+        tokio::time::sleep(rig.options.destage_age * 3).await;
+        assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 0, "destaging counts too");
+        // A drive is flushed at most once for a command, and twice for a chunk.
+        let (commands, stripes) = (commands.load(Ordering::Relaxed), rig.stripes.count());
+        println!("stride {stride}: {commands} commands and {stripes} stripes for {WRITES} writes");
+        assert!(commands + 2 * stripes < WRITES as usize / 5);
+        rig.audit_of(&real).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn grouped_synced_writes_survive_a_crash_and_are_applied_once() {
+    let mut rig = Rig::in_weather(1 << 20, &Weather::delaying(2, 100));
+    let (real, top) = rig.start().await;
+    let file = file(&real, top, "database").await;
+    write_in_parallel(&real, file, 1).await;
     let (real, _) = rig.start().await;
-    for round in 0..20 {
-        assert_eq!(read(&real, file, round * 65_536, 65_536).await, vec![7; 65_536]);
+    for block in 0..WRITES {
+        let (ctx, request) = synced(file, (block % WRITERS, block / WRITERS), 1);
+        assert!(read(&real, file, block * 4096, 4096).await == request.data);
+        if block >= WRITES - WRITERS {
+            write(&real, file, block * 4096, b"newer").await.unwrap();
+            let reply = real.write(&Ctx { again: true, ..ctx }, request).await.unwrap();
+            assert_eq!(reply.offset, block * 4096);
+            assert_eq!(read(&real, file, block * 4096, 5).await, "newer");
+        }
     }
 }
