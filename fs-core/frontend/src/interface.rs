@@ -4,7 +4,7 @@ use crate::owners::holds::under;
 use crate::propose::run_to_completion;
 use crate::{Frontend, activity, audit, ops};
 use std::any::Any;
-use types::{DelegationId, FileId, FsError};
+use types::{DelegationId, FileId, FileKind, FsError, Name};
 use vfs::*;
 
 /// The function in [`ops`] that executes a request.
@@ -86,6 +86,10 @@ with_operations!(implement);
 
 #[async_trait::async_trait]
 impl Backend for Frontend {
+    async fn resolve(&self, dir: FileId, name: Name) -> FsResult<(FileId, FileKind)> {
+        ops::resolve(self, dir, &name).await
+    }
+
     async fn accepts_batches(&self, root: Option<FileId>) -> bool {
         self.cluster_version() >= namespace::VERSION_5
             && match root {

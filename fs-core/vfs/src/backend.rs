@@ -1,13 +1,24 @@
 //! What the coherence layer needs from the file system below it, beyond requests. No head uses this.
 
-use crate::{Batch, CacheGuard, CacheUse, ClientId, Ctx, FsResult, Lock, OpenElsewhere, Vfs, WriteDirect};
+use crate::{
+    Batch, CacheGuard, CacheUse, ClientId, Ctx, FsResult, Lock, Lookup, OpenElsewhere, Vfs, WriteDirect,
+};
 use async_trait::async_trait;
 use std::any::Any;
-use types::FileId;
+use types::{Cred, FileId, FileKind, Name};
 
 /// A file system that keeps the opens, locks and leases of its inodes in this process.
 #[async_trait]
 pub trait Backend: Vfs + Any {
+    /// The inode that a name leads to, regardless of permissions.
+    ///
+    /// # Errors
+    /// Those of [`Lookup`].
+    async fn resolve(&self, dir: FileId, name: Name) -> FsResult<(FileId, FileKind)> {
+        let found = self.lookup(&Ctx::new(Cred::root()), Lookup { dir, name }).await?;
+        Ok((found.attr.file, found.attr.kind))
+    }
+
     /// What the opens and locks of clients other than `client` do with a file.
     fn open_elsewhere(&self, file: FileId, client: ClientId) -> OpenElsewhere;
 

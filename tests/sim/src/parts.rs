@@ -133,6 +133,8 @@ pub struct MemoryShards {
     machine: Arc<dyn map::Machine>,
     /// The highest number of an executor so far.
     executors: Arc<AtomicU32>,
+    /// Requests to shards behind a fabric, and their replies.
+    far_messages: Arc<AtomicUsize>,
 }
 
 /// How long a message to a shard that is far away takes at most.
@@ -172,7 +174,14 @@ impl MemoryShards {
             far,
             machine,
             executors,
+            far_messages: Arc::default(),
         })
+    }
+
+    /// The round trips to shards behind a fabric so far.
+    #[must_use]
+    pub fn far_calls(&self) -> usize {
+        self.far_messages.load(Ordering::Relaxed) / 2
     }
 
     /// The weather that they are in.
@@ -190,7 +199,11 @@ impl MemoryShards {
     fn seated(&self, shard: WeatheredShard, is_far: bool) -> SimShard {
         let Some(seed) = self.far.or(is_far.then_some(0)) else { return Anywhere::Here(shard) };
         let random = SeededRandom::new(seed ^ u64::from(shard.id.0) << 32);
-        let wait = move || FAR.mul_f64((random.next() % 1000) as f64 / 1000.0);
+        let messages = self.far_messages.clone();
+        let wait = move || {
+            messages.fetch_add(1, Ordering::Relaxed);
+            FAR.mul_f64((random.next() % 1000) as f64 / 1000.0)
+        };
         Anywhere::There(metadata::sim::far_away(shard, wait))
     }
 

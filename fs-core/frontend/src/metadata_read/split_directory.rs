@@ -28,7 +28,8 @@ impl Frontend {
         self.wait_for_locks(|passes| self.query_until_consistent(far, passes, &query)).await
     }
 
-    /// Like [`Self::query_each_shard`], for a page of a listing.
+    /// Like [`Self::query_each_shard`], but not held up by a busy split directory: for a page of a listing, or a
+    /// result that a command checks.
     pub(crate) async fn query_page<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,

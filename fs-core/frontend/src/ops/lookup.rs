@@ -3,7 +3,7 @@
 use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
-use types::{FileId, FsError};
+use types::{Cred, FileId, FileKind, FsError, Name};
 use vfs::{Ctx, Find, FindReply, Lookup, LookupParent, LookupReply};
 
 pub(crate) async fn lookup(fe: &Frontend, ctx: &Ctx, request: Lookup) -> Result<LookupReply, FsError> {
@@ -20,6 +20,15 @@ pub(crate) async fn lookup(fe: &Frontend, ctx: &Ctx, request: Lookup) -> Result<
         Ok(LookupReply::untrusted(fe.with_dirty_data(inode::attr_of(file, &inode))))
     })
     .await
+}
+
+/// Like [`lookup`] by the superuser, without reading the inode.
+pub(crate) async fn resolve(fe: &Frontend, dir: FileId, name: &Name) -> Result<(FileId, FileKind), FsError> {
+    let ctx = Ctx::new(Cred::root());
+    if let Some((_, attr)) = fe.snapshots().lookup_snapshots(&ctx, dir, name, false).await? {
+        return Ok((attr.file, attr.kind));
+    }
+    fe.unlocked(|| fe.query_across(|map| directory::resolve(map, &ctx.cred, dir, name))).await
 }
 
 pub(crate) async fn find(fe: &Frontend, ctx: &Ctx, Find { dir, name }: Find) -> Result<FindReply, FsError> {

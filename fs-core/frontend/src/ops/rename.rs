@@ -48,13 +48,14 @@ pub(super) async fn move_entry(
     if how == RenameHow::Exchange {
         fe.creates_settled(to_dir, &to_name).await?;
     }
-    let source = || fe.query(|map| directory::lookup(map, &ctx.cred, from_dir, &from_name));
-    let source = unless_deferred(fe.unlocked(source).await)?.map(|(ino, _)| FileId { ino, ..from_dir });
+    let source = || fe.query(|map| directory::resolve(map, &ctx.cred, from_dir, &from_name));
+    let source = unless_deferred(fe.unlocked(source).await)?.map(|(file, _)| file);
     // Held, so that the change attribute that readers have seen of the moved file is still known afterwards.
     let _source = source.map(|file| fe.inodes.get(file));
     for _ in 0..TRIES {
-        // If this lookup fails the command fails too, and it reports errors in the right order.
-        let look = || fe.query(|map| directory::lookup(map, &ctx.cred, to_dir, &to_name));
+        // If this lookup fails the command fails too, and it reports errors in the right order. It also checks
+        // `seen`, so the entry need not be read again after an inode of another shard.
+        let look = || fe.query_page(|map| directory::lookup(map, &ctx.cred, to_dir, &to_name));
         let seen = unless_deferred(fe.unlocked(look).await)?;
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..to_dir }, &inode));
         let _other =

@@ -16,13 +16,22 @@ use types::{AccessMask, Attr, Cookie, Cred, FileId, FileKind, FsError, InodeId, 
 /// # Errors
 /// [`FsError::NotFound`], [`FsError::NotDirectory`], [`FsError::AccessDenied`].
 pub fn lookup(map: &dyn OrderedMap, cred: &Cred, dir: FileId, name: &Name) -> Answer<(InodeId, Inode)> {
+    let (file, _) = resolve(map, cred, dir, name)?;
+    Ok((file.ino, reader(map, dir.fs).whole(file.ino)?))
+}
+
+/// Like [`lookup`], but reads only the entry. The inode may be in another shard.
+///
+/// # Errors
+/// As [`lookup`].
+pub fn resolve(map: &dyn OrderedMap, cred: &Cred, dir: FileId, name: &Name) -> Answer<(FileId, FileKind)> {
     let read = reader(map, dir.fs);
     let inode = read.directory(dir.ino)?;
     allow(cred, &inode, AccessMask::EXECUTE)?;
     let (holder, inode) = read.holder(dir.ino, inode, name)?;
     let found = read.entry(holder, inode.as_directory()?, name)?;
     let (_, entry) = found.ok_or(FsError::NotFound)?;
-    Ok((entry.ino, read.whole(entry.ino)?))
+    Ok((read.file(entry.ino), entry.kind))
 }
 
 /// Like [`lookup`], but falls back to an entry whose name differs only in case. Also returns the stored name.

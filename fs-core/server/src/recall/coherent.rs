@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-use types::{Attr, ByteRange, Cred, Delegation, DelegationId, FileId, FsError, FsId, Leased, Name};
+use types::{ByteRange, Cred, Delegation, DelegationId, FileId, FileKind, FsError, FsId, Leased, Name};
 use vfs::Overwrite;
 use vfs::*;
 
@@ -489,10 +489,10 @@ impl Coherent {
     }
 
     /// Looks up `name` in `dir`. Fails only if that is not possible now, so that no change skips its recall.
-    async fn found(&self, dir: FileId, name: Name) -> FsResult<Option<Attr>> {
-        match self.inner.lookup(&Ctx::new(Cred::root()), Lookup { dir, name }).await {
+    async fn found(&self, dir: FileId, name: Name) -> FsResult<Option<(FileId, FileKind)>> {
+        match self.inner.resolve(dir, name).await {
             Err(FsError::Delay) => Err(FsError::Delay),
-            found => Ok(found.ok().map(|found| found.attr)),
+            found => Ok(found.ok()),
         }
     }
 

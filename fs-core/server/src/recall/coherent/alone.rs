@@ -5,7 +5,7 @@ use frontend::owners::holds::HeldNames;
 use futures_util::future::poll_immediate;
 use locking::Need;
 use std::pin::pin;
-use types::{Attr, FileId, FileKind, Leased};
+use types::{FileId, FileKind, Leased};
 use vfs::{ClientId, Ctx, FsResult};
 use vfs::{Effects, Target};
 
@@ -114,9 +114,9 @@ impl Coherent {
                 Target::Entry(dir, ref name) => {
                     touched.leased.push(Leased::missing(dir, name));
                     let found = self.found(dir, name.clone()).await?;
-                    touched.led.push(found.as_ref().map(|attr| attr.file));
+                    touched.led.push(found.map(|(file, _)| file));
                     // Without such an entry there is no file to change.
-                    if let Some(Attr { file, kind, .. }) = found {
+                    if let Some((file, kind)) = found {
                         touched.leased.extend([Leased::Attributes(file), Leased::Names(file)]);
                         match kind {
                             FileKind::File => touched.used.push((file, need)),
@@ -136,7 +136,7 @@ impl Coherent {
         let mut lead = Vec::new();
         for place in places {
             if let Target::Entry(dir, name) = place {
-                lead.push(self.found(*dir, name.clone()).await?.map(|attr| attr.file));
+                lead.push(self.found(*dir, name.clone()).await?.map(|(file, _)| file));
             }
         }
         Ok(lead)

@@ -51,13 +51,11 @@ impl Coherent {
             // The conflict may be with a handle that an SMB client only caches.
             Err(FsError::ShareConflict) => {
                 if let OpenTarget::Entry { dir, name } = &again.target
-                    && let Some(found) = Box::pin(self.found(*dir, name.clone())).await?
+                    && let Some((file, _)) = Box::pin(self.found(*dir, name.clone())).await?
                 {
-                    match self.holds.foreign(found.file) {
-                        Some(owner) => drop(Box::pin(self.see_at(owner, ctx, found.file, need)).await?),
-                        None => {
-                            drop(Box::pin(self.inner.break_caching(ctx, found.file, cache_use(need))).await?)
-                        }
+                    match self.holds.foreign(file) {
+                        Some(owner) => drop(Box::pin(self.see_at(owner, ctx, file, need)).await?),
+                        None => drop(Box::pin(self.inner.break_caching(ctx, file, cache_use(need))).await?),
                     }
                 }
                 Box::pin(self.inner.open(ctx, again)).await?
