@@ -337,6 +337,9 @@ struct Table {
     away: BTreeSet<StripeId>,
     /// How many were not there when all their chunks were looked at.
     missed: u64,
+    /// How long each read takes, and the bytes that were read.
+    read_time: Duration,
+    read_bytes: u64,
 }
 
 /// What a stripe of so many bytes takes: whole blocks and a header.
@@ -430,6 +433,17 @@ impl MemoryStripes {
     /// Puts a stripe there that nobody has asked for.
     pub fn plant(&self, stripe: StripeId, data: Bytes) {
         self.stripes.lock().insert(stripe, data);
+    }
+
+    /// From now on each read takes this long, however many there are at once.
+    pub fn set_read_time(&self, time: Duration) {
+        self.stripes.lock().read_time = time;
+    }
+
+    /// The bytes that have been read.
+    #[must_use]
+    pub fn read_bytes(&self) -> u64 {
+        self.stripes.lock().read_bytes
     }
 
     /// Loses a stripe.
@@ -537,7 +551,12 @@ impl Stripes for MemoryStripes {
 
     async fn read(&self, place: PlacedStripe, range: Range<u32>) -> Result<Bytes, StripeError> {
         self.weather.wait().await;
-        let table = self.stripes.lock();
+        let time = self.stripes.lock().read_time;
+        if !time.is_zero() {
+            tokio::time::sleep(time).await;
+        }
+        let mut table = self.stripes.lock();
+        table.read_bytes += range.len() as u64;
         let data = table.stripes.get(&place.stripe).ok_or(StripeError::Gone(place.stripe))?;
         if table.away.contains(&place.stripe) {
             return Err(StripeError::Failed("drives are away".into()));

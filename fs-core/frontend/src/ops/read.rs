@@ -7,8 +7,11 @@ use crate::metadata_read::Stop;
 use crate::writeback::dirty::position;
 use crate::writeback::flush::data_error;
 use crate::{Frontend, StripeError};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use env::AlignedBuf;
 use env::aligned::joined;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use map::OrderedMap;
 use namespace::queries::content::{Located, Place, locate};
 use namespace::queries::inode;
@@ -19,6 +22,8 @@ use vfs::{Ctx, OpenAccess, Read, ReadReply};
 
 /// Runs of one part of a read.
 const RUNS_MAX: usize = 1024;
+/// Runs of one read that are fetched at the same time.
+const RUNS_AT_ONCE: usize = 32;
 /// Attempts to locate and read a part whose stripe may have been freed.
 const TRIES: usize = 4;
 
@@ -120,18 +125,24 @@ async fn assemble(
     {
         return Ok(data);
     }
-    let mut buffer = BytesMut::zeroed(position(range.len()));
+    let mut buffer = AlignedBuf::zeroed(position(range.len()));
     let mut lay = |offset: u64, data: &[u8]| {
         let at = position(offset - range.offset);
         buffer[at..at + data.len()].copy_from_slice(data);
     };
-    for run in located {
-        // What a client has just written must not depend on the object store.
-        if matches!(run.place, Place::Archived(_)) && covers(&over, run.range) {
-            continue;
+    let (mut runs, mut fetches) = (located.iter(), FuturesUnordered::new());
+    loop {
+        while fetches.len() < RUNS_AT_ONCE
+            && let Some(run) = runs.next()
+        {
+            // What a client has just written must not depend on the object store.
+            if !(matches!(run.place, Place::Archived(_)) && covers(&over, run.range)) {
+                fetches.push(async move { (run.range.offset, fetch(fe, fs, run).await) });
+            }
         }
-        if let Some(data) = fetch(fe, fs, run).await? {
-            lay(run.range.offset, &data);
+        let Some((offset, fetched)) = fetches.next().await else { break };
+        if let Some(data) = fetched? {
+            lay(offset, &data);
         }
     }
     for (offset, data) in over {

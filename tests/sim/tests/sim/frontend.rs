@@ -26,6 +26,7 @@ mod progress;
 mod puts;
 mod quotas;
 mod random;
+mod reads;
 mod remote_reads;
 mod removal;
 mod replays;
