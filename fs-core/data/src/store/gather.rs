@@ -15,9 +15,10 @@ use bytes::Bytes;
 use cluster::{Cell, CellState};
 use drive::{DriveError, DriveReply, DriveRequest};
 use env::SpawnIn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use types::limits::BLOCK_BYTES;
 
@@ -73,6 +74,9 @@ pub(super) struct Gathered {
     pub(super) reconstructed: bool,
 }
 
+/// The index of a chunk, the window that was requested, and its data.
+type Answer = (usize, Window, Result<Bytes, Fault>);
+
 pub(super) struct Gather<'a> {
     inner: &'a Arc<Inner>,
     view: Arc<View>,
@@ -80,7 +84,10 @@ pub(super) struct Gather<'a> {
     cells: Vec<Cell>,
     order: Vec<usize>,
     chunks: Vec<Chunk>,
-    asks: JoinSet<(usize, Window, Result<Bytes, Fault>)>,
+    asks: JoinSet<Answer>,
+    /// The request for the only wanted chunk, which the caller polls. Several get a task each, so that their checksums
+    /// are verified in parallel.
+    lone: Option<Pin<Box<dyn Future<Output = Answer> + Send>>>,
     /// How long the wanted chunks were waited for, if that was in vain.
     waited: Option<Duration>,
     /// Whether damage is counted, and a loss is noted.
@@ -107,6 +114,7 @@ impl<'a> Gather<'a> {
             order,
             chunks,
             asks: JoinSet::new(),
+            lone: None,
             waited: None,
             reports: true,
         }
@@ -161,7 +169,7 @@ impl<'a> Gather<'a> {
             let can_hedge = parity && !widened;
             tokio::select! {
                 biased;
-                ended = self.asks.join_next() => match ended {
+                ended = self.next_answer() => match ended {
                     Some(Ok((index, window, result))) => {
                         widened |= self.take(index, window, result) && parity;
                     }
@@ -175,6 +183,18 @@ impl<'a> Gather<'a> {
                 }
             }
         }
+    }
+
+    /// `None` if no request is in progress.
+    async fn next_answer(&mut self) -> Option<Result<Answer, JoinError>> {
+        let Some(lone) = &mut self.lone else { return self.asks.join_next().await };
+        let answer = tokio::select! {
+            biased;
+            answer = lone => answer,
+            Some(ended) = self.asks.join_next() => return Some(ended),
+        };
+        self.lone = None;
+        Some(Ok(answer))
     }
 
     /// Asks all other drives for the chunks that their own cells cannot supply.
@@ -217,7 +237,12 @@ impl<'a> Gather<'a> {
         let window = self.chunks[index].wanted.map_or(window, |wanted| wanted.join(&window));
         self.chunks[index].asked = Some(window);
         let place = *self.place;
-        self.asks.spawn_boxed(async move { (index, window, fetch(&drive, &place, index, window).await) });
+        let asking = async move { (index, window, fetch(&drive, &place, index, window).await) };
+        if self.order == [index] && self.lone.is_none() {
+            self.lone = Some(Box::pin(asking));
+        } else {
+            self.asks.spawn_boxed(asking);
+        }
     }
 
     /// Takes an answer; whether it is bad news.
