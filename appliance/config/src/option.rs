@@ -478,7 +478,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         meaning: "The size of the read cache, shared by all protocols; \"auto\" is an eighth of the \
                   memory of the machine or control group. A read is cached if it covers a whole stripe \
                   or a whole MiB of one; smaller reads are not. More than 128 KiB stays cached for long \
-                  only if it is read again. 0 turns the cache off.",
+                  only if it is read again. Read-ahead takes up to a quarter as much beside it. \
+                  0 turns both off.",
         fits: "\"auto\", 0, or a size from 16M to 16T, such as \"2G\"",
         reload: Reload::Cold,
         read: |config, value| {

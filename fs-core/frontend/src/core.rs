@@ -16,6 +16,7 @@ use crate::ops::Counted;
 use crate::owners::holds::Holds;
 use crate::owners::peers::PeerState;
 use crate::quotas::QuotaState;
+use crate::read_ahead::ReadAhead;
 use crate::read_cache::ReadCache;
 use crate::reclaim::ReclaimState;
 use crate::recycle::RecycleState;
@@ -123,6 +124,7 @@ pub struct Core {
     pub(crate) folded_names: NameLocks,
     pub(crate) locks: LockTable,
     pub(crate) read_cache: ReadCache,
+    pub(crate) read_ahead: ReadAhead,
     /// Held while a directory is being split.
     pub(crate) splitting: AsyncMutex<()>,
     /// The last count of inodes, for `statfs`.
@@ -196,6 +198,7 @@ impl Frontend {
         let run = shards.run();
         let frontend = Frontend(Arc::new(Core {
             read_cache: ReadCache::new(options.read_cache_bytes),
+            read_ahead: ReadAhead::new(options.read_cache_bytes),
             shards,
             stripes,
             options,

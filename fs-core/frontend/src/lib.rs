@@ -36,6 +36,7 @@ pub mod owners;
 mod parts;
 mod propose;
 mod quotas;
+mod read_ahead;
 mod read_cache;
 mod reclaim;
 mod recycle;

@@ -131,6 +131,14 @@ impl ReadCache {
         Some(data)
     }
 
+    /// Whether the byte `at` of a stripe is cached. This does not count as a use.
+    pub(crate) fn has(&self, stripe: StripeId, at: u32) -> bool {
+        let key = (stripe, at / WINDOW);
+        self.kept
+            .as_ref()
+            .is_some_and(|kept| kept.again.peek(&key).or_else(|| kept.once.peek(&key)).is_some())
+    }
+
     /// Caches the whole windows in `data`, which was read at offset `at` of a stripe of `length` bytes.
     pub(crate) fn put(&self, stripe: StripeId, length: u32, at: u32, data: &Bytes) {
         self.missed.fetch_add(data.len() as u64, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use crate::inode::active::State;
 use crate::metadata_read::Stop;
 use crate::writeback::dirty::position;
 use crate::writeback::flush::data_error;
-use crate::{Frontend, StripeError};
+use crate::{Frontend, StripeError, read_ahead};
 use bytes::Bytes;
 use env::AlignedBuf;
 use env::aligned::joined;
@@ -33,6 +33,11 @@ pub(crate) async fn read(fe: &Frontend, ctx: &Ctx, request: Read) -> Result<Read
     may_use(fe, ctx, file, request.open, OpenAccess { read: true, write: false }).await?;
     let range = ByteRange::new(request.offset, u64::from(request.length).min(IO_BYTES_MAX as u64));
     check_locks(fe, file, request.open, range, false)?;
+    if let Some(ahead) = fe.read_ahead.advance(fe, (file, request.open), range)
+        && let Ok(looked) = Box::pin(look(fe, file, ahead)).await
+    {
+        looked.located.iter().for_each(|run| read_ahead::start(fe, run));
+    }
     let reply = read_range(fe, file, range).await?;
     fe.write_back().count_relayed(&direct::metrics::OWNER_READ, reply.data.len());
     Ok(reply)
@@ -176,7 +181,10 @@ async fn fetch(fe: &Frontend, fs: FsId, run: &Located) -> Result<Option<Bytes>, 
             if let Some(data) = fe.read_cache.get(*stripe, *at..end) {
                 return Ok(Some(data));
             }
-            let data = fe.encodings().read_plain(*stripe, record, *at..end).await?;
+            let data = match fe.read_ahead.take(*stripe, *at..end).await {
+                Some(data) => data,
+                None => fe.encodings().read_plain(*stripe, record, *at..end).await?,
+            };
             fe.read_cache.put(*stripe, record.length, *at, &data);
             Ok(Some(data))
         }
