@@ -276,6 +276,8 @@ class Failures(BufferedCase):
             self.assertRaises(OSError, (tree / "sub/new").rename, top / "good")
             self.assertRaises(OSError, tree.rename, top / "renamed")
             self.assertRaises(OSError, sync, tree)
+            wait_for("the alert", lambda: "write_behind_lost" in daemon.alerts())
+            self.assertIn(f"default/{tree.name}", daemon.plexus("alert", "list"))
             shutil.rmtree(tree)
             self.assertIn("are lost", self.log.read_text())
             run("umount", top)
@@ -341,4 +343,5 @@ class Cluster(BufferedCase):
             if not seen:
                 self.assertRaises(OSError, os.fsync, file.fileno())
                 self.assertRaises(OSError, file.close)
+                wait_for("the alert", lambda: "write_behind_lost" in daemon.alerts())
         self.assertEqual(os.listdir(tree), seen)

@@ -51,6 +51,7 @@ pub(super) const KINDS: &[&str] = &[
     "tier_copy",
     "tier_full",
     "tier_object_damaged",
+    "write_behind_lost",
 ];
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -170,6 +170,12 @@ pub(super) fn clock(id: u32, ahead_us: i64) -> Option<Alert> {
         .then(|| alert("clock_skew", &format!("node {id}"), false, message))
 }
 
+/// `loss` describes the latest batch that a node has refused.
+pub(super) fn lost_batch(subject: &str, loss: &str, age: Duration) -> Option<Alert> {
+    (age.as_secs() < DAY_SECONDS.unsigned_abs())
+        .then(|| alert("write_behind_lost", subject, false, format!("{loss}; write that directory again")))
+}
+
 pub(super) fn certificate(subject: &str, expiry: i64, now: i64) -> Option<Alert> {
     let days = (expiry - now).div_euclid(DAY_SECONDS);
     let message = match days {
@@ -255,6 +261,10 @@ mod tests {
         assert_eq!([long, short].map(|it| kinds(owner(it))), ["no_owner!", ""]);
         assert_eq!([long, short].map(|it| kinds(status(Some((it, "timeout"))))), ["not_responding!", ""]);
         assert_eq!([-600_000, 600_000, 30].map(|it| kinds(clock(2, it))), ["clock_skew", "clock_skew", ""]);
+        assert_eq!(
+            [long, long * 1440].map(|it| kinds(lost_batch("mounts", "", it))),
+            ["write_behind_lost", ""]
+        );
         let expiring = [-1, 20, 21].map(|days| kinds(certificate("certificate", days * DAY_SECONDS, 0)));
         assert_eq!(expiring, ["certificate_expiring!", "certificate_expiring", ""]);
     }

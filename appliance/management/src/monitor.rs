@@ -159,6 +159,9 @@ fn local_alerts(state: &State) -> Vec<Alert> {
         ("cluster", node.and_then(|node| control::authority::expiry(&node.credentials().certificate))),
     ];
     let of_node = node.map(|node| format!(" of node {}", node.id())).unwrap_or_default();
+    if let Some((at, loss)) = &*frontend::metrics::LAST_REFUSED_BATCH.lock() {
+        alerts.extend(conditions::lost_batch(&format!("mounts{of_node}"), loss, at.elapsed()));
+    }
     for (name, expiry) in expiries {
         let subject = format!("{name} certificate{of_node}");
         alerts.extend(expiry.and_then(|expiry| conditions::certificate(&subject, expiry, state.now())));

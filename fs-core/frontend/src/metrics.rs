@@ -1,6 +1,8 @@
 //! Counters of this process, for the daemon's metrics.
 
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 /// Calls of mounts, which the server counts.
 pub static MOUNT_CALLS: AtomicU64 = AtomicU64::new(0);
@@ -9,8 +11,9 @@ pub static HEAD_CALLS: AtomicU64 = AtomicU64::new(0);
 pub(crate) static COMMANDS: AtomicU64 = AtomicU64::new(0);
 pub(crate) static BATCHES: AtomicU64 = AtomicU64::new(0);
 pub(crate) static BATCH_CHANGES: AtomicU64 = AtomicU64::new(0);
-/// Refused batches, which the server counts too.
-pub static REFUSED_BATCHES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static REFUSED_BATCHES: AtomicU64 = AtomicU64::new(0);
+/// When the latest batch was refused, and a sentence that says where and why.
+pub static LAST_REFUSED_BATCH: Mutex<Option<(Instant, String)>> = Mutex::new(None);
 
 /// The name, help text and value of each counter.
 #[must_use]

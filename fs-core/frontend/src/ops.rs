@@ -50,6 +50,7 @@ mod xattr;
 pub(crate) use crate::watch::use_watcher;
 pub(crate) use access::access;
 pub(crate) use allocate::allocate;
+pub use batch::report_lost_batch;
 pub(crate) use batch::{apply_batch, reserve_inodes};
 pub(crate) use caching::{break_caching, caches_writes, poll_breaks};
 pub(crate) use clone_range::clone_range;

@@ -33,7 +33,7 @@ impl Maintenance<'_> {
         self.state.inconsistent.lock().values().flatten().cloned().collect()
     }
 
-    async fn name_of_file(self, file: FileId) -> Option<String> {
+    pub(crate) async fn name_of_file(self, file: FileId) -> Option<String> {
         let (filesystem, _) =
             self.core.filesystems().await.ok()?.into_iter().find(|(_, fs)| *fs == file.fs)?;
         Some(match self.core.audit().path_of(&Subject::File(file)).await {

@@ -8,6 +8,7 @@ use namespace::{Action, BatchStep, Changed, Extent, Failure, NewStripe, NodeSpec
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 use types::limits::INLINE_FILE_BYTES_MAX;
 use types::{FileId, FsError, InodeId, Mode, SetAttr, Time};
 use vfs::*;
@@ -17,6 +18,8 @@ const FREE_BYTES_MIN: u64 = 64 << 20;
 /// How far before and after the server's clock the time of a change may be.
 const AGE_SECONDS_MAX: i64 = 600;
 const LEAD_SECONDS_MAX: i64 = 5;
+/// How long the report of a loss waits for the path of the tree.
+const PATH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Frontend {
     /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens.
@@ -66,13 +69,21 @@ pub(crate) async fn apply_batch(fe: &Frontend, ctx: &Ctx, batch: Batch) -> FsRes
         }
         Err(FsError::Delay) => return result,
         Err(FsError::Uncertain) => {}
-        Err(error) => {
-            tracing::warn!(%error, %root, "refused a batch: changes that its mount has acknowledged are lost");
-            metrics::REFUSED_BATCHES.fetch_add(1, Ordering::Relaxed);
-        }
+        Err(error) => report_lost_batch(fe, root, error.to_string()).await,
     }
     Box::pin(record(fe, ctx, batch, result)).await;
     result
+}
+
+/// Logs and counts the refusal of a batch below `root`, and leaves it for the monitor of alerts.
+#[env::boxed]
+pub async fn report_lost_batch(fe: &Frontend, root: FileId, cause: String) {
+    tracing::warn!(%cause, %root, "refused a batch: changes that its mount has acknowledged are lost");
+    metrics::REFUSED_BATCHES.fetch_add(1, Ordering::Relaxed);
+    let path = tokio::time::timeout(PATH_TIMEOUT, fe.maintenance().name_of_file(root)).await;
+    let path = path.ok().flatten().unwrap_or_else(|| format!("inode {root}"));
+    let message = format!("a mount has lost buffered changes below {path:?}: {cause}");
+    *metrics::LAST_REFUSED_BATCH.lock() = Some((Instant::now(), message));
 }
 
 /// Checks what the command cannot express.

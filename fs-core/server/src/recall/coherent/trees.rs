@@ -7,7 +7,7 @@
 use super::{Coherent, NOBODY};
 use bytes::Bytes;
 use env::{Clock, SystemClock};
-use frontend::metrics;
+use frontend::report_lost_batch;
 use locking::Need;
 use parking_lot::Mutex;
 use rpc::tree::{TreeAnswer, TreeCall, TreeGrant};
@@ -123,7 +123,7 @@ impl Coherent {
                 // After a restart all other clients wait for the mount, which is as good as the delegation.
                 let held = if ctx.restores { None } else { hold(id) };
                 if held.is_none() && !(restores && self.may_return(ctx.client)) {
-                    metrics::REFUSED_BATCHES.fetch_add(1, Ordering::Relaxed);
+                    report_lost_batch(self.frontend()?, root, "it did not answer in time".to_owned()).await;
                     return Err(FsError::Io);
                 }
                 // The parent directory lists the times of the root.
