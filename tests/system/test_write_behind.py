@@ -200,9 +200,10 @@ class Others(BufferedCase):
 
         name = written()
         daemon.plexus("quota", "set", f"default/{name}/sub", "--files", "100")
+        quotas(daemon)
         before = counter(daemon, "write_behind_batches")
-        (top / "limited/below").mkdir(parents=True)
-        sync(top / "limited")
+        (top / name / "sub/limited/below").mkdir(parents=True)
+        sync(top / name)
         self.assertEqual(counter(daemon, "write_behind_batches"), before)
         daemon.plexus("fsck")
 
@@ -216,6 +217,37 @@ class Others(BufferedCase):
         numbered(tree, range(30, 60))
         self.assert_numbered(self.fuse(daemon, "sealed") / tree.name, 60)
         daemon.plexus("fsck")
+
+
+class Quotas(BufferedCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.server = self.daemon(size="512M")
+        self.nodes = [self.server, *getattr(self.server, "others", [])]
+        self.server.plexus("quota", "set", "default", "--bytes", "24M")
+        quotas(self.server)
+        self.root = self.tree(self.nodes, self.buffered(self.server))
+
+    def total(self, name: str) -> int:
+        return sum(counter(node, f"write_behind_{name}") for node in self.nodes)
+
+    def test_the_limit_is_exact_and_no_acknowledged_file_is_lost(self) -> None:
+        with self.assertRaises(OSError) as caught:
+            for number in range(25):
+                (self.root / str(number)).write_bytes(bytes([number]) * (1 << 20))
+        self.assertEqual((caught.exception.errno, number), (errno.EDQUOT, 24))
+        other = self.fuse(self.server) / self.root.name
+        self.assertTrue(all((other / str(it)).read_bytes() == bytes([it]) * (1 << 20) for it in range(24)))
+        self.assertGreater(self.total("batches"), 4)
+        self.assertEqual(self.total("refused"), 0)
+
+    def test_another_client_gets_what_a_tree_has_reserved(self) -> None:
+        with open(self.fuse(self.server) / "large", "wb") as large:
+            numbered(self.root, range(20))
+            os.posix_fallocate(large.fileno(), 0, 23 << 20)
+        sync(self.root)
+        self.assert_numbered(self.root, 20)
+        self.assertEqual(self.total("refused"), 0)
 
 
 @long_run("write-behind")

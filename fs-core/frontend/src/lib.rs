@@ -69,6 +69,7 @@ pub use propose::run_to_completion;
 pub use quotas::recycle::QuotaDemand;
 pub use quotas::{
     QuotaAmount, QuotaInfo, QuotaLimit, QuotaLimits, QuotaList, QuotaTarget, Quotas, TENANT_QUOTAS,
+    TreeCredit,
 };
 pub use read_cache::ReadCacheUse;
 pub use reclaim::clients::grace_delays_clients;

@@ -6,6 +6,7 @@
 //! - `books`: limits, usage and reservations in memory.
 //! - `load`: fills the books, and follows the notes in replies.
 //! - `admit`: checks commands and writes.
+//! - `trees`: reservations for metadata write-behind.
 //! - `moves`: renames and links across directory quotas.
 //! - `manage`: setting, removing and listing quotas, and their effect on `statfs`.
 //! - `owners`: what the first owner and the others exchange.
@@ -19,12 +20,14 @@ mod moves;
 mod owners;
 pub(crate) mod recycle;
 mod snapshots;
+mod trees;
 mod upkeep;
 
 pub use manage::{QuotaInfo, QuotaList, TENANT_QUOTAS};
 pub use namespace::quotas::records::{
     Amount as QuotaAmount, Limit as QuotaLimit, Limits as QuotaLimits, Target as QuotaTarget,
 };
+pub use trees::TreeCredit;
 
 pub(crate) use admit::{Growth, Timeout, growth};
 pub(crate) use books::{Key as QuotaKey, Refusal};
@@ -50,6 +53,7 @@ crate::core::service! {
 pub struct QuotaState {
     /// Taken after a file's state, never before.
     books: Mutex<Books>,
+    credits: Mutex<trees::Credits>,
     /// Whether there are any books, so that commands and writes need no lock otherwise.
     any: AtomicBool,
     /// Held while quota records are read and entered, so that an older one never replaces a newer one.

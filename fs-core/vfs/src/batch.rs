@@ -6,6 +6,10 @@ use types::{FileId, Mode, Name, SetAttr, Time};
 
 /// The most changes in one batch.
 pub const BATCH_CHANGES_MAX: usize = 1024;
+/// The most bytes and new inodes that a mount has buffered in its trees at any time.
+pub const BUFFERED_BYTES_MAX: u64 = 20 << 20;
+/// See [`BUFFERED_BYTES_MAX`].
+pub const BUFFERED_INODES_MAX: u64 = 4500;
 
 /// The kinds of inode that a batch can create.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

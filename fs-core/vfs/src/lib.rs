@@ -30,7 +30,7 @@ mod path;
 pub mod tenant;
 
 pub use backend::Backend;
-pub use batch::{BATCH_CHANGES_MAX, Batch, NewInode, TreeChange};
+pub use batch::{BATCH_CHANGES_MAX, BUFFERED_BYTES_MAX, BUFFERED_INODES_MAX, Batch, NewInode, TreeChange};
 pub use callback::{CallbackHandler, HeadCallback, Subscription};
 pub use confined::{Confined, Pause, Tenancy, Throttle};
 pub use ctx::{ClientId, Ctx};

@@ -24,6 +24,9 @@ const BYTES_MAX: usize = COMMAND_BYTES_MAX - (48 << 10);
 const CHANGE_BYTES: usize = 96;
 
 const _: () = assert!(KEYS_MAX <= BATCH_CHANGES_MAX);
+// One more batch is being filled. A create counts as four keys.
+const _: () = assert!((BATCHES_MAX + 1) * IO_BYTES_MAX <= vfs::BUFFERED_BYTES_MAX as usize);
+const _: () = assert!((BATCHES_MAX + 1) * KEYS_MAX / 4 <= vfs::BUFFERED_INODES_MAX as usize);
 
 #[derive(Clone)]
 pub(super) enum Task {

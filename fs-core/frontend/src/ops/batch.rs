@@ -22,10 +22,10 @@ const LEAD_SECONDS_MAX: i64 = 5;
 const PATH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Frontend {
-    /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens.
+    /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens. Quotas
+    /// are left to [`crate::Quotas::refill_credit`].
     pub(crate) async fn may_buffer(&self, root: FileId) -> bool {
         root.fs.is_live()
-            && !self.quotas().apply_to(root.fs)
             && self.write_back().has_space_for(FREE_BYTES_MIN)
             && !self.recycle_bins().may_be_on(root.fs).await
             && !self.audit().is_audited(root.fs).await

@@ -105,14 +105,18 @@ impl Quotas<'_> {
         let quotas = self.state;
         let keys = quotas.books.lock().quotas_over(file.fs, owners);
         let need = keys.into_iter().map(|key| (key, Amount { bytes, files: 0 })).collect();
-        let uptime = self.core.clock.monotonic().saturating_sub(quotas.started);
-        let is_replay = ctx.restores && uptime < self.core.options.grace + REPLAY_TIME;
-        let reservation = self.reserve(need, is_replay)?;
+        let reservation = self.reserve(need, self.is_replay(ctx))?;
         match &mut state.quota {
             Some(earlier) => earlier.merge(reservation),
             none => *none = Some(reservation),
         }
         Ok(())
+    }
+
+    /// Whether an earlier run has admitted this request.
+    pub(super) fn is_replay(self, ctx: &Ctx) -> bool {
+        let uptime = self.core.clock.monotonic().saturating_sub(self.state.started);
+        ctx.restores && uptime < self.core.options.grace + REPLAY_TIME
     }
 
     /// Call after a refusal, and try again if this succeeds. It flushes nothing itself, since the caller may
@@ -157,6 +161,7 @@ impl Quotas<'_> {
     }
 
     pub(crate) fn flush_soon(self, key: Key) {
+        self.state.contend(key, TIMEOUT);
         let holds = |state: &State| !state.queued && state.quota.as_ref().is_some_and(|it| it.holds(key));
         for group in self.core.write_back().flush_groups(self.core.inodes.chosen(holds)) {
             group.iter().for_each(|active| active.state.lock().queued = true);
@@ -197,6 +202,12 @@ impl Quotas<'_> {
         let mut need = self.state.books.lock().need(command.fs, changes);
         if need.is_empty() {
             return Ok(None);
+        }
+        if let Action::Batch { root, .. } = command.action
+            && let Some(mut drawn) = self.draw_credit(FileId { fs: command.fs, ino: root }, &mut need)
+        {
+            drawn.merge(self.reserve_quota(need).await?);
+            return Ok(Some(drawn));
         }
         if let Ok(reservation) = self.reserve(need.clone(), false) {
             return Ok(Some(reservation));

@@ -7,19 +7,23 @@
 use super::{Coherent, NOBODY};
 use bytes::Bytes;
 use env::{Clock, SystemClock};
-use frontend::report_lost_batch;
+use frontend::{TreeCredit, report_lost_batch};
 use locking::Need;
 use parking_lot::Mutex;
 use rpc::tree::{TreeAnswer, TreeCall, TreeGrant};
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::Notify;
-use types::{Delegation, DelegationId, FileId, FsError};
+use types::{Cred, Delegation, DelegationId, FileId, FsError};
 use vfs::*;
 
 /// Batches of one client in progress. A mount sends one at a time, and again after losing its connection.
 const BATCHES_MAX: usize = 4;
+/// How often a tree under a quota is checked for its end, and for requests that need its credit.
+const CREDIT_POLL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Trees {
@@ -87,6 +91,25 @@ impl Trees {
     }
 }
 
+/// Keeps a credit until its tree's delegation has ended, and recalls that when another request needs the quota.
+async fn keep_credit(
+    weak: Weak<Coherent>,
+    (client, root, id): (ClientId, FileId, DelegationId),
+    credit: TreeCredit,
+) {
+    let nobody = Ctx { client: NOBODY, ..Ctx::new(Cred::root()) };
+    loop {
+        tokio::time::sleep(CREDIT_POLL).await;
+        let Some(this) = weak.upgrade().filter(|it| it.delegating.held_by(client, root) == Some(id)) else {
+            return;
+        };
+        if credit.is_wanted() {
+            // After an error, the next round tries again.
+            let _ = this.delegating.clear(&nobody, &[(root, Need::Change)]).await;
+        }
+    }
+}
+
 impl Coherent {
     /// Whether the cluster version allows trees.
     pub(crate) async fn supports_trees(&self) -> bool {
@@ -98,7 +121,7 @@ impl Coherent {
     /// # Errors
     /// [`FsError::Busy`] if the tree is not delegated now; [`FsError::Io`] if the mount has lost it.
     pub(crate) async fn tree_call(
-        &self,
+        self: &Arc<Self>,
         ctx: &Ctx,
         root: FileId,
         (call, data): (TreeCall, Bytes),
@@ -128,13 +151,19 @@ impl Coherent {
                 }
                 // The parent directory lists the times of the root.
                 let _uncached = self.inner.break_caching(ctx, root, CacheUse::Entries(None, None)).await?;
+                let quotas = self.frontend()?.quotas();
+                let _credit = if restores { quotas.open_credit(ctx, root).await } else { None };
                 self.inner.apply_batch(ctx, Batch { root, changes, data }).await?;
-                Ok(TreeAnswer::Applied { may_continue: self.inner.accepts_batches(Some(root)).await })
+                // A recovery ends the tree.
+                let may_continue = !restores
+                    && self.inner.accepts_batches(Some(root)).await
+                    && quotas.refill_credit(&ctx.cred, root).await;
+                Ok(TreeAnswer::Applied { may_continue })
             }
         }
     }
 
-    async fn delegate_tree(&self, ctx: &Ctx, root: FileId) -> FsResult<TreeGrant> {
+    async fn delegate_tree(self: &Arc<Self>, ctx: &Ctx, root: FileId) -> FsResult<TreeGrant> {
         let client = ctx.client;
         if ctx.restores
             || !self.listeners.has(client)
@@ -161,6 +190,14 @@ impl Coherent {
             // The reservation may be the cached reply to an earlier call.
             if attr.size > 0 {
                 return Err(FsError::NotEmpty);
+            }
+            let quotas = self.frontend()?.quotas();
+            let credit = quotas.open_credit(ctx, root).await;
+            if !quotas.refill_credit(&ctx.cred, root).await {
+                return Err(FsError::Busy);
+            }
+            if let Some(credit) = credit {
+                env::spawn(keep_credit(Arc::downgrade(self), (client, root, id), credit));
             }
             Ok(TreeGrant { id, attr, cred: ctx.cred.clone(), now: SystemClock::new().now(), numbers })
         };

@@ -8,6 +8,7 @@ use crate::heads::tokens::{MOUNT, READ_WRITE, creating, name, opening, user};
 use bytes::Bytes;
 use client::{Address, ClientOptions, VfsClient};
 use env::{Random, SeededRandom};
+use frontend::{QuotaLimit, QuotaLimits, QuotaTarget};
 use rpc::tree::{TreeAnswer, TreeCall};
 use rpc::wire::{Answer, Call};
 use server::MountUser;
@@ -299,4 +300,19 @@ async fn a_batch_stays_within_its_token_and_its_reservation() {
     assert_eq!(call(&raw, root, 3, TreeCall::Delegate).await.err(), Some(FsError::Invalid));
     let reader = cluster.raw(cluster.token(dir, MountUser::Any, true)).await;
     assert_eq!(call(&reader, reader.root, 1, TreeCall::Delegate).await.err(), Some(FsError::ReadOnly));
+}
+
+#[tokio::test]
+async fn a_tree_under_a_quota_survives_a_fail_over_and_a_lower_limit() {
+    let (mut cluster, link) = (Cluster::of_three_owners().await, watch::Sender::new(Link::Up));
+    let limits =
+        |bytes| QuotaLimits { bytes: QuotaLimit { hard: Some(bytes), soft: None }, ..QuotaLimits::default() };
+    let (fs, target) = (cluster.root.fs, QuotaTarget::Filesystem);
+    cluster.files().quotas().set_quota(fs, target, limits(1 << 30)).await.unwrap();
+    let mut work = Workload::start(connect(&cluster, &link).await, user(0), cluster.root, 5).await;
+    work.run(60).await;
+    cluster.files().quotas().set_quota(fs, target, limits(1)).await.unwrap();
+    cluster.fail_over().await;
+    work.vfs.flush().await.unwrap();
+    assert_same(&work.seen_elsewhere(&cluster).await, &work.image);
 }

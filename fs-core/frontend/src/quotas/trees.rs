@@ -1,0 +1,144 @@
+//! Quota for metadata write-behind. A mount has acknowledged the changes of a batch, so a quota must not refuse it.
+//!
+//! A tree therefore has a *credit*: a reservation of all that a mount can buffer. A batch draws on it, and the mount
+//! goes on buffering only if it is refilled. A request that fails only because of reservations has the tree recalled.
+
+use super::books::{Key, Need, Refusal};
+use super::{QuotaState, Quotas, Reservation};
+use crate::owners::peers::Verdict;
+use namespace::quotas::records::{Amount, Owner, Owners, Target};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+use types::{Cred, FileId};
+use vfs::{BUFFERED_BYTES_MAX, BUFFERED_INODES_MAX, Ctx};
+
+const CREDIT: Amount = Amount { bytes: BUFFERED_BYTES_MAX, files: BUFFERED_INODES_MAX };
+/// How long a mount waits for the first owner to grant allowances for a credit.
+const ALLOWANCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Locked after a credit, and never together with the books.
+#[derive(Default)]
+pub(super) struct Credits {
+    /// By the root of the tree.
+    trees: BTreeMap<FileId, Weak<Mutex<Reservation>>>,
+    /// The quotas in which a request may be waiting for reservations to end, and until when.
+    contended: BTreeMap<Key, Instant>,
+}
+
+/// The reservation for the batches of one tree. It ends when this is dropped.
+pub struct TreeCredit(Arc<Mutex<Reservation>>);
+
+impl TreeCredit {
+    /// Whether another request needs what this reserves, so that the tree should be recalled.
+    #[must_use]
+    pub fn is_wanted(&self) -> bool {
+        let credit = self.0.lock();
+        credit.held.iter().any(|(key, _)| credit.quotas.is_contended(*key))
+    }
+}
+
+impl QuotaState {
+    /// Ends the credits in a quota, and grants none for so long.
+    pub(super) fn contend(&self, key: Key, duration: Duration) {
+        let (mut credits, now) = (self.credits.lock(), Instant::now());
+        credits.contended.retain(|_, until| *until > now);
+        credits.contended.insert(key, now + duration);
+    }
+
+    fn is_contended(&self, key: Key) -> bool {
+        self.credits.lock().contended.get(&key).is_some_and(|until| *until > Instant::now())
+    }
+
+    fn credit_of(&self, root: FileId) -> Option<Arc<Mutex<Reservation>>> {
+        self.credits.lock().trees.get(&root)?.upgrade()
+    }
+}
+
+impl Quotas<'_> {
+    /// The credit for a new tree, or for a batch that a mount replays after a restart. `None` if no quota applies in
+    /// the filesystem. It may be empty: [`Self::refill_credit`] decides whether the tree may be buffered.
+    #[env::boxed]
+    pub async fn open_credit(&self, ctx: &Ctx, root: FileId) -> Option<TreeCredit> {
+        if !self.state.apply_to(root.fs) {
+            return None;
+        }
+        // The previous run had reserved this.
+        let keys = if self.is_replay(ctx) { self.quotas_of_tree(&ctx.cred, root).await } else { None };
+        let need = keys.into_iter().flatten().map(|key| (key, CREDIT)).collect();
+        let credit = Arc::new(Mutex::new(self.reserve(need, true).ok()?));
+        let mut credits = self.state.credits.lock();
+        credits.trees.retain(|_, other| other.strong_count() > 0);
+        credits.trees.insert(root, Arc::downgrade(&credit));
+        Some(TreeCredit(credit))
+    }
+
+    /// Returns whether the quotas will admit all that `cred` can buffer below `root`.
+    #[env::boxed]
+    pub async fn refill_credit(&self, cred: &Cred, root: FileId) -> bool {
+        !self.state.apply_to(root.fs) || self.try_refill(cred, root).await.is_some()
+    }
+
+    async fn try_refill(self, cred: &Cred, root: FileId) -> Option<()> {
+        let credit = self.state.credit_of(root)?;
+        // While directories are relabelled, the tree may be about to enter another quota.
+        let is_settled = self.state.books.lock().get(root.fs)?.is_settled();
+        let keys = self.quotas_of_tree(cred, root).await.filter(|_| is_settled)?;
+        let deadline = Instant::now() + ALLOWANCE_TIMEOUT;
+        while Instant::now() < deadline && !keys.iter().any(|key| self.state.is_contended(*key)) {
+            let need = keys.iter().map(|key| (*key, CREDIT.minus(credit.lock().amount_in(*key)))).collect();
+            match self.reserve(need, false) {
+                Ok(more) => {
+                    credit.lock().merge(more);
+                    return Some(());
+                }
+                Err(Refusal::Uncovered(resource, amount)) => {
+                    let verdict = timeout_at(deadline, self.core.peers().acquire(resource, amount)).await;
+                    if !matches!(verdict, Ok(Ok(Verdict::Granted))) {
+                        break;
+                    }
+                }
+                Err(_) => break,
+            }
+        }
+        None
+    }
+
+    /// The quotas that the inodes of a tree count for. `None` if a buffered chown could move them into a quota: that
+    /// may need more than any credit.
+    async fn quotas_of_tree(self, cred: &Cred, root: FileId) -> Option<Vec<Key>> {
+        let owners = Owners::of(&self.core.inode(root).await.ok()?);
+        let books = self.state.books.lock();
+        let may_move = if cred.uid == 0 {
+            books.get(root.fs)?.quotas.keys().any(|it| matches!(it, Target::User(_) | Target::Group(_)))
+        } else {
+            let mut groups = cred.groups.iter().chain([&cred.gid, &owners.gid]);
+            groups.clone().any(|gid| *gid != owners.gid)
+                && groups.any(|gid| !books.quotas_of(root.fs, Owner::Group(*gid)).is_empty())
+        };
+        (!may_move).then(|| books.quotas_over(root.fs, owners))
+    }
+
+    /// Moves what a batch needs out of its tree's credit, and leaves the rest in `need`.
+    pub(super) fn draw_credit(self, root: FileId, need: &mut Need) -> Option<Reservation> {
+        let credit = self.state.credit_of(root)?;
+        let (mut credit, mut held) = (credit.lock(), Need::new());
+        for (key, needed) in need.iter_mut() {
+            if let Some((_, left)) = credit.held.iter_mut().find(|(other, _)| *other == *key) {
+                let drawn = needed.minus(needed.minus(*left));
+                (*left, *needed) = (left.minus(drawn), needed.minus(drawn));
+                held.push((*key, drawn));
+            }
+        }
+        need.retain(|(_, amount)| *amount != Amount::default());
+        Some(Reservation { quotas: self.state.clone(), held, taken: Vec::new() })
+    }
+}
+
+impl Reservation {
+    fn amount_in(&self, key: Key) -> Amount {
+        self.held.iter().find(|(other, _)| *other == key).map(|(_, amount)| *amount).unwrap_or_default()
+    }
+}
