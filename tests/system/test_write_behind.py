@@ -207,6 +207,30 @@ class Others(BufferedCase):
         self.assertEqual(counter(daemon, "write_behind_batches"), before)
         daemon.plexus("fsck")
 
+    def test_a_default_acl_is_inherited_as_without_buffering(self) -> None:
+        daemon = self.daemon(size="512M")
+        top, other = self.buffered(daemon), self.fuse(daemon)
+        run("setfacl", "-d", "-m", "u:1000:rwx,g:2000:rx,o::-", other)
+        names = ["sub", "sub/file", "sub/program", "sub/private", "sub/given"]
+
+        def make(tree: Path) -> None:
+            (tree / "sub").mkdir()
+            for name, mode in zip(names[1:], [0o666, 0o777, 0o600, 0o666], strict=True):
+                (tree / name).touch(mode)
+            (tree / "sub/link").symlink_to("file")
+            os.chown(tree / "sub/given", 1000, 2000)
+            (tree / "sub/given").chmod(0o444)
+
+        def shown(tree: Path) -> tuple[list[int], str]:
+            return [(tree / name).stat().st_mode for name in names], run("getfacl", "-n", *names, cwd=tree)
+
+        make(other)
+        tree, before = self.tree([daemon], top), counter(daemon, "write_behind_changes")
+        make(tree)
+        self.assertEqual([shown(tree), shown(other / tree.name)], [shown(other)] * 2)
+        self.assertIn("user:1000:rwx", shown(tree)[1])
+        self.assertGreaterEqual(counter(daemon, "write_behind_changes") - before, 8)
+
     def test_an_encrypted_filesystem(self):
         daemon = self.daemon(size="512M")
         daemon.plexus("filesystem", "create", "sealed", "--encrypted", "--compression", "zstd")

@@ -1,9 +1,10 @@
 //! Answers requests from the nodes of a tree, with the results that the daemon will arrive at.
 //!
 //! Only the common cases are here. Anything else, and every refusal of access, is left to the daemon. No local inode
-//! has an ACL, a flag, an extended attribute or a second name.
+//! has a flag, an extended attribute, a second name, or an ACL other than an inherited POSIX one.
 
 use super::{Body, KERNEL_TTL, NODES_MAX, Node, State, Tree};
+use access::{Object, PosixKind};
 use bytes::Bytes;
 use std::collections::HashMap;
 use types::limits::{IO_BYTES_MAX, SYMLINK_BYTES_MAX};
@@ -16,6 +17,8 @@ use vfs::*;
 const FILE_BYTES_MAX: u64 = IO_BYTES_MAX as u64;
 /// So is one that has been appended to in more steps.
 const APPENDS_MAX: usize = 16;
+/// Every new inode stores a copy of the ACL, so a longer one would make a batch write too much.
+const ACL_BYTES_MAX: usize = 1024;
 const MODIFY: AccessMask = AccessMask::WRITE.union(AccessMask::EXECUTE);
 
 /// Why a request has no local result.
@@ -38,6 +41,25 @@ fn require(condition: bool) -> Local<()> {
 
 fn allow(cred: &Cred, attr: &Attr, mask: AccessMask) -> Local<()> {
     require(access::granted(cred, &attr.into()).contains(mask))
+}
+
+/// Whether a directory has no ACL, or a POSIX default ACL. With that, the mode still decides what the owner may do,
+/// and inheritance does not depend on the cluster version.
+pub(super) fn has_local_acl(dir: &Attr) -> bool {
+    dir.acl.as_deref().is_none_or(|acl| {
+        acl.masked
+            && acl.default_mode.is_some()
+            && !acl.is_extended()
+            && acl.bytes() <= ACL_BYTES_MAX
+            && [PosixKind::Access, PosixKind::Default]
+                .into_iter()
+                .all(|kind| access::is_posix(&dir.into(), kind))
+    })
+}
+
+/// `mode` with the permission bits of `other`.
+fn with_bits(mode: Mode, other: Mode) -> Mode {
+    Mode(mode.0 & !0o777 | other.0 & 0o777)
 }
 
 fn touch(attr: &mut Attr, now: Time) {
@@ -161,8 +183,10 @@ impl State {
         tree.numbers.pop_front();
         tree.directories.extend(Some(file).filter(|_| kind == FileKind::Directory));
         let parent = &self.node(dir)?.attr;
+        // A default ACL takes the place of the umask.
+        let asked = with_bits(asked, set.mode_before_umask.filter(|_| parent.acl.is_some()).unwrap_or(asked));
         let (gid, mode) = access::inherit(&cred, parent.gid, parent.mode, kind, Mode(asked.0 & 0o7777));
-        let attr = Attr {
+        let mut attr = Attr {
             file,
             kind,
             mode: if kind == FileKind::Symlink { Mode(0o777) } else { mode },
@@ -177,8 +201,14 @@ impl State {
             btime: now,
             change: 1,
             content: 1,
+            acl: None,
             ..parent.clone()
         };
+        if let Some(change) =
+            parent.acl.as_deref().and_then(|acl| access::inherit_acl(acl, &(&attr).into(), mode))
+        {
+            (attr.acl, attr.mode) = (change.acl, with_bits(mode, change.mode));
+        }
         self.nodes.insert(file, Node { root, attr: attr.clone(), body, opens: Vec::new() });
         let change = TreeChange::Create { dir, name: name.clone(), file, kind: new, mode: asked };
         self.log.add(root, (now, change), &[], 0);
@@ -284,6 +314,13 @@ impl State {
         let keeps_owners = uid.is_none_or(|uid| uid == old.uid)
             && gid.is_none_or(|gid| gid == old.gid || cred.in_group(gid));
         require(cred.uid == 0 || keeps_owners)?;
+        let after = Object {
+            uid: uid.unwrap_or(old.uid),
+            gid: gid.unwrap_or(old.gid),
+            mode: mode.unwrap_or(old.mode),
+            ..Object::from(old)
+        };
+        require(access::with_mode_entry(&after) == old.acl)?;
         let now = self.begin_change(root)?;
         self.log.add(root, (now, TreeChange::SetAttr { file: *file, set: set.clone() }), &[], 0);
         let attr = &mut self.node_mut(*file)?.attr;

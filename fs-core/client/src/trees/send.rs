@@ -1,5 +1,6 @@
 //! The calls about trees: delegation, confirmation, and the tasks of the log, also during recovery.
 
+use super::local::has_local_acl;
 use super::log::{Entry, Task};
 use super::{Body, IDLE_TIMEOUT, KERNEL_TTL, Node, State, Tree, later};
 use crate::links::{Connected, Member, Scope, To};
@@ -106,7 +107,8 @@ impl Shared {
 
     /// Requests the delegation of a directory that the daemon has just created at `entry`.
     pub(crate) async fn delegate_tree(&self, ctx: &Ctx, entry: (FileId, Name), created: &Attr) {
-        if created.acl.is_some() || created.flags != Flags::default() || ctx.cred.groups.len() > GROUPS_MAX {
+        if !has_local_acl(created) || created.flags != Flags::default() || ctx.cred.groups.len() > GROUPS_MAX
+        {
             return;
         }
         // A recall waits for this lock, and recovery for the guard, until the grant is recorded.
