@@ -26,6 +26,7 @@ pub use aligned::AlignedBuf;
 pub use async_recursion::async_recursion as boxed;
 pub use block::{BlockError, BlockFile, Engine, IoFuture, OpenBlockFile};
 pub use clock::{BootClock, Clock, SystemClock};
+pub use memory::pause_trimming;
 pub use process::ProcessState;
 pub use random::{Random, SeededRandom, SystemRandom};
 pub use started::{answer_and_go_on, start_here};

@@ -27,6 +27,13 @@ const FREE_BYTES_KEPT: usize = 32 << 20;
 const UNUSED: Duration = Duration::from_secs(5);
 
 static POOL: Mutex<Pool> = Mutex::new(Pool::new());
+/// Not from `parking_lot`, which may hand a lock to a waiting thread that a forked child does not have.
+static TRIMMING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
+/// Keeps the background thread out of the buffer pool, so that a forked child finds the pool unlocked.
+pub fn pause_trimming() -> std::sync::MutexGuard<'static, ()> {
+    TRIMMING.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
 
 struct Pool {
     sizes: [Pieces; SIZES],
@@ -149,6 +156,7 @@ fn watch() {
     loop {
         // What somebody needs in this time stays.
         thread::sleep(UNUSED);
+        let _trimming = pause_trimming();
         let (slabs, single) = POOL.lock().take_unused();
         slabs.iter().for_each(|slab| forget(*slab, SLAB_BYTES));
         single.iter().for_each(|(at, piece)| forget(*piece, size(*at)));

@@ -123,7 +123,7 @@ impl<Q: Query, A: Message> Client<Q, A> {
         let pending_end = pending.clone();
         let (reading, open) = watch::channel(());
         env::spawn(frames.clone().run());
-        let reader = read_all(from, pending.clone(), gone, limits.clone());
+        let reader = read_all(from, pending.clone(), gone, limits.of_replies::<Q>());
         let ending = frames.clone();
         env::spawn(async move {
             let mut reader = pin!(reader);

@@ -37,6 +37,7 @@ pub use peer_keys::{KeyedConnection, KeyedConnections};
 pub use port::{Access, Port, Registration, not_a_member, not_offered};
 pub use sender::{SENDER_NAME, SenderCredentials};
 pub use server::serve_unix;
+pub use tls::{runtime, stop_runtime};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -50,6 +51,9 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Message for T {}
 
 /// A request.
 pub trait Query: Message {
+    /// The payload that a reply may have, if that is more than [`Limits::payload_bytes`].
+    const REPLY_PAYLOAD_BYTES: u32 = 0;
+
     /// Whether the answer may wait for other requests (a lock). Such a request takes no room from
     /// those it waits for, and giving up the call stops the handler; every other request is
     /// completed once it has been sent.
@@ -87,6 +91,12 @@ pub struct Limits {
     /// Connections of a listener; more wait to be accepted. A [`Port`] refuses them, and counts nodes and
     /// guests apart.
     pub connections: usize,
+}
+
+impl Limits {
+    pub(crate) fn of_replies<Q: Query>(&self) -> Limits {
+        Limits { payload_bytes: self.payload_bytes.max(Q::REPLY_PAYLOAD_BYTES), ..self.clone() }
+    }
 }
 
 impl Default for Limits {

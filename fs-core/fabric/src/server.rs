@@ -198,7 +198,7 @@ async fn requests<Q: Query, A: Message, H: Handler<Q, A>>(
             }
         };
         let (handler, peer, replies, limits) =
-            (handler.clone(), peer.clone(), replies.clone(), limits.clone());
+            (handler.clone(), peer.clone(), replies.clone(), limits.of_replies::<Q>());
         // Moved several times from here on.
         let work = Box::pin(async move {
             let mut lost = Lost { replies: Some((replies.clone(), limits.clone())), id };

@@ -17,16 +17,30 @@ use tokio_rustls::TlsConnector;
 
 const MAX_THREADS: usize = 16;
 
-/// Starts at the first use and is never shut down. A connection therefore outlives the runtime that opened
-/// it, and its keep-alives do not wait behind handlers.
-pub(crate) fn runtime() -> io::Result<Handle> {
-    static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
+static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
+
+/// The runtime of all connections, which starts at the first use. A connection therefore outlives the runtime
+/// that opened it, and its keep-alives do not wait behind handlers.
+///
+/// # Errors
+/// The system cannot start a thread.
+pub fn runtime() -> io::Result<Handle> {
     let mut runtime = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(runtime) = &*runtime {
         return Ok(runtime.handle().clone());
     }
     let started = env::threads::runtime("fabric-tls", MAX_THREADS)?;
     Ok(runtime.insert(started).handle().clone())
+}
+
+/// Closes all connections and joins the threads of [`runtime`], for a process that is about to fork. Must not be
+/// called from async code.
+pub fn stop_runtime() {
+    let take = || RUNTIME.lock().unwrap_or_else(PoisonError::into_inner).take();
+    // One of its last tasks may start another.
+    while let Some(runtime) = take() {
+        drop(runtime);
+    }
 }
 
 /// Connects to `service` on the port at `address`. Nothing is sent before `config`, and the caller's `identity`
