@@ -10,6 +10,7 @@ pub mod example;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod head_session;
+pub mod reads;
 pub mod relay;
 pub mod route;
 pub mod token_mount;

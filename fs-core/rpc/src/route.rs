@@ -20,6 +20,7 @@ pub fn of_call(call: &Call) -> Route {
         // Acknowledgements go to the owner that sent the callback.
         Call::Invalidated { .. } | Call::Done { .. } | Call::CaughtUp { .. } => Route::Each,
         Call::Authenticate { .. }
+        | Call::Reads(..)
         | Call::Relay(_)
         | Call::RelayedFor(_)
         | Call::Locate(_)

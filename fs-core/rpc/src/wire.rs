@@ -264,9 +264,13 @@ pub enum Call {
     RelayedFor(SocketAddr),
     /// Asks for the daemon's [`REVISION`], after the greeting. One of revision 0 cannot decode this or any later call.
     Revision,
+    /// Several reads of a mount with a token, from revision 1.
+    Reads(Ctx, Vec<crate::reads::ReadRequest>),
 }
 
 impl Query for Call {
+    const REPLY_PAYLOAD_BYTES: u32 = crate::reads::PAYLOAD_BYTES_MAX;
+
     fn waits(&self) -> bool {
         match self {
             Call::Request { request: Request::Lock(lock), .. } => lock.wait && lock.kind != LockKind::Unlock,
@@ -360,6 +364,8 @@ pub enum Answer {
     Located(Vec<OwnerId>),
     /// Reply to [`Call::Revision`]. Through a relay, it is the lower of the relay's and the owner's.
     Revision(u32),
+    /// Reply to [`Call::Reads`]: each outcome, and the length of its part of the payload.
+    Reads(Vec<(Result<Reply, FsError>, u32)>),
 }
 
 /// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.

@@ -5,7 +5,7 @@
 pub(crate) mod cluster;
 pub(crate) mod heads;
 mod joining;
-mod meter;
+pub(crate) mod meter;
 pub(crate) mod mounts;
 pub(crate) mod relay;
 pub(crate) mod serve;

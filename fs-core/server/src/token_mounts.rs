@@ -11,6 +11,7 @@
 //! None of this keeps state that a fail-over could lose.
 
 mod calls;
+mod reads;
 mod replies;
 mod requests;
 mod sealing;
@@ -43,7 +44,7 @@ use vfs::{ClientId, FsResult, Reply, Request};
 /// How long all requests under a token wait after one of them named a forged inode number.
 const FORGERY_DELAY: Duration = Duration::from_secs(1);
 /// Mounts of one token, including those that have disconnected and whose lease still runs. The list of mounts
-/// that the next owner reads has limited space, and the nodes need it too.
+/// that the next owner reads has limited space, and the nodes need it too. Clients that only read do not count.
 const MOUNTS_PER_TOKEN_MAX: usize = 512;
 
 /// What a mount token allows.
@@ -158,6 +159,8 @@ struct Session {
     throttle: Option<Arc<dyn vfs::Throttle>>,
     /// Whether the mount has sent [`Call::Hello`]. Only then is its state released when it disappears.
     greeted: AtomicBool,
+    /// Whether the client counts against [`MOUNTS_PER_TOKEN_MAX`].
+    is_counted: AtomicBool,
 }
 
 /// Ends the mounts of revoked tokens, including idle ones.
@@ -201,6 +204,7 @@ impl Gate {
             sealer,
             throttle,
             greeted,
+            is_counted: AtomicBool::new(false),
         };
         sessions.insert(peer.connection, Arc::new(session));
         peer.set_authenticated();
@@ -246,7 +250,7 @@ impl Gate {
         let is_hello = matches!(call, Call::Hello { .. });
         let is_in_order =
             is_hello || matches!(call, Call::Probe | Call::Join) || session.greeted.load(Ordering::Acquire);
-        if !self.check_token(&session) || !is_in_order || (is_hello && !self.add_mount(&session)) {
+        if !self.check_token(&session) || !is_in_order || !self.add_mount(&session, &call) {
             return None;
         }
         // A buffered write may have been recalled, and would be lost if it came too late.
@@ -314,15 +318,25 @@ impl Gate {
         Some((session.seal_answer(answer), payload))
     }
 
-    /// Counts the session's client against its token's limit. Returns whether it fits.
-    fn add_mount(&self, session: &Session) -> bool {
+    /// Counts the session's client against its token's limit, from its first call that can leave state. Returns
+    /// whether it fits. A greeting is refused if it would not.
+    fn add_mount(&self, session: &Session, call: &Call) -> bool {
+        let counts = !reads::leaves_no_state(call);
+        if !matches!(call, Call::Hello { .. }) && (!counts || session.is_counted.load(Ordering::Acquire)) {
+            return true;
+        }
         let mut mounts = self.mounts.lock();
         let clients = mounts.entry(session.token).or_default();
-        clients.remove(&session.client);
+        let was_listed = clients.remove(&session.client);
         if clients.len() >= MOUNTS_PER_TOKEN_MAX {
             clients.retain(|client| self.inner.has_mount(*client));
         }
-        clients.len() < MOUNTS_PER_TOKEN_MAX && clients.insert(session.client)
+        let fits = clients.len() < MOUNTS_PER_TOKEN_MAX;
+        if fits && (counts || was_listed) {
+            clients.insert(session.client);
+            session.is_counted.store(true, Ordering::Release);
+        }
+        fits
     }
 
     async fn wait_out_delay(&self, session: &Session) {
@@ -352,7 +366,14 @@ impl Gate {
 
 impl Handler<Call, Answer> for Gate {
     async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
-        self.serve(peer, call, payload).await.unwrap_or_else(|| {
+        let served = match call {
+            Call::Reads(ctx, requests) => {
+                drop(payload);
+                crate::sessions::meter::as_one_call(self.serve_reads(peer, ctx, requests)).await
+            }
+            call => self.serve(peer, call, payload).await,
+        };
+        served.unwrap_or_else(|| {
             peer.disconnect();
             (Answer::Noted, Bytes::new())
         })

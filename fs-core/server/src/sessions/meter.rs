@@ -1,6 +1,9 @@
 //! Measures the requests of FUSE mounts where they arrive, so that mounts of every release and machine count.
 
 use frontend::activity::{read_bytes, written_bytes};
+use frontend::metrics::MOUNT_CALLS;
+use rpc::wire::Call;
+use std::sync::atomic::Ordering;
 use telemetry::{FUSE, Timer};
 use vfs::{FsResult, Reply, Request};
 
@@ -51,4 +54,22 @@ impl Measurement {
 pub(super) fn batch(bytes: usize) -> Timer {
     FUSE.wrote(bytes);
     FUSE.time(Number::Batch as usize, &"batch")
+}
+
+tokio::task_local! {
+    /// Set while the parts of one call are served as calls of their own.
+    static IS_COUNTED: ();
+}
+
+/// Counts a call, unless idle sessions send it too.
+pub(super) fn count_call(call: &Call) {
+    if !matches!(call, Call::PollCallbacks { .. } | Call::Probe) && IS_COUNTED.try_with(|()| ()).is_err() {
+        MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Counts all calls that `parts` serves as one.
+pub(crate) fn as_one_call<F: Future>(parts: F) -> impl Future<Output = F::Output> {
+    MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);
+    IS_COUNTED.scope((), parts)
 }

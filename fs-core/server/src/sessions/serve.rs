@@ -15,7 +15,6 @@ use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::UnixListener;
 use types::{Attr, DelegationId, FileId, FileKind, FsError, FsId, InodeId, Leased, Name};
@@ -270,9 +269,7 @@ impl Asked {
 
 impl Handler<Call, Answer> for Service {
     async fn handle(&self, peer: &Peer, ask: Call, payload: Bytes) -> (Answer, Bytes) {
-        if !matches!(ask, Call::PollCallbacks { .. }) {
-            frontend::metrics::MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);
-        }
+        super::meter::count_call(&ask);
         match ask {
             Call::Hello { client, mounted, listens } => {
                 let hello = self.hello(peer, client, mounted);
@@ -352,6 +349,7 @@ impl Handler<Call, Answer> for Service {
             }
             Call::HeadHello { .. }
             | Call::Authenticate { .. }
+            | Call::Reads(..)
             | Call::Relay(_)
             | Call::RelayedFor(_)
             | Call::Attach { .. }

@@ -265,7 +265,11 @@ async fn a_token_has_a_limited_number_of_mounts() {
         let (raw, client) = (Raw { client: cluster.guest().await, root: cluster.root }, ClientId(id));
         raw.call(Call::Authenticate { secret, client }).await.unwrap();
         raw.call(Call::Hello { client, mounted: None, listens: false }).await.is_ok()
+            && (id == READER || raw.call(Call::Heartbeat { client }).await.is_ok())
     };
+    // It takes none of the places.
+    const READER: u128 = 1000;
+    assert!(mounts(secret, READER).await);
     for id in 0..512 {
         assert!(mounts(secret, id).await);
     }
