@@ -8,10 +8,8 @@ use admin::{Client, CreateMountToken, MountTokenReport, MountTokens};
 use clap::Subcommand;
 use client::TokenAccess;
 use control::tokens::MountToken;
-use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use tokio::net::lookup_host;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MountTokenCommand {
@@ -108,45 +106,6 @@ fn list(tokens: &MountTokens) -> String {
 pub(crate) async fn access(hosts: &[String], file: &Path) -> Result<Arc<TokenAccess>, Failure> {
     let MountToken { fingerprint, secret } =
         read_token(file)?.parse().map_err(|error| Failure::Mount(format!("{}: {error}", file.display())))?;
-    let (mut addresses, mut unresolved) = (Vec::new(), Vec::new());
-    for host in hosts {
-        match resolve(host).await {
-            Ok(found) => addresses.extend(found),
-            Err(error) => unresolved.push(format!("cannot resolve {host:?}: {error}")),
-        }
-    }
-    if addresses.is_empty() {
-        return Err(Failure::Mount(unresolved.join("; ")));
-    }
-    unresolved.iter().for_each(|problem| tracing::warn!("{problem}"));
+    let addresses = client::resolve_hosts(hosts, config::CLUSTER_PORT).await.map_err(Failure::Mount)?;
     Ok(TokenAccess::discover(addresses, fingerprint, secret).await?)
-}
-
-/// A host name or IP address, with or without a port.
-async fn resolve(host: &str) -> std::io::Result<Vec<SocketAddr>> {
-    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-    Ok(match bare.parse::<IpAddr>() {
-        Ok(ip) => vec![SocketAddr::new(ip, config::CLUSTER_PORT)],
-        Err(_) if host.contains(':') => lookup_host(host).await?.collect(),
-        Err(_) => lookup_host((host, config::CLUSTER_PORT)).await?.collect(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_host_without_a_port_gets_the_default_one() {
-        for (host, address) in [
-            ("127.0.0.11", "127.0.0.11:7440"),
-            ("127.0.0.11:9", "127.0.0.11:9"),
-            ("::1", "[::1]:7440"),
-            ("[::1]", "[::1]:7440"),
-            ("[::1]:9", "[::1]:9"),
-        ] {
-            assert_eq!(resolve(host).await.unwrap(), [address.parse::<SocketAddr>().unwrap()]);
-        }
-        assert!(resolve("127.0.0.1:port").await.is_err());
-    }
 }

@@ -30,6 +30,7 @@ mod channels;
 mod connection;
 mod flush;
 mod heads;
+mod hosts;
 mod links;
 mod locks;
 mod opens;
@@ -46,5 +47,6 @@ mod trees;
 mod write_behind;
 
 pub use connection::{Address, ClientOptions, ConnectError};
+pub use hosts::resolve_hosts;
 pub use session::VfsClient;
 pub use token_access::TokenAccess;

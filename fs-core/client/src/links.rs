@@ -5,7 +5,7 @@
 
 mod scope;
 
-pub(crate) use scope::Scope;
+pub(crate) use scope::{Scope, locate};
 
 use crate::heads::CallLimits;
 use fabric::Client;

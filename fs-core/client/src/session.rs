@@ -5,6 +5,7 @@ mod direct_io;
 pub(crate) mod forwarded;
 mod opening;
 mod operations;
+mod reads;
 mod requests;
 mod uploads;
 mod writes;

@@ -58,7 +58,7 @@ impl Scope {
 }
 
 /// Asks for the owner of each file.
-pub(super) async fn locate(
+pub(crate) async fn locate(
     member: Member,
     files: Vec<FileId>,
 ) -> Result<Vec<(FileId, OwnerId)>, FabricError> {
