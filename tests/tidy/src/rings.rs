@@ -113,6 +113,7 @@ pub const PLACES: &[Place] = &[
     only("fuse", 5, &["types", "access", "env", "telemetry", "vfs", "serve", "identity"]),
     place("config", 6, &[]),
     place("admin", 6, &["config"]),
+    place("plexus-client", 6, &["config"]),
     place("web-console", 6, &[]),
     place("addresses", 7, &[]),
     place("master-keys", 7, &[]),

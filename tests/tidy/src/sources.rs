@@ -9,8 +9,14 @@ pub const LINES_WARN: usize = 600;
 pub const DAEMON_LINES_MAX: usize = 3500;
 
 /// Crates that talk to the kernel or to a C library; all others forbid unsafe code.
-const MAY_BE_UNSAFE: &[&str] =
-    &["auth/gss/", "fs-core/drive/", "fs-core/env/", "fs-core/rdma/", "protocols/fuse/"];
+const MAY_BE_UNSAFE: &[&str] = &[
+    "auth/gss/",
+    "fs-core/drive/",
+    "fs-core/env/",
+    "fs-core/rdma/",
+    "protocols/fuse/",
+    "protocols/library/",
+];
 
 /// Folders of pure crates: time, randomness and the world come in as arguments.
 const PURE_FOLDERS: &[&str] = &[
