@@ -7,6 +7,7 @@ mod opening;
 mod operations;
 mod reads;
 mod requests;
+mod sequence;
 mod uploads;
 mod writes;
 
@@ -228,5 +229,10 @@ impl Shared {
     /// Whether the mount's token has been revoked, so that there will be no further connection.
     pub(crate) fn is_revoked(&self) -> bool {
         matches!(&self.address, Address::Token(access) if access.is_refused())
+    }
+
+    /// Whether this is a mount that receives callbacks, and has no log of buffered metadata that orders its requests.
+    pub(crate) fn is_default_mount(&self) -> bool {
+        self.head.is_none() && self.listens.load(Ordering::Acquire) && !self.trees.is_enabled()
     }
 }

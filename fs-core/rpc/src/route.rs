@@ -16,6 +16,8 @@ pub fn of_call(call: &Call) -> Route {
         Call::IsOurs { id, .. } | Call::ReturnDelegation { id } => Route::Id(id.0),
         Call::Tree { root, .. } => Route::File(*root),
         Call::ProbeTrees => Route::First,
+        // Each step is checked by itself.
+        Call::Sequence { .. } => Route::Each,
         Call::Attach { .. } | Call::Restored { .. } => Route::Each,
         // Acknowledgements go to the owner that sent the callback.
         Call::Invalidated { .. } | Call::Done { .. } | Call::CaughtUp { .. } => Route::Each,

@@ -34,6 +34,15 @@ pub fn group_service(service: &str, owner: OwnerId) -> String {
 /// The most files in one [`Call::Locate`].
 pub const LOCATE_FILES_MAX: usize = 4096;
 
+/// The most steps, and the most returned delegations, in one [`Call::Sequence`].
+pub const STEPS_MAX: usize = 64;
+
+/// The fields of one [`Call::Request`] in a [`Call::Sequence`]: a write, a commit, a close or a change of attributes.
+pub type Step = (Ctx, Request, Option<RequestNote>);
+
+/// The fields of the [`Answer::Done`] to a [`Step`].
+pub type StepOutcome = (Result<Reply, FsError>, Option<Piggyback>);
+
 /// Extra information piggybacked on a request.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum RequestNote {
@@ -266,6 +275,13 @@ pub enum Call {
     Revision,
     /// Several reads of a mount with a token, from revision 1.
     Reads(Ctx, Vec<crate::reads::ReadRequest>),
+    /// Several calls of a mount to one owner, which runs them in order. Needs revision 1.
+    Sequence {
+        /// The requests. The payload belongs to the first. A failed [`RequestNote::Late`] ends the sequence.
+        steps: Vec<Step>,
+        /// The delegations that are returned after the last step.
+        returned: Vec<DelegationId>,
+    },
 }
 
 impl Query for Call {
@@ -278,6 +294,7 @@ impl Query for Call {
             // Other requests may be waiting for these while they occupy all request slots.
             Call::Request { remark: Some(RequestNote::Late(..)), .. }
             | Call::Done { .. }
+            | Call::Sequence { .. }
             | Call::ReturnDelegation { .. } => true,
             Call::WriteBehind { .. } | Call::IsOurs { .. } | Call::Locks { .. } => true,
             Call::Tree { .. } | Call::Delegation { .. } => true,
@@ -366,6 +383,8 @@ pub enum Answer {
     Revision(u32),
     /// Reply to [`Call::Reads`]: each outcome, and the length of its part of the payload.
     Reads(Vec<(Result<Reply, FsError>, u32)>),
+    /// Reply to [`Call::Sequence`]: the outcomes of the steps that have run.
+    Sequence(Vec<StepOutcome>),
 }
 
 /// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.

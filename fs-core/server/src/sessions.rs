@@ -8,4 +8,5 @@ mod joining;
 pub(crate) mod meter;
 pub(crate) mod mounts;
 pub(crate) mod relay;
+pub(crate) mod sequence;
 pub(crate) mod serve;

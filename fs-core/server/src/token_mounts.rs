@@ -371,6 +371,9 @@ impl Handler<Call, Answer> for Gate {
                 drop(payload);
                 crate::sessions::meter::as_one_call(self.serve_reads(peer, ctx, requests)).await
             }
+            Call::Sequence { steps, returned } if self.sessions.lock().contains_key(&peer.connection) => {
+                Some(crate::sessions::sequence::run(self, peer, (steps, returned), payload).await)
+            }
             call => self.serve(peer, call, payload).await,
         };
         served.unwrap_or_else(|| {

@@ -42,8 +42,11 @@ impl Shared {
     }
 
     async fn commit_each(&self, files: Vec<FileId>) -> FsResult<()> {
-        let mut result = Ok(());
-        for file in files {
+        let (mut result, mut rest) = (Ok(()), Vec::new());
+        for files in files.chunks(rpc::wire::STEPS_MAX) {
+            rest.extend(Box::pin(super::sequence::commit(self, files)).await);
+        }
+        for file in rest {
             match self.commit(file, ALL).await {
                 // The file was removed, so its data is no longer needed.
                 Ok(_) | Err(FsError::Stale) => {}
@@ -162,7 +165,12 @@ impl Shared {
 
     /// Drops the retained writes that the daemon's run with this verifier received and has made durable.
     /// Returns whether that was all of `kept`.
-    fn drop_durable(&self, file: FileId, kept: &[(WriteOrder, RetainedWrite)], verifier: Verifier) -> bool {
+    pub(super) fn drop_durable(
+        &self,
+        file: FileId,
+        kept: &[(WriteOrder, RetainedWrite)],
+        verifier: Verifier,
+    ) -> bool {
         let durable = kept.iter().filter(|(_, kept)| kept.verifier == verifier);
         let places: Vec<_> = durable.map(|(place, _)| *place).collect();
         self.retained.drop_writes(file, &places);

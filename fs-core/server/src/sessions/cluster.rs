@@ -221,6 +221,9 @@ fn serves_a_client(call: &Call) -> bool {
 
 impl Handler<Call, Answer> for ClusterHandler {
     async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
+        if let Call::Sequence { steps, returned } = call {
+            return super::sequence::run(self, peer, (steps, returned), payload).await;
+        }
         self.lease.held().await;
         if self.is_fenced(peer, &call) {
             // An error would reach the session's clients. Without a reply they retry at the new holder.

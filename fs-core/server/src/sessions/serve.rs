@@ -271,6 +271,9 @@ impl Handler<Call, Answer> for Service {
     async fn handle(&self, peer: &Peer, ask: Call, payload: Bytes) -> (Answer, Bytes) {
         super::meter::count_call(&ask);
         match ask {
+            Call::Sequence { steps, returned } => {
+                super::sequence::run(self, peer, (steps, returned), payload).await
+            }
             Call::Hello { client, mounted, listens } => {
                 let hello = self.hello(peer, client, mounted);
                 if listens {
