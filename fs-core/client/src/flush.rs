@@ -226,7 +226,7 @@ impl Shared {
     }
 }
 
-async fn give_back(client: &Member, id: DelegationId) {
+pub(crate) async fn give_back(client: &Member, id: DelegationId) {
     // If this call is lost, the daemon repeats the recall.
     let _ = client.call(Call::ReturnDelegation { id }, Bytes::new(), None).await;
 }

@@ -85,6 +85,8 @@ pub(crate) enum Saying {
     Late(FileId, Option<Noted>),
     /// A commit of the writes up to this watermark.
     Noted(Noted),
+    /// A note of revision 1, which an older owner does not get.
+    Optional(rpc::wire::RequestNote),
 }
 
 /// Exponential backoff.

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
-use types::{DelegationId, FileId};
-use vfs::{Ctx, FsResult, OpenId, Write, WriteReply};
+use types::{Cred, DelegationId, FileId};
+use vfs::{Ctx, FsResult, OpenId, Verifier, Write, WriteReply};
 
 /// The limit on buffered bytes across all files. Beyond it, writes go directly to the daemon.
 const BYTES_MAX: usize = 32 << 20;
@@ -56,6 +56,8 @@ struct Table {
     has_decided: bool,
     /// The flusher will soon check for unreported locks again.
     looks_again: bool,
+    /// Counts the recalls of all files.
+    recalls: u64,
 }
 
 /// While this guard exists, writes to a file go directly to the daemon.
@@ -315,7 +317,35 @@ impl WriteBehind {
 
     /// Stops buffering writes to `file`.
     pub(crate) fn stop(&self, file: FileId) {
-        self.table.lock().edit(file, FileBuffer::stop);
+        let mut table = self.table.lock();
+        table.recalls += 1;
+        table.edit(file, FileBuffer::stop);
+    }
+
+    /// A mark for [`Self::created`], to take before a create is sent.
+    pub(crate) fn recalls(&self) -> u64 {
+        self.table.lock().recalls
+    }
+
+    /// Records the delegation that came with a create, unless a recall may have overtaken it since the mark `recalls`.
+    /// `false`: the delegation must be returned.
+    pub(crate) fn created(
+        &self,
+        (file, open): (FileId, OpenId),
+        creator: &Cred,
+        grant: (DelegationId, Verifier),
+        recalls: Option<u64>,
+    ) -> bool {
+        let mut table = self.table.lock();
+        // Another open has been faster, and may be using this very delegation.
+        if table.files.contains_key(&file) {
+            return true;
+        }
+        let is_valid = recalls == Some(table.recalls);
+        if is_valid {
+            table.files.insert(file, FileBuffer::created(open, creator.clone(), grant));
+        }
+        is_valid
     }
 
     /// Whether the file's delegation is to be returned.
@@ -353,8 +383,20 @@ impl WriteBehind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{Cred, FsId};
-    use vfs::{Durability, Verifier, WriteOffset};
+    use types::FsId;
+    use vfs::{Durability, WriteOffset};
+
+    #[test]
+    fn a_delegation_that_a_recall_has_overtaken_is_not_used() {
+        let (behind, file) = (WriteBehind::default(), FileId::root(FsId(1)));
+        let created = |mark| {
+            behind.created((file, OpenId(1)), &Cred::root(), (DelegationId(1), Verifier([0; 8])), Some(mark))
+        };
+        let mark = behind.recalls();
+        behind.stop(file);
+        assert!(!created(mark) && behind.delegation(file).is_none());
+        assert!(created(behind.recalls()) && behind.delegation(file).is_some());
+    }
 
     #[test]
     fn end_of_file_learned_during_a_pause_is_not_used_for_appends() {

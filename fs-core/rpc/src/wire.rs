@@ -51,6 +51,8 @@ pub enum RequestNote {
     Late(DelegationId, WriteSeq),
     /// Once this commit completes, the mount retains no write to the file up to this sequence number.
     Noted(WriteSeq),
+    /// If this open creates the file, the mount wants its write-behind delegation. Needs revision 1.
+    Delegate,
 }
 
 /// Identifies a head's call to one owner, which executes it once however often it is sent.
@@ -321,6 +323,8 @@ pub enum Piggyback {
     ExtendedLease,
     /// The write's sequence number, which is compared with that of a [`Callback::Discard`].
     Written(WriteSeq),
+    /// For [`RequestNote::Delegate`]: the delegation, the verifier of writes, and the directory's attributes.
+    Delegated(DelegationId, vfs::Verifier, Option<GetAttrReply>),
 }
 
 /// The daemon's reply to a [`Call`].

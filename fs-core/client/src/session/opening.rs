@@ -4,6 +4,7 @@ use super::{Shared, forwarded, once};
 use crate::links::{Connected, To};
 use crate::opens::OpenFile;
 use fabric::FabricError;
+use futures_util::FutureExt;
 use types::{ByteRange, FsError};
 use vfs::*;
 
@@ -51,6 +52,7 @@ impl Shared {
             Some(gate) => Some(gate.write().await),
             None => None,
         };
+        let recalls = self.behind.recalls();
         let (mut reply, noting) = forwarded::open(self, ctx, request).await?;
         let file = reply.attr.file;
         if let Some(offset) = size.filter(|_| !reply.created) {
@@ -60,6 +62,16 @@ impl Shared {
         let (client, is_lost, loss) = (ctx.client, false, None);
         let open =
             self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss, handle: None });
+        if let Some(grant) = noting.delegated {
+            // The reply to a resent create has no lease, and its delegation may have been recalled long ago.
+            let recalls = (!reply.trust.is_zero()).then_some(recalls);
+            if !self.behind.created((file, open), &ctx.cred, grant, recalls) {
+                // While the guard is held, there is no connection to another run of the owner.
+                if let Some(Ok(owner)) = self.links.reach(To::Owner(noting.owner)).now_or_never() {
+                    Box::pin(crate::flush::give_back(&owner.member, grant.0)).await;
+                }
+            }
+        }
         drop(noting);
         if skipped.contains(&file) {
             self.deliver(file).await;

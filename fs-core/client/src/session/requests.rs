@@ -67,7 +67,8 @@ impl Shared {
         let changing = self.beside.change(effects.inodes(), effects.moves);
         let forgotten = self.known.change(places);
         loop {
-            let (Connected { member: client, .. }, mut noting) = self.links.enter(to).await?;
+            let (owner, mut noting) = self.links.enter(to).await?;
+            let (is_current, Connected { member: client, .. }) = (owner.understands(1), owner);
             let mut request = request.clone();
             self.opens.translate(&mut request)?;
             let remark = match saying {
@@ -76,6 +77,7 @@ impl Shared {
                     Some(RequestNote::Late(id, noted.map_or(0, |noted| self.retained.turn_of(noted))))
                 }
                 Some(Saying::Noted(noted)) => Some(RequestNote::Noted(self.retained.turn_of(noted))),
+                Some(Saying::Optional(note)) => is_current.then_some(note),
                 None => None,
             };
             let known = if is_repeated { skip_applied(&client, ctx, &mut request).await } else { Ok(None) };
@@ -100,6 +102,12 @@ impl Shared {
                                 forgotten.end_with(&ctx.cred, (folder.attr.file, name), attr);
                             }
                             changing.heard(folder);
+                        }
+                        Some(Piggyback::Delegated(id, verifier, dir)) => {
+                            noting.delegated = Some((id, verifier));
+                            if let Some(dir) = dir {
+                                changing.heard(dir);
+                            }
                         }
                         Some(Piggyback::Written(turn)) => noting.written = turn,
                         Some(Piggyback::ExtendedLease) => noting.lasts = true,
@@ -175,7 +183,9 @@ impl Shared {
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
         let _asked = self.unanswered.note(channel.id(), &ctx.cred, &request);
         let _overwrite = self.overwrites.note(&ctx, &request);
-        self.send(&ctx, &request, None).await
+        let creates = matches!(&request, Request::Open(open) if open.create.is_some() && open.access.write);
+        let delegates = creates && self.is_default_mount() && ctx.client == self.options.client();
+        self.send(&ctx, &request, delegates.then_some(Saying::Optional(RequestNote::Delegate))).await
     }
 }
 
@@ -220,6 +230,9 @@ fn unpack(asked: Instant, answer: (Answer, Bytes)) -> Exchanged {
             let beside = beside.map(|beside| match beside {
                 Piggyback::Directory(folder, renamed) => {
                     Piggyback::Directory(callbacks::left(asked, folder), renamed)
+                }
+                Piggyback::Delegated(id, verifier, dir) => {
+                    Piggyback::Delegated(id, verifier, dir.map(|dir| callbacks::left(asked, dir)))
                 }
                 other @ (Piggyback::Written(_) | Piggyback::ExtendedLease) => other,
             });

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
-use types::{DelegationId, FsError};
+use types::{Cred, DelegationId, FsError};
 use vfs::{Ctx, Durability, OpenId, Verifier, Write, WriteOffset, WriteReply};
 
 /// Larger writes go directly to the daemon: merging them saves less than copying them costs.
@@ -83,6 +83,8 @@ enum Given {
 #[derive(Default)]
 pub(super) struct FileBuffer {
     given: Given,
+    /// The user who created the file, if the delegation came with the create.
+    creator: Option<Cred>,
     /// Buffering has stopped, and the delegation is to be returned.
     stopped: bool,
     pauses: u32,
@@ -163,6 +165,21 @@ impl Growing {
 }
 
 impl FileBuffer {
+    /// A file that was delegated with its create. The daemon decides its first lock, which renews the delegation.
+    pub(super) fn created(
+        open: OpenId,
+        creator: Cred,
+        (id, verifier): (DelegationId, Verifier),
+    ) -> FileBuffer {
+        FileBuffer {
+            given: Given::Yes(id),
+            creator: Some(creator),
+            users: vec![open],
+            verifier: Some(verifier),
+            ..FileBuffer::default()
+        }
+    }
+
     /// Whether the file has no state worth keeping.
     pub(super) fn is_idle(&self) -> bool {
         self.users.is_empty()
@@ -383,7 +400,7 @@ impl FileBuffer {
     /// Records the reply to the delegation request sent at `asked`. `false`: the grant came after the last
     /// user closed the file.
     pub(super) fn given(&mut self, id: Option<DelegationId>, asked: Instant) -> bool {
-        self.renews = false;
+        (self.renews, self.creator) = (false, None);
         match id {
             Some(id) if !self.users.is_empty() => {
                 (self.given, self.stopped) = (Given::Yes(id), false);

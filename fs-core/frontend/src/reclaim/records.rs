@@ -11,6 +11,14 @@ use vfs::{ClientId, OpenId};
 pub struct ClientRecords(pub Frontend);
 
 impl ClientRecords {
+    /// The verifier for writes that a mount acknowledges to a file that it has just created. `None` if such a write
+    /// might be refused or audited, and so must not be buffered.
+    #[env::boxed]
+    pub async fn verifier_for_new_file(&self, file: types::FileId) -> Option<vfs::Verifier> {
+        let may_buffer = self.0.may_buffer(file).await && !self.0.encodings().is_locked(file.fs).await;
+        may_buffer.then_some(self.0.verifier)
+    }
+
     /// Records no opens and locks of a client that ends with this process, so that no restart waits for it. Has no
     /// effect on a client that has a record, or gets one from its head.
     pub fn exempt(&self, client: ClientId) {

@@ -7,6 +7,7 @@ mod buffered_direct;
 mod extended_leases;
 mod head_sessions;
 pub(crate) mod mount_list;
+pub(crate) mod new_files;
 mod operations;
 mod overwrites;
 mod owners;

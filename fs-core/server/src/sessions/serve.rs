@@ -1,6 +1,6 @@
 //! The daemon's RPC service: answers requests, and ends clients that are gone for good.
 
-use crate::recall::coherent::Coherent;
+use crate::recall::coherent::{Coherent, new_files};
 use crate::sessions::mounts::Process;
 use bytes::Bytes;
 use env::{Clock, SpawnOn, SystemClock, awake};
@@ -168,7 +168,7 @@ impl Service {
             (request, Some(RequestNote::Late(id, _))) => {
                 return (Box::pin(self.vfs.run_buffered(ctx, request, id)).await, None);
             }
-            (request, None) => request,
+            (request, None) | (request @ Request::Open(_), Some(RequestNote::Delegate)) => request,
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
         let mark = self.vfs.mark();
@@ -195,6 +195,14 @@ impl Service {
                 beside = Some(Piggyback::ExtendedLease);
             } else if let Some(dir) = directory {
                 beside = self.beside(ctx, dir, renamed).await;
+            }
+            if let (Some(RequestNote::Delegate), Reply::Open(opened)) = (remark, &*heard)
+                && opened.created
+                && let Some((id, verifier)) =
+                    Box::pin(new_files::delegate(&self.vfs, ctx.client, opened)).await
+            {
+                let dir = if let Some(Piggyback::Directory(dir, _)) = beside { Some(dir) } else { None };
+                beside = Some(Piggyback::Delegated(id, verifier, dir));
             }
         }
         (reply, beside)

@@ -19,6 +19,10 @@ impl Gate {
         match &mut call {
             Call::Hello { client, mounted, .. } => (*client, *mounted) = (own, Some(session.grant.root.fs)),
             Call::Request { ctx, request, remark } => {
+                // What the mount answers by itself would escape the tenant's limits.
+                if session.throttle.is_some() && matches!(remark, Some(RequestNote::Delegate)) {
+                    *remark = None;
+                }
                 if let Some(RequestNote::Late(id, _)) = remark {
                     sealer.unseal(Kind::Delegation, &mut id.0);
                 }

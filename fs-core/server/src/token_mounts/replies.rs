@@ -20,6 +20,12 @@ impl Session {
                 {
                     *outcome = Err(error);
                 }
+                if let Some(Piggyback::Delegated(id, _, dir)) = piggyback {
+                    self.sealer.seal(Kind::Delegation, &mut id.0);
+                    if let Some(dir) = dir {
+                        self.sealer.seal_file(&mut dir.attr.file);
+                    }
+                }
                 if let Some(Piggyback::Directory(dir, renamed)) = piggyback {
                     self.sealer.seal_file(&mut dir.attr.file);
                     if let Some(renamed) = renamed {
