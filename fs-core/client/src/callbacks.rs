@@ -114,6 +114,7 @@ where
                     answering.spawn_boxed(async move {
                         shared.trees.drain_tree(file).await;
                         shared.deliver(file).await;
+                        crate::session::closes::send(&shared, file).await;
                         answer(&client, question).await;
                     });
                 }

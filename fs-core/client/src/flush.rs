@@ -1,7 +1,7 @@
 //! Flushes buffered writes, and requests and returns write-behind delegations.
 
 use crate::links::{Connected, Member, Scope, To};
-use crate::session::Shared;
+use crate::session::{Shared, closes};
 use crate::write_behind::FLUSH_AGE;
 use bytes::Bytes;
 use env::SpawnIn;
@@ -35,6 +35,12 @@ pub(crate) async fn send(shared: Arc<Shared>) {
         let (due, later) = shared.behind.due(now);
         let (untold, again) = shared.behind.untold(now);
         more = later || again || !due.is_empty();
+        let (closed, is_closing) = shared.behind.due_closes(now);
+        more |= is_closing;
+        for file in closed.into_iter().filter(|file| !shared.links.is_down(To::File(*file))) {
+            let shared = shared.clone();
+            sending.spawn_boxed(async move { closes::send(&shared, file).await });
+        }
         for file in untold {
             let shared = shared.clone();
             sending.spawn_boxed(async move { shared.tell_locks(file).await });
@@ -203,6 +209,7 @@ impl Shared {
         drop(owner.link.asking.lock().await);
         self.trees.recall(file).await;
         self.behind.stop(file);
+        Box::pin(closes::send(self, file)).await;
         self.deliver(file).await;
         if self.finish(file).await != Some(id) {
             give_back(&owner.member, id).await;

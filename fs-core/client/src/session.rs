@@ -1,6 +1,7 @@
 //! The mount's session: implements the VFS interface over its links to the owners.
 
 pub(crate) mod all_owners;
+pub(crate) mod closes;
 mod direct_io;
 pub(crate) mod forwarded;
 mod opening;

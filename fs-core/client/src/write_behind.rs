@@ -6,6 +6,7 @@
 //! [`crate::flush`] sends their data and talks to the daemon. A file's buffered writes are sent in arrival
 //! order, and before the mount's other requests on that file.
 
+mod closing;
 mod file;
 mod locks;
 
@@ -58,6 +59,7 @@ struct Table {
     looks_again: bool,
     /// Counts the recalls of all files.
     recalls: u64,
+    closing: closing::Queue,
 }
 
 /// While this guard exists, writes to a file go directly to the daemon.

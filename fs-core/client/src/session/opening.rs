@@ -87,6 +87,12 @@ impl Shared {
             return Ok(());
         }
         let file = self.opens.file(request.open).ok_or(FsError::BadOpen)?;
+        if let Some(is_due) = self.behind.queue_close(file, request.open) {
+            if is_due {
+                Box::pin(super::closes::send(self, file)).await;
+            }
+            return Ok(());
+        }
         self.end_writes(file, request.open).await;
         let (Connected { member: client, .. }, noting) = self.links.enter(To::File(file)).await?;
         let closed = self.opens.remove(request.open)?;

@@ -180,6 +180,16 @@ impl FileBuffer {
         }
     }
 
+    /// Whether the file is new and delegated, and `open` is all that is left of its state.
+    pub(super) fn needs_only_close(&self, open: OpenId) -> bool {
+        self.is_new() && self.users == [open] && !self.waits() && self.locks.is_idle() && !self.locks.differ()
+    }
+
+    /// Whether the delegation that came with the create is in force.
+    pub(super) fn is_new(&self) -> bool {
+        self.creator.is_some() && self.delegation().is_some() && !self.stopped
+    }
+
     /// Whether the file has no state worth keeping.
     pub(super) fn is_idle(&self) -> bool {
         self.users.is_empty()
