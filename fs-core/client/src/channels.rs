@@ -60,6 +60,11 @@ impl Channel<'_> {
     pub(crate) fn id(&self) -> RequestId {
         RequestId { client: self.channels.session, channel: self.number, sequence: self.sequence, step: 0 }
     }
+
+    /// Begins another request on this channel.
+    pub(crate) fn advance(&mut self) {
+        self.sequence += 1;
+    }
 }
 
 impl Drop for Channel<'_> {

@@ -4,6 +4,7 @@ pub(crate) mod all_owners;
 pub(crate) mod closes;
 mod direct_io;
 pub(crate) mod forwarded;
+mod new_attributes;
 mod opening;
 mod operations;
 mod reads;

@@ -324,6 +324,11 @@ impl WriteBehind {
         table.edit(file, FileBuffer::stop);
     }
 
+    /// Whether the delegation that came with the file's create is in force.
+    pub(crate) fn is_new(&self, file: FileId) -> bool {
+        self.table.lock().files.get(&file).is_some_and(FileBuffer::is_new)
+    }
+
     /// A mark for [`Self::created`], to take before a create is sent.
     pub(crate) fn recalls(&self) -> u64 {
         self.table.lock().recalls

@@ -1,6 +1,6 @@
 //! The VFS operations. Each one first waits for the buffered writes that it must not overtake.
 
-use super::{FAREWELL, Shared, VfsClient, all_owners};
+use super::{FAREWELL, Shared, VfsClient, all_owners, new_attributes};
 use crate::callbacks;
 use crate::heads::{delegations, paths, stat_handle};
 use crate::links::{Scope, To};
@@ -260,16 +260,7 @@ operations! {
                 let gone = ByteRange { offset: size, end: u64::MAX };
                 self.shared.cut(ctx, file, gone, request.into()).await?
             }
-            None => {
-                // Flush first, so that no earlier write overrides a time that is set here.
-                self.shared.deliver(file).await;
-                let sets_mtime = request.set.mtime.is_some();
-                let (reply, _noting) = self.shared.change(ctx, request.into()).await?;
-                if sets_mtime {
-                    self.shared.retained.pin_mtime(file);
-                }
-                reply
-            }
+            None => new_attributes::set(&self.shared, ctx, request).await?,
         };
         if let Reply::SetAttrOf(reply) = reply { Ok(reply) } else { Err(FsError::Io) }
     }

@@ -120,18 +120,29 @@ impl Shared {
             self.change(ctx, request.into()).await?
         };
         let (Reply::Write(reply), noting) = answered else { return Err(FsError::Io) };
+        self.record_write(file, data, &reply, noting.written);
+        Ok(reply)
+    }
+
+    /// Retains a write that the daemon has accepted, unless it is durable. Call with the recovery guard of the reply.
+    pub(super) fn record_write(
+        &self,
+        file: FileId,
+        data: bytes::Bytes,
+        reply: &WriteReply,
+        turn: rpc::callback::WriteSeq,
+    ) {
         if reply.durability == Durability::Unstable && !data.is_empty() && !self.is_local() {
-            let (offset, verifier, turn) = (reply.offset, reply.verifier, noting.written);
+            let (offset, verifier) = (reply.offset, reply.verifier);
             self.retained.keep(file, RetainedWrite { offset, data, verifier, turn });
         } else {
             // A replay of older writes must not overwrite durable bytes.
             self.retained.cut(file, ByteRange::new(reply.offset, data.len() as u64));
         }
-        Ok(reply)
     }
 
     /// Commits files of the owner of `written` until `bytes` more can be retained.
-    async fn make_room(&self, written: FileId, bytes: u64) -> FsResult<()> {
+    pub(super) async fn make_room(&self, written: FileId, bytes: u64) -> FsResult<()> {
         let (max, owner) = (self.options.retained_bytes, self.links.owner_of(To::File(written)));
         let limits = (max, max / self.links.count() as u64);
         let is_near = |file| self.links.owner_of(To::File(file)) == owner;

@@ -49,6 +49,14 @@ pub(crate) struct Run {
     pub(crate) data: Bytes,
 }
 
+impl Run {
+    /// The request that sends this run.
+    pub(crate) fn request(&self, file: types::FileId) -> vfs::Request {
+        let (open, offset) = (Some(self.open), WriteOffset::At(self.offset));
+        Write { file, open, offset, data: self.data.clone(), durability: Durability::Unstable }.into()
+    }
+}
+
 /// A run that still accepts writes.
 struct Growing {
     run: Run,
