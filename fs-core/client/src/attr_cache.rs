@@ -155,6 +155,11 @@ impl AttrCache {
         Asked { at, turn: state.turn }
     }
 
+    /// Whether no change that names `file` has been in progress since `asked`.
+    pub(crate) fn is_unchanged(&self, asked: Asked, file: FileId) -> bool {
+        self.state.lock().holds(asked, file)
+    }
+
     /// The cached attributes of `file`.
     pub(crate) fn attr(&self, file: FileId) -> Option<GetAttrReply> {
         let mut state = self.state.lock();

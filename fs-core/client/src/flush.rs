@@ -1,7 +1,7 @@
 //! Flushes buffered writes, and requests and returns write-behind delegations.
 
 use crate::links::{Connected, Member, Scope, To};
-use crate::session::{Shared, closes};
+use crate::session::{Saying, Shared, closes};
 use crate::write_behind::FLUSH_AGE;
 use bytes::Bytes;
 use env::SpawnIn;
@@ -75,6 +75,14 @@ impl Shared {
         let last = self.behind.last(file);
         let (mut failed, mut committed) = (false, None);
         while let Some(run) = self.behind.next(file, last) {
+            if run.data.is_empty() {
+                let (chown, late) = (run.request(file), Some(Saying::Late(file, None)));
+                if let Err(error) = Box::pin(self.send_to(To::File(file), &run.ctx, &chown, late)).await {
+                    tracing::warn!(%error, %file, "a buffered chown that changes nothing has not moved the ctime");
+                }
+                self.behind.sent(file, run.number, Ok(()));
+                continue;
+            }
             let (open, offset) = (Some(run.open), WriteOffset::At(run.offset));
             let write = Write { file, open, offset, data: run.data, durability: Durability::Unstable };
             // A long run is durable by itself if it goes straight to the drives.

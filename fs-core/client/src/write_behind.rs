@@ -6,6 +6,7 @@
 //! [`crate::flush`] sends their data and talks to the daemon. A file's buffered writes are sent in arrival
 //! order, and before the mount's other requests on that file.
 
+mod chown;
 mod closing;
 mod file;
 mod locks;

@@ -9,8 +9,23 @@ use types::limits::IO_BYTES_MAX;
 use types::{FsError, SetAttr};
 use vfs::{Ctx, FsResult, Operation, Reply, Request, SetAttrOf};
 
-/// Flushes the file, so that no earlier write overrides a time, and then sets attributes other than the size.
+/// Sets attributes other than the size.
 pub(super) async fn set(shared: &Shared, ctx: &Ctx, request: SetAttrOf) -> FsResult<Reply> {
+    let Some(version) = shared.behind.version(request.file) else { return send(shared, ctx, request).await };
+    if shared.retained.has(request.file)
+        && let Some(attr) = shared.behind.keep_chown(ctx, &request, &shared.known)
+    {
+        return Ok(Reply::SetAttrOf(vfs::GetAttrReply::untrusted(attr)));
+    }
+    let reply = send(shared, ctx, request).await?;
+    if let Reply::SetAttrOf(reply) = &reply {
+        shared.behind.attributes_set(&reply.attr, version, shared.known.ask());
+    }
+    Ok(reply)
+}
+
+/// Flushes the file, so that no earlier write overrides a time, and then sends the request.
+async fn send(shared: &Shared, ctx: &Ctx, request: SetAttrOf) -> FsResult<Reply> {
     let (file, &SetAttr { mode, uid, gid, atime, mtime, .. }) = (request.file, &request.set);
     let is_repeatable = request.set == SetAttr { mode, uid, gid, atime, mtime, ..SetAttr::default() }
         && request.open.is_none()

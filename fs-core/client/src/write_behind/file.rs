@@ -2,6 +2,7 @@
 
 use super::FLUSH_AGE;
 use super::locks::FileLocks;
+use crate::attr_cache::Asked;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
-use types::{Cred, DelegationId, FsError};
+use types::{Attr, Cred, DelegationId, FsError, SetAttr};
 use vfs::{Ctx, Durability, OpenId, Verifier, Write, WriteOffset, WriteReply};
 
 /// Larger writes go directly to the daemon: merging them saves less than copying them costs.
@@ -27,6 +28,10 @@ const CALM: Duration = Duration::from_secs(1);
 /// How long a delegation is certain to hold, counted from the request that the daemon confirmed. The daemon
 /// waits longer than this before it fences a mount that is unresponsive or gone.
 const SURE: Duration = Duration::from_secs(2);
+const SET_ID_BITS: u16 = 0o6000;
+
+/// Changes with each write to a file, and each change of its size, once its last run has been closed.
+pub(crate) type Version = (u64, u64);
 
 /// Whether a write was buffered.
 #[derive(Debug)]
@@ -39,7 +44,8 @@ pub(crate) enum Kept {
     No,
 }
 
-/// Contiguous bytes, written through one open by one caller.
+/// Contiguous bytes, written through one open by one caller. A run without bytes is the creator's chown to
+/// itself, which only moves the ctime.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) number: u64,
@@ -52,6 +58,10 @@ pub(crate) struct Run {
 impl Run {
     /// The request that sends this run.
     pub(crate) fn request(&self, file: types::FileId) -> vfs::Request {
+        if self.data.is_empty() {
+            let set = SetAttr { uid: Some(self.ctx.cred.uid), ..SetAttr::default() };
+            return vfs::SetAttrOf { file, open: None, set, if_ctime: None }.into();
+        }
         let (open, offset) = (Some(self.open), WriteOffset::At(self.offset));
         Write { file, open, offset, data: self.data.clone(), durability: Durability::Unstable }.into()
     }
@@ -93,6 +103,8 @@ pub(super) struct FileBuffer {
     given: Given,
     /// The user who created the file, if the delegation came with the create.
     creator: Option<Cred>,
+    /// The reply to the last change of a new file's attributes, with the marks that show later changes.
+    pub(super) last_set: Option<Box<(Attr, Version, Asked)>>,
     /// Buffering has stopped, and the delegation is to be returned.
     stopped: bool,
     pauses: u32,
@@ -267,6 +279,29 @@ impl FileBuffer {
             self.forget_end();
         }
         Kept::Yes(WriteReply { offset, durability: Durability::Unstable, verifier })
+    }
+
+    /// `None` unless the file is new, and no unbuffered change of its content is in flight.
+    pub(super) fn version(&self) -> Option<Version> {
+        (self.is_new() && self.passing == 0 && self.pauses == 0).then_some((self.turn, self.next))
+    }
+
+    /// Buffers a chown by the creator that names the owner and group in `attr`, which are those of `version`.
+    pub(super) fn keep_chown(&mut self, ctx: &Ctx, set: &SetAttr, attr: &Attr, version: Version) -> bool {
+        let changes_nothing = *set
+            == SetAttr { uid: Some(attr.uid), gid: Some(attr.gid), ..SetAttr::default() }
+            && attr.mode.0 & SET_ID_BITS == 0
+            && attr.acl.is_none()
+            && attr.flags == types::Flags::default();
+        let is_owner = self.creator.as_ref() == Some(&ctx.cred) && ctx.cred.uid == attr.uid;
+        let is_current = self.version() == Some(version) && !self.waits();
+        let Some(&open) = self.users.first().filter(|_| changes_nothing && is_owner && is_current) else {
+            return false;
+        };
+        self.next += 1;
+        let run = Run { number: self.next, ctx: ctx.clone(), open, offset: 0, data: Bytes::new() };
+        self.growing = Some(Growing { run, data: BytesMut::new(), since: Instant::now() });
+        true
     }
 
     /// Runs at most double, so that one fast write does not fill the buffer of a slow link.

@@ -5,7 +5,7 @@ use types::{DelegationId, FsError};
 use vfs::{Ctx, FsResult, GrantWrite, Reply, Request, WriteDirect};
 
 impl Coherent {
-    /// Runs a step of a direct write that the mount has already acknowledged under delegation `id`.
+    /// Runs a step of a direct write, or a chown, that the mount has already acknowledged under delegation `id`.
     ///
     /// # Errors
     /// Also [`FsError::Io`] if other clients have proceeded without the write.
@@ -15,8 +15,9 @@ impl Coherent {
         request: Request,
         id: DelegationId,
     ) -> FsResult<Reply> {
-        let (Request::GrantWrite(GrantWrite { file, .. }) | Request::WriteDirect(WriteDirect { file, .. })) =
-            request
+        let (Request::GrantWrite(GrantWrite { file, .. })
+        | Request::WriteDirect(WriteDirect { file, .. })
+        | Request::SetAttrOf(vfs::SetAttrOf { file, .. })) = request
         else {
             return Err(FsError::Invalid);
         };
