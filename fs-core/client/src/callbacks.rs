@@ -95,6 +95,7 @@ where
             match one {
                 Callback::Invalidate(change) => {
                     shared.beside.told(change.what);
+                    shared.new_dirs.invalidate(change.what);
                     shared.known.told(change.what);
                     if let Some(head) = &shared.head {
                         head.paths.invalidate(change.what.file());

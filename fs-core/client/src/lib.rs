@@ -33,6 +33,7 @@ mod heads;
 mod hosts;
 mod links;
 mod locks;
+mod new_directories;
 mod opens;
 mod owner;
 mod pending_changes;

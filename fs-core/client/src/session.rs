@@ -22,6 +22,7 @@ use crate::connection::{Address, ClientOptions, ConnectError, Connection, Greeti
 use crate::heads::HeadSession;
 use crate::heads::break_polls::BreakPolls;
 use crate::links::{Links, To};
+use crate::new_directories::NewDirectories;
 use crate::opens::Opens;
 use crate::pending_changes::PendingChanges;
 use crate::post_op_attrs::PostOpAttrCache;
@@ -67,6 +68,7 @@ pub(crate) struct Shared {
     pub(crate) overwrites: PendingOverwrites,
     pub(crate) beside: PostOpAttrCache,
     pub(crate) known: AttrCache,
+    pub(crate) new_dirs: NewDirectories,
     pub(crate) behind: WriteBehind,
     pub(crate) trees: Trees,
     channels: Channels,
@@ -174,6 +176,7 @@ impl VfsClient {
             overwrites: PendingOverwrites::default(),
             beside,
             known: AttrCache::default(),
+            new_dirs: NewDirectories::default(),
             behind,
             trees: Trees::default(),
             channels,

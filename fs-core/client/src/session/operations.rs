@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 use types::{ByteRange, DelegationId, FileId, FsError, Leased};
 use vfs::*;
 
@@ -53,6 +54,27 @@ impl VfsClient {
         let listening = env::spawn(callbacks::listen(self.shared.clone(), Arc::new(told))).abort_handle();
         let keeping = env::spawn(callbacks::keep_heard(self.shared.clone())).abort_handle();
         self.tasks.lock().extend([listening, keeping]);
+    }
+
+    async fn getattr_at_daemon(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
+        if let Some(known) = self.shared.beside.take(request.file) {
+            return Ok(known);
+        }
+        let file = request.file;
+        if !self.shared.behind.knows(file)
+            && let Some(known) = self.shared.known.attr(file)
+        {
+            return Ok(known);
+        }
+        let asked = self.shared.known.ask();
+        self.shared.deliver(file).await;
+        let (Reply::GetAttr(reply), noting) = self.shared.ask(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        if noting.lasts {
+            self.shared.known.heard_attr(asked, &reply.attr);
+        }
+        Ok(reply)
     }
 
     async fn find_at_daemon(&self, ctx: &Ctx, request: Find) -> FsResult<FindReply> {
@@ -112,23 +134,9 @@ operations! {
 
     async fn getattr(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
         answer_locally!(self.shared.local_getattr(ctx, &request));
-        if let Some(known) = self.shared.beside.take(request.file) {
-            return Ok(known);
-        }
-        let file = request.file;
-        if !self.shared.behind.knows(file)
-            && let Some(known) = self.shared.known.attr(file)
-        {
-            return Ok(known);
-        }
-        let asked = self.shared.known.ask();
-        self.shared.deliver(file).await;
-        let (Reply::GetAttr(reply), noting) = self.shared.ask(ctx, request.into()).await? else {
-            return Err(FsError::Io);
-        };
-        if noting.lasts {
-            self.shared.known.heard_attr(asked, &reply.attr);
-        }
+        let asked = Instant::now();
+        let reply = self.getattr_at_daemon(ctx, request).await?;
+        self.shared.new_dirs.leased(asked, &reply.attr, reply.trust);
         Ok(reply)
     }
 
@@ -154,8 +162,14 @@ operations! {
 
     async fn find(&self, ctx: &Ctx, request: Find) -> FsResult<FindReply> {
         answer_locally!(self.shared.local_find(ctx, &request));
+        if self.shared.new_dirs.lacks(&ctx.cred, request.dir, &request.name) {
+            // The kernel must not cache this: the daemon would not announce this one name.
+            return Ok(FindReply::Missing { trust: std::time::Duration::ZERO });
+        }
+        let asked = Instant::now();
         let mut reply = self.find_at_daemon(ctx, request).await?;
         if let FindReply::Entry(found) = &mut reply {
+            self.shared.new_dirs.leased(asked, &found.attr, found.trust);
             self.shared.overlay_found(found).await;
         }
         Ok(reply)

@@ -64,6 +64,7 @@ impl Shared {
         if self.trees.is_enabled() {
             Box::pin(self.follow_log(request, places)).await?;
         }
+        self.new_dirs.changing(places);
         let changing = self.beside.change(effects.inodes(), effects.moves);
         let forgotten = self.known.change(places);
         loop {
@@ -95,6 +96,11 @@ impl Shared {
                     if is_repeated && let Ok(Reply::Open(opened)) = &mut reply {
                         // The name may have been removed since the file was created.
                         opened.trust = Duration::ZERO;
+                    }
+                    if let Ok(reply) = &reply
+                        && self.is_default_mount()
+                    {
+                        self.new_dirs.changed(&ctx.cred, places, reply);
                     }
                     match beside {
                         Some(Piggyback::Directory(folder, renamed)) => {
