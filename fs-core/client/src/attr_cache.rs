@@ -5,8 +5,9 @@
 //! mount invalidates what it changes itself before it sends the request, and does not cache that again until
 //! the request has ended.
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use rpc::callback::{EXTENDED_LEASE_TTL, LEASE_TTL};
+use rpc::callback::{EXTENDED_LEASE_TTL, LEASE_TTL, open_lease};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -19,6 +20,10 @@ use vfs::{GetAttrReply, LookupReply};
 const FILES_MAX: usize = 1 << 16;
 /// Changes are tracked per group of files; this is the number of groups.
 const GROUPS: usize = 4096;
+/// The content of all files is dropped when this much has been added.
+const CONTENT_BYTES_MAX: usize = 64 << 20;
+/// A file is opened locally only while its lease leaves this much time to report the open.
+const REPORT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct AttrCache {
     state: Mutex<State>,
@@ -42,6 +47,8 @@ struct State {
     heard: Option<Instant>,
     /// When the cache was last used.
     used: Option<Instant>,
+    /// The bytes of content that have been added since all was dropped.
+    content_bytes: usize,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -54,6 +61,8 @@ struct Group {
 
 struct Entry {
     attr: Attr,
+    /// All content of a small file, if the mount has its open lease.
+    content: Option<Bytes>,
     /// The file's directory entry, and the credentials that looked it up. `None` for a root.
     place: Option<((FileId, Name), Cred)>,
     until: Instant,
@@ -193,6 +202,39 @@ impl AttrCache {
         self.note(asked, Some((place, cred.clone())), attr);
     }
 
+    /// Adds the content that came with the lookup sent at `asked`, if that lookup is cached.
+    pub(crate) fn add_content(&self, asked: Asked, cred: &Cred, file: FileId, content: Bytes) {
+        let mut state = self.state.lock();
+        state.content_bytes += content.len();
+        if state.content_bytes > CONTENT_BYTES_MAX {
+            state.files.values_mut().for_each(|entry| entry.content = None);
+            state.content_bytes = content.len();
+        }
+        if state.holds(asked, file)
+            && let Some(entry) = state.files.get_mut(&file)
+            && entry.until == asked.at + EXTENDED_LEASE_TTL
+            && entry.place.as_ref().is_some_and(|(_, found_by)| found_by == cred)
+        {
+            entry.content = Some(content);
+        }
+    }
+
+    /// The attributes and the name of a file that `cred` may open for reading without a call.
+    pub(crate) fn openable(&self, cred: &Cred, file: FileId) -> Option<(Attr, (FileId, Name))> {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.used = Some(now);
+        let entry =
+            state.files.get(&file).filter(|it| it.content.is_some() && now + REPORT_TIME < it.until)?;
+        let (place, _) = entry.place.as_ref().filter(|(_, found_by)| found_by == cred)?;
+        state.trust(entry).map(|_| (entry.attr.clone(), place.clone()))
+    }
+
+    /// The cached content of `file`.
+    pub(crate) fn content(&self, file: FileId) -> Option<Bytes> {
+        let state = self.state.lock();
+        state.files.get(&file).filter(|entry| state.trust(entry).is_some())?.content.clone()
+    }
+
     /// Caches attributes under an extended lease.
     pub(crate) fn heard_attr(&self, asked: Asked, attr: &Attr) {
         if attr.file.ino == InodeId::ROOT {
@@ -211,8 +253,13 @@ impl AttrCache {
         let mut state = self.state.lock();
         let dir = place.as_ref().map(|((dir, _), _)| *dir);
         if state.holds(asked, attr.file) && dir.is_none_or(|dir| state.holds(asked, dir)) {
-            let entry =
-                Entry { attr: attr.clone(), place, until: asked.at + EXTENDED_LEASE_TTL, turn: asked.turn };
+            let entry = Entry {
+                attr: attr.clone(),
+                content: None,
+                place,
+                until: asked.at + EXTENDED_LEASE_TTL,
+                turn: asked.turn,
+            };
             let forgotten = state.note(attr.file, entry);
             drop(state);
             drop(forgotten);
@@ -221,7 +268,10 @@ impl AttrCache {
 
     /// Invalidates an item that another client is about to change.
     pub(crate) fn told(&self, what: Leased) {
-        let (Leased::Attributes(file) | Leased::Names(file)) = what else { return };
+        let file = what.file();
+        if matches!(what, Leased::Missing(..)) && what != open_lease(file) {
+            return;
+        }
         let mut state = self.state.lock();
         state.forget(file);
         state.change(group(file));
@@ -283,7 +333,8 @@ impl ChangeGuard<'_> {
         state.end(&own);
         if holds {
             let (file, until) = (attr.file, asked.at + EXTENDED_LEASE_TTL);
-            let entry = Entry { attr, place: Some((place, cred.clone())), until, turn: state.turn };
+            let entry =
+                Entry { attr, content: None, place: Some((place, cred.clone())), until, turn: state.turn };
             let forgotten = state.note(file, entry);
             drop(state);
             drop(forgotten);

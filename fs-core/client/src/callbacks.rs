@@ -5,7 +5,7 @@ use crate::links::{Connected, Member};
 use crate::session::{Backoff, Shared};
 use bytes::Bytes;
 use env::SpawnIn;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use rpc::callback::Callback;
 use rpc::callback::FenceEpoch;
 use rpc::callback::Invalidation;
@@ -100,14 +100,25 @@ where
                     if let Some(head) = &shared.head {
                         head.paths.invalidate(change.what.file());
                     }
+                    let opens = shared.local_opens.of_file(change.what.file());
                     let mut telling = Box::pin(told(change.what));
                     // Usually the listener has nothing to do and completes at once.
-                    if telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
+                    let is_told = telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+                    if is_told && opens.is_empty() {
                         forgotten.push(change);
                         continue;
                     }
                     answering.spawn_boxed(async move {
-                        telling.await;
+                        let mut reports = Vec::new();
+                        for open in opens {
+                            reports.push(crate::local_opens::report(&shared, open));
+                        }
+                        let telling = async move {
+                            if !is_told {
+                                telling.await;
+                            }
+                        };
+                        join(telling, join_all(reports)).await;
                         say_forgotten(client, vec![change]).await;
                     });
                 }
@@ -152,6 +163,7 @@ where
 pub(crate) async fn keep_heard(shared: Arc<Shared>) {
     loop {
         shared.known.wanted.notified().await;
+        let mut is_first = true;
         while shared.known.is_used() {
             let Ok(owners) = shared.links.connected(|_| true).await else { return };
             let (asked, mut is_heard, mut calls) =
@@ -172,7 +184,10 @@ pub(crate) async fn keep_heard(shared: Arc<Shared>) {
             if is_heard {
                 shared.known.is_heard(asked);
             }
-            tokio::time::sleep(HEARD_AGAIN).await;
+            // The first heartbeat only begins the contact, and the cache is useless until the second.
+            if !std::mem::take(&mut is_first) {
+                tokio::time::sleep(HEARD_AGAIN).await;
+            }
         }
         shared.known.clear();
     }

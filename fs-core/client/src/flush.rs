@@ -41,6 +41,12 @@ pub(crate) async fn send(shared: Arc<Shared>) {
             let shared = shared.clone();
             sending.spawn_boxed(async move { closes::send(&shared, file).await });
         }
+        let (old_opens, has_young_opens) = shared.local_opens.due(now);
+        more |= has_young_opens;
+        for open in old_opens {
+            let shared = shared.clone();
+            sending.spawn_boxed(async move { crate::local_opens::report(&shared, open).await });
+        }
         for file in untold {
             let shared = shared.clone();
             sending.spawn_boxed(async move { shared.tell_locks(file).await });

@@ -32,6 +32,7 @@ mod flush;
 mod heads;
 mod hosts;
 mod links;
+mod local_opens;
 mod locks;
 mod new_directories;
 mod opens;

@@ -71,6 +71,8 @@ pub(crate) struct RecoveryGuard {
     pub(crate) written: WriteSeq,
     /// Whether the reply's information on a file is under an extended lease.
     pub(crate) lasts: bool,
+    /// The content of the file that a lookup has found, under an open lease.
+    pub(crate) content: Option<bytes::Bytes>,
     /// The write-behind delegation that came with a create, and the verifier of writes.
     pub(crate) delegated: Option<(types::DelegationId, vfs::Verifier)>,
 }
@@ -84,8 +86,14 @@ impl Connected {
     /// Blocks the next recovery. Returns `None` if the connection has ended.
     pub(crate) async fn guard(&self) -> Option<RecoveryGuard> {
         let _recovery = self.link.recovery.clone().read_owned().await;
-        let guard =
-            RecoveryGuard { _recovery, owner: self.link.owner, written: 0, lasts: false, delegated: None };
+        let guard = RecoveryGuard {
+            _recovery,
+            owner: self.link.owner,
+            written: 0,
+            lasts: false,
+            content: None,
+            delegated: None,
+        };
         (!self.member.is_closed()).then_some(guard)
     }
 }

@@ -15,6 +15,9 @@ impl Shared {
             return Err(FsError::AccessDenied);
         }
         if let Some(open) = request.open.filter(|open| !self.trees.has_open(*open)) {
+            if self.local_opens.has(open) {
+                crate::local_opens::report(self, open).await;
+            }
             self.opens.is_whole(open)?;
         }
         let asking = match self.behind.lock(&request) {

@@ -13,7 +13,7 @@ pub(crate) struct OpenFile {
     pub(crate) client: ClientId,
     pub(crate) access: OpenAccess,
     pub(crate) deny: OpenAccess,
-    /// The daemon's ID for this open; `None` if it was lost in a restart, or is local to a delegated tree.
+    /// The daemon's ID for this open; `None` if it was lost in a restart, or only the mount knows the open.
     pub(crate) there: Option<OpenId>,
     /// A write or lock that was acknowledged through this open is lost.
     pub(crate) is_lost: bool,

@@ -102,9 +102,12 @@ async fn ask_for_all(
 }
 
 pub(crate) async fn opens(Recovery { shared, client, scope, .. }: Recovery<'_>) -> Result<(), FabricError> {
+    // Waits for a local open that began while the link was up.
+    let local = shared.local_opens.all();
     for (id, open) in shared.opens.within(scope) {
+        let is_local = local.contains(&id);
         // A lost open stays lost: its user must get the error.
-        if open.there.is_none() || open.is_lost {
+        if open.there.is_none() && !is_local || open.is_lost {
             shared.opens.settle(id, None);
             continue;
         }
@@ -146,9 +149,12 @@ pub(crate) async fn opens(Recovery { shared, client, scope, .. }: Recovery<'_>) 
                 None
             }
         };
-        if !shared.opens.settle(id, there)
-            && let Some(open_there) = there
-        {
+        let is_kept = if is_local {
+            shared.local_opens.settle(&shared.opens, id, there)
+        } else {
+            shared.opens.settle(id, there)
+        };
+        if !is_kept && let Some(open_there) = there {
             // Closed meanwhile.
             close(client, open.client, open_there).await?;
         }

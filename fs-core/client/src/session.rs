@@ -10,6 +10,7 @@ mod operations;
 mod reads;
 mod requests;
 mod sequence;
+mod small_files;
 mod uploads;
 mod writes;
 
@@ -22,6 +23,7 @@ use crate::connection::{Address, ClientOptions, ConnectError, Connection, Greeti
 use crate::heads::HeadSession;
 use crate::heads::break_polls::BreakPolls;
 use crate::links::{Links, To};
+use crate::local_opens::LocalOpens;
 use crate::new_directories::NewDirectories;
 use crate::opens::Opens;
 use crate::pending_changes::PendingChanges;
@@ -63,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) options: ClientOptions,
     pub(crate) links: Arc<Links>,
     pub(crate) opens: Opens,
+    pub(crate) local_opens: LocalOpens,
+    small_files: small_files::SmallFiles,
     pub(crate) retained: Retained,
     pub(crate) unanswered: PendingChanges,
     pub(crate) overwrites: PendingOverwrites,
@@ -172,6 +176,8 @@ impl VfsClient {
             links,
             opens,
             retained,
+            local_opens: LocalOpens::default(),
+            small_files: Default::default(),
             unanswered: PendingChanges::default(),
             overwrites: PendingOverwrites::default(),
             beside,

@@ -10,6 +10,19 @@ pub const LEASE_TTL: Duration = Duration::from_secs(1);
 /// The longest that an extended lease lasts, counted from when the mount sent the request.
 pub const EXTENDED_LEASE_TTL: Duration = Duration::from_secs(30);
 
+/// The lease under which a mount opens a file for reading by itself. It reports those opens before it acknowledges any
+/// invalidation of the file. A regular file has no entries, so the key of a missing one is free for this.
+#[must_use]
+pub fn open_lease(file: FileId) -> Leased {
+    Leased::Missing(file, 0)
+}
+
+/// Whether a file is of the kind that can come with its lookup.
+#[must_use]
+pub fn is_small_file(attr: &types::Attr) -> bool {
+    attr.kind == types::FileKind::File && attr.size <= 64 << 10 && attr.links == 1 && attr.file.fs.is_live()
+}
+
 /// A sequence number that orders writes and [`Callback::Discard`] callbacks within one run of the daemon.
 pub type WriteSeq = u64;
 

@@ -53,6 +53,10 @@ pub enum RequestNote {
     Noted(WriteSeq),
     /// If this open creates the file, the mount wants its write-behind delegation. Needs revision 1.
     Delegate,
+    /// If this lookup finds a small file, the mount wants [`Piggyback::Content`]. Needs revision 1.
+    Content,
+    /// The mount has already answered this open, and an invalidation may be waiting for it. Needs revision 1.
+    Opened,
 }
 
 /// Identifies a head's call to one owner, which executes it once however often it is sent.
@@ -294,7 +298,7 @@ impl Query for Call {
             Call::Request { request: Request::Lock(lock), .. } => lock.wait && lock.kind != LockKind::Unlock,
             Call::PollCallbacks { .. } | Call::Heartbeat { .. } | Call::Invalidated { .. } => true,
             // Other requests may be waiting for these while they occupy all request slots.
-            Call::Request { remark: Some(RequestNote::Late(..)), .. }
+            Call::Request { remark: Some(RequestNote::Late(..) | RequestNote::Opened), .. }
             | Call::Done { .. }
             | Call::Sequence { .. }
             | Call::ReturnDelegation { .. } => true,
@@ -325,6 +329,8 @@ pub enum Piggyback {
     Written(WriteSeq),
     /// For [`RequestNote::Delegate`]: the delegation, the verifier of writes, and the directory's attributes.
     Delegated(DelegationId, vfs::Verifier, Option<GetAttrReply>),
+    /// Like [`Self::ExtendedLease`], with all content of the file and its [`crate::callback::open_lease`].
+    Content(Bytes),
 }
 
 /// The daemon's reply to a [`Call`].

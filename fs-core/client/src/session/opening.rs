@@ -83,7 +83,9 @@ impl Shared {
     }
 
     pub(super) async fn close(&self, ctx: &Ctx, request: Close) -> FsResult<()> {
-        if self.trees.is_enabled() && self.close_local(request.open) {
+        if self.local_opens.close(&self.opens, request.open)
+            || self.trees.is_enabled() && self.close_local(request.open)
+        {
             return Ok(());
         }
         let file = self.opens.file(request.open).ok_or(FsError::BadOpen)?;

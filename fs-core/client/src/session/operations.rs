@@ -1,6 +1,6 @@
 //! The VFS operations. Each one first waits for the buffered writes that it must not overtake.
 
-use super::{FAREWELL, Shared, VfsClient, all_owners, new_attributes};
+use super::{FAREWELL, Shared, VfsClient, all_owners, new_attributes, small_files};
 use crate::callbacks;
 use crate::heads::{delegations, paths, stat_handle};
 use crate::links::{Scope, To};
@@ -83,16 +83,7 @@ impl VfsClient {
         if let Some(known) = self.shared.known.find(&ctx.cred, &place, is_written) {
             return Ok(FindReply::Entry(known));
         }
-        let asked = self.shared.known.ask();
-        let (Reply::Find(reply), noting) = self.shared.ask_of_any(ctx, request.into()).await? else {
-            return Err(FsError::Io);
-        };
-        if noting.lasts
-            && let FindReply::Entry(found) = &reply
-        {
-            self.shared.known.found(asked, &ctx.cred, place, &found.attr);
-        }
-        Ok(reply)
+        small_files::find(&self.shared, ctx, request, false).await
     }
 }
 
@@ -176,9 +167,15 @@ operations! {
     }
 
     async fn readdir(&self, ctx: &Ctx, request: ReadDir) -> FsResult<ReadDirReply> {
+        let dir = request.dir;
         let Reply::ReadDir(mut reply) = self.shared.ask_of_any(ctx, request.into()).await?.0 else {
             return Err(FsError::Io);
         };
+        for entry in reply.entries.iter().filter(|entry| !entry.trust.is_zero()) {
+            if let Some(attr) = &entry.attr {
+                small_files::saw(&self.shared, &ctx.cred, (dir, &entry.name), attr);
+            }
+        }
         self.shared.trees.overlay(reply.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()));
         Ok(reply)
     }
@@ -281,6 +278,9 @@ operations! {
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         answer_locally!(self.shared.local_open(ctx, &request));
+        if let Some(reply) = small_files::open(&self.shared, ctx, &request).await {
+            return Ok(reply);
+        }
         if self.shared.head.is_some() {
             return self
                 .shared
@@ -313,6 +313,9 @@ operations! {
 
     async fn read(&self, ctx: &Ctx, request: Read) -> FsResult<ReadReply> {
         answer_locally!(self.shared.local_read(ctx, &request));
+        if let Some(reply) = small_files::read(&self.shared, ctx, &request).await {
+            return Ok(reply);
+        }
         self.shared.read(ctx, request).await
     }
 
@@ -400,7 +403,7 @@ operations! {
     }
 
     async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
-        if self.shared.trees.has_open(open) {
+        if self.shared.trees.has_open(open) || self.shared.local_opens.has(open) {
             return Ok(());
         }
         // While the daemon is down, the flush is left for later. A process that starts a program also closes
@@ -416,7 +419,7 @@ operations! {
 
     fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
         self.shared.trees.take_loss(file)?;
-        if self.shared.trees.has_open(open) {
+        if self.shared.trees.has_open(open) || self.shared.local_opens.has(open) {
             return Ok(());
         }
         self.shared.opens.is_whole(open)?;

@@ -67,6 +67,10 @@ impl Shared {
         self.new_dirs.changing(places);
         let changing = self.beside.change(effects.inodes(), effects.moves);
         let forgotten = self.known.change(places);
+        // From here on, the files that the request changes are not opened locally.
+        for open in self.local_opens.needed_by(request, &effects) {
+            crate::local_opens::report(self, open).await;
+        }
         loop {
             let (owner, mut noting) = self.links.enter(to).await?;
             let (is_current, Connected { member: client, .. }) = (owner.understands(1), owner);
@@ -115,6 +119,9 @@ impl Shared {
                                 changing.heard(dir);
                             }
                         }
+                        Some(Piggyback::Content(content)) => {
+                            (noting.lasts, noting.content) = (true, Some(content))
+                        }
                         Some(Piggyback::Written(turn)) => noting.written = turn,
                         Some(Piggyback::ExtendedLease) => noting.lasts = true,
                         None => {}
@@ -139,9 +146,18 @@ impl Shared {
 
     /// Sends a request that changes nothing.
     pub(crate) async fn ask(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+        self.ask_saying(ctx, request, None).await
+    }
+
+    async fn ask_saying(
+        &self,
+        ctx: &Ctx,
+        request: Request,
+        saying: Option<Saying>,
+    ) -> FsResult<(Reply, RecoveryGuard)> {
         let ctx = Ctx { request: ctx.request.filter(|_| self.head.is_some()), ..ctx.clone() };
         let mark = self.retained.mark();
-        let answer = self.send(&ctx, &request, None).await?;
+        let answer = self.send(&ctx, &request, saying).await?;
         let saw = |attr| self.retained.saw(mark, attr);
         match &answer.0 {
             Reply::GetAttr(found) => saw(&found.attr),
@@ -155,8 +171,17 @@ impl Shared {
     /// Like [`Self::ask`], for a reply that describes files that are not known in advance. Flushes buffered
     /// writes first, and repeats the request if the reply describes a file that was skipped.
     pub(super) async fn ask_of_any(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+        self.ask_of_any_saying(ctx, request, None).await
+    }
+
+    pub(super) async fn ask_of_any_saying(
+        &self,
+        ctx: &Ctx,
+        request: Request,
+        saying: Option<Saying>,
+    ) -> FsResult<(Reply, RecoveryGuard)> {
         let skipped = self.deliver_most(self.destination(&request)).await;
-        let (reply, noting) = self.ask(ctx, request.clone()).await?;
+        let (reply, noting) = self.ask_saying(ctx, request.clone(), saying).await?;
         let met: Vec<FileId> = skipped.into_iter().filter(|file| tells_of(&reply, *file)).collect();
         if met.is_empty() {
             return Ok((reply, noting));
@@ -240,7 +265,7 @@ fn unpack(asked: Instant, answer: (Answer, Bytes)) -> Exchanged {
                 Piggyback::Delegated(id, verifier, dir) => {
                     Piggyback::Delegated(id, verifier, dir.map(|dir| callbacks::left(asked, dir)))
                 }
-                other @ (Piggyback::Written(_) | Piggyback::ExtendedLease) => other,
+                other @ (Piggyback::Written(_) | Piggyback::Content(_) | Piggyback::ExtendedLease) => other,
             });
             Ok((reply, beside))
         }

@@ -79,4 +79,10 @@ impl ClientRecords {
     pub fn client_of(&self, open: OpenId) -> Option<ClientId> {
         self.0.opens.find(open).ok().map(|opened| opened.client)
     }
+
+    /// The file of an open.
+    #[must_use]
+    pub fn file_of(&self, open: OpenId) -> Option<types::FileId> {
+        self.0.opens.find(open).ok().map(|opened| opened.file)
+    }
 }

@@ -8,6 +8,7 @@ mod extended_leases;
 mod head_sessions;
 pub(crate) mod mount_list;
 pub(crate) mod new_files;
+pub(crate) mod open_leases;
 mod operations;
 mod overwrites;
 mod owners;
@@ -363,6 +364,7 @@ impl Coherent {
         match what {
             Leased::Attributes(file) => self.holds.foreign(file).is_none() && !self.contested.has(file),
             Leased::Names(_) => true,
+            Leased::Missing(file, _) if what == rpc::callback::open_lease(file) => !self.filling.has(file),
             Leased::Missing(dir, _) => !self.filling.has(dir) && self.failed_lookups.again(client, what),
         }
     }
@@ -471,6 +473,7 @@ impl Coherent {
     #[env::boxed]
     pub async fn take_back(&self, fs: FsId) {
         self.delegating.take_back(NOBODY, fs).await;
+        open_leases::recall_all(self, fs).await;
     }
 
     /// The filesystem has been removed: waits until all leases in it have ended.

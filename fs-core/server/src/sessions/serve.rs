@@ -1,6 +1,6 @@
 //! The daemon's RPC service: answers requests, and ends clients that are gone for good.
 
-use crate::recall::coherent::{Coherent, new_files};
+use crate::recall::coherent::{Coherent, new_files, open_leases};
 use crate::sessions::mounts::Process;
 use bytes::Bytes;
 use env::{Clock, SpawnOn, SystemClock, awake};
@@ -168,7 +168,9 @@ impl Service {
             (request, Some(RequestNote::Late(id, _))) => {
                 return (Box::pin(self.vfs.run_buffered(ctx, request, id)).await, None);
             }
-            (request, None) | (request @ Request::Open(_), Some(RequestNote::Delegate)) => request,
+            (request, None)
+            | (request @ Request::Open(_), Some(RequestNote::Delegate | RequestNote::Opened))
+            | (request @ Request::Find(_), Some(RequestNote::Content)) => request,
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
         let mark = self.vfs.mark();
@@ -193,6 +195,13 @@ impl Service {
         {
             if self.let_trust(ctx.client, &asked, heard, mark) {
                 beside = Some(Piggyback::ExtendedLease);
+                if let (Some(RequestNote::Content), Reply::Find(FindReply::Entry(found))) = (remark, &*heard)
+                    && let Some(content) =
+                        Box::pin(open_leases::grant(&self.vfs, ctx, &found.attr, mark)).await
+                {
+                    telemetry::FUSE.read(content.len());
+                    beside = Some(Piggyback::Content(content));
+                }
             } else if let Some(dir) = directory {
                 beside = self.beside(ctx, dir, renamed).await;
             }

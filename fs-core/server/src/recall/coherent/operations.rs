@@ -2,7 +2,7 @@
 //! recalled.
 
 use super::smb_leases::cache_use;
-use super::{Coherent, recycle};
+use super::{Coherent, open_leases, recycle};
 use locking::{Ends, Need};
 use types::{Attr, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
 use vfs::*;
@@ -173,7 +173,6 @@ operations! {
         readlink(ReadLink) -> ReadLinkReply;
         commit(Commit) -> CommitReply;
         grant_write(GrantWrite) -> GrantWriteReply;
-        reopen(Reopen) -> ();
         close(Close) -> ();
         check_name(CheckName) -> ();
         getxattr(GetXattr) -> GetXattrReply;
@@ -340,6 +339,8 @@ operations! {
         if known.is_none() && request.create.is_none() && !request.truncate && !denies {
             return Box::pin(self.open_by_name(ctx, request)).await;
         }
+        let denied = open_leases::denied_by_open(self, &request).await?;
+        let _reported = open_leases::recall(self, ctx, denied).await;
         let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
         let _uncached = match known {
             Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
@@ -357,6 +358,11 @@ operations! {
         Ok(reply)
     }
 
+    async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {
+        let _reported = open_leases::recall(self, ctx, open_leases::denied_by_reopen(self, &request)).await;
+        self.inner.reopen(ctx, request).await
+    }
+
     async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
         self.all_are_back(ctx).await?;
         let (HandleTarget::Existing { file, .. }
@@ -372,6 +378,9 @@ operations! {
             self.delegating.look(ctx, file).await?;
             return self.open_caching(ctx, request).await;
         }
+        // A writer may cache its writes only if the file has no other open.
+        let meets_readers = request.handle.mode.deny.read || request.handle.mode.access.write;
+        let _reported = open_leases::recall(self, ctx, meets_readers.then_some(file)).await;
         let _using = self.delegating.begin(ctx, &[(file, request.need())]).await?;
         if request.need() == Need::Look {
             self.delegating.see(ctx, file, Need::Look).await?;
