@@ -46,7 +46,10 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     };
     let mut session = [0; 16];
     SystemRandom.fill(&mut session);
-    let options = ClientOptions::new(u128::from_be_bytes(session));
+    let options = ClientOptions {
+        prefetch: !request.options.no_prefetch,
+        ..ClientOptions::new(u128::from_be_bytes(session))
+    };
     let client = options.client();
     let address = token.clone().map_or_else(|| Address::Folder(data.clone()), Address::Token);
     let vfs = Arc::new(VfsClient::connect(address, options).await?);

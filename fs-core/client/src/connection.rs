@@ -57,6 +57,8 @@ pub struct ClientOptions {
     /// For a head session that serves a floating address. Once the address has moved, the owner refuses the
     /// session, and its requests wait until [`crate::VfsClient::abandon`].
     pub holding: Option<wire::Holding>,
+    /// Whether lookups bring the content of small files while the mount is reading such files.
+    pub prefetch: bool,
 }
 
 impl ClientOptions {
@@ -69,6 +71,7 @@ impl ClientOptions {
             commit_after: Duration::from_secs(5),
             patience: Duration::from_secs(120),
             holding: None,
+            prefetch: true,
         }
     }
 

@@ -83,7 +83,7 @@ impl VfsClient {
         if let Some(known) = self.shared.known.find(&ctx.cred, &place, is_written) {
             return Ok(FindReply::Entry(known));
         }
-        small_files::find(&self.shared, ctx, request, false).await
+        small_files::find(&self.shared, ctx, request, self.shared.small_files.spend()).await
     }
 }
 

@@ -11,15 +11,42 @@ use rpc::callback::is_small_file;
 use rpc::wire::RequestNote;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 use types::{Attr, Cred, FileId, FsError, Name};
 use vfs::{Ctx, Find, FindReply, FsResult, Open, OpenAccess, OpenReply, OpenTarget, Read, ReadReply, Reply};
 
 /// Beyond this many files, the mount forgets where it has seen them.
 const SEEN_MAX: usize = 1 << 16;
+const CREDIT_MIN: u32 = 4;
+const CREDIT_MAX: u32 = 16;
+const CREDIT_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct SmallFiles {
     seen: Mutex<HashMap<FileId, Arc<Seen>>>,
+    /// The time of the last local open, and the credit. Each such open earns one, and each lookup with content spends one.
+    /// So a walk that only calls stat(2) reads nothing, and no program makes the mount waste more files than it reads.
+    credit: Mutex<Option<(Instant, u32)>>,
+}
+
+impl SmallFiles {
+    fn earn(&self) {
+        let mut credit = self.credit.lock();
+        let left = credit.filter(|(last, _)| last.elapsed() < CREDIT_TTL).map_or(0, |(_, left)| left);
+        *credit = Some((Instant::now(), CREDIT_MAX.min(left + 1)));
+    }
+
+    /// Whether the next lookup is to bring content.
+    pub(super) fn spend(&self) -> bool {
+        match &mut *self.credit.lock() {
+            Some((last, left)) if *left >= CREDIT_MIN && last.elapsed() < CREDIT_TTL => {
+                *left -= 1;
+                true
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Where a file was seen, and by whom. It may have moved since.
@@ -115,6 +142,9 @@ pub(super) async fn open(shared: &Shared, ctx: &Ctx, request: &Open) -> Option<O
         return None;
     }
     fetch(shared, ctx, file).await?;
+    if shared.options.prefetch {
+        shared.small_files.earn();
+    }
     local_opens::open(shared, ctx, file, request)
 }
 
