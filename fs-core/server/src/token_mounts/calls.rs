@@ -20,7 +20,7 @@ impl Gate {
             Call::Hello { client, mounted, .. } => (*client, *mounted) = (own, Some(session.grant.root.fs)),
             Call::Request { ctx, request, remark } => {
                 // What the mount answers by itself would escape the tenant's limits.
-                if session.throttle.is_some()
+                if session.is_limited()
                     && matches!(remark, Some(RequestNote::Delegate | RequestNote::Content))
                 {
                     *remark = None;

@@ -61,7 +61,7 @@ impl Gate {
 }
 
 impl Session {
-    fn is_limited(&self) -> bool {
+    pub(super) fn is_limited(&self) -> bool {
         self.throttle.as_ref().is_some_and(|it| it.limits_bandwidth() || it.limits_operations())
     }
 
