@@ -6,7 +6,7 @@
 //! unstable writes before it sends any other request. Callers see a pause. The client does not replay data
 //! that another client has since overwritten.
 //!
-//! The client caches attributes and directory entries under leases, and invalidates them when a callback from
+//! The client caches attributes, directory entries and small files under leases, and invalidates them when a callback from
 //! the daemon announces a change.
 //!
 //! Under a write-behind delegation, the client acknowledges small writes itself and sends them in batches

@@ -4,7 +4,7 @@
 //!   neighbours list that part of the directory again.
 //! - *Content and labels.* Once a few files of a directory have been opened for reading, the next small files are
 //!   read ahead. So is the absence of an SELinux label, for which `ls -l` asks at every file. A result is used only if
-//!   the file's attributes from before the request equal its current ones. Opens always go to the server.
+//!   the file's attributes from before the request equal its current ones. No file is opened ahead.
 
 mod changes;
 mod index;
