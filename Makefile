@@ -7,7 +7,7 @@ help:
 	@echo "make test            install what is missing, run every check"
 	@echo "make test-full       list the long runs; PART=power-cuts runs one"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
-	@echo "make packages        debs, RPMs and an OCI image in ./dist; SIGNING_KEY=FILE signs them, and the ISO"
+	@echo "make packages        debs, RPMs, an OCI image and the client library in ./dist; SIGNING_KEY=FILE signs them, and the ISO"
 	@echo "make iso             the installer ./dist/plexus.iso; as root, on Debian"
 
 build:
@@ -34,7 +34,8 @@ packages:
 	@packaging/prepare build packages $(if $(shell command -v apt-get),image)
 	@packaging/prepare console
 	@packaging/build-console
-	@cargo build --locked --profile dist -p plexusd -p plexus
+	@cargo build --locked --profile dist -p plexusd -p plexus -p plexus-client
+	@packaging/build-library "$${CARGO_TARGET_DIR:-target}/dist/libplexus_client.so" dist
 	@IMAGE=$(if $(shell command -v apt-get),1) packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
 
 iso: packages
