@@ -1,0 +1,227 @@
+"""The client library through its C interface and its Python package. Needs root."""
+
+import errno
+import json
+import multiprocessing
+import os
+import pickle
+import random
+import re
+import shutil
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, long_run, wait_for
+from test_direct import KIB, MIB, DirectCase
+
+SOURCES, SCRIPTS = REPOSITORY / "protocols/library", Path(__file__).resolve().with_name("library")
+# cargo leaves a library that it builds as a dependency in deps.
+LIBRARY = next(PROGRAMS.glob("deps/libplexus_client.so"), PROGRAMS / "libplexus_client.so")
+FORK = multiprocessing.get_context("fork")
+
+
+def connect(**options: Any) -> Any:
+    os.environ["PLEXUS_LIBRARY"] = str(LIBRARY)
+    sys.path.append(str(SOURCES))
+    from plexusfs import PlexusFileSystem
+
+    return PlexusFileSystem(skip_instance_cache=True, **options)
+
+
+def store(fs: Any, files: dict[str, bytes]) -> dict[str, bytes]:
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(fs.pipe_file, files, files.values()))
+    return files
+
+
+def mount_token(node: Daemon, name: str, *flags: object) -> str:
+    return node.plexus("mount-token", "create", name, "--filesystem", "default", *flags)
+
+
+class LibraryCase(DirectCase):
+    def connect_as_root(self, node: Daemon) -> Any:
+        file = self.scratch / "token"
+        file.write_text(mount_token(node, "root", "--no-root-squash"))
+        os.environ.update(PLEXUS_CLUSTER=f"127.0.0.1:{node.ports['cluster.']}", PLEXUS_TOKEN_FILE=str(file))
+        os.umask(0o022)
+        return connect()
+
+    def assert_fails(self, code: int, call: Callable[..., object], *arguments: object) -> None:
+        with self.assertRaises(OSError) as raised:
+            call(*arguments)
+        self.assertEqual(raised.exception.errno, code, raised.exception)
+
+    def run_forked(self, work: Callable[[], object], status: int = 0) -> None:
+        child = FORK.Process(target=work, daemon=True)
+        child.start()
+        child.join(TIMEOUT_SECONDS)
+        self.assertEqual(child.exitcode, status)
+
+
+class Interfaces(LibraryCase):
+    def test_fsspec_abstract_tests(self) -> None:
+        self.connect_as_root(self.daemon())
+        os.environ["PYTHONPATH"] = f"{SOURCES}:{REPOSITORY}/target/python"
+        options = ["-q", "-p", "no:cacheprovider", "--assert=plain", f"--basetemp={self.scratch}/pytest"]
+        report = self.run_in_scratch(sys.executable, "-B", "-m", "pytest", *options, SCRIPTS / "abstract.py")
+        print(report)
+        self.assertRegex(report, r"\n\d{3} passed")
+
+    def test_single_node(self) -> None:
+        node = self.daemon()
+        fs, mount = self.connect_as_root(node), self.fuse(node)
+        self.check_c()
+        self.check_files(fs, mount)
+        self.check_links(fs, mount)
+        self.check_token(node, fs, mount)
+        self.check_forks(fs)
+        impatient = connect(timeout=5)
+        node.kill()
+        self.assert_fails(errno.ETIMEDOUT, impatient.find, "/")
+
+    def check_c(self) -> None:
+        flags = [f"-I{SOURCES}/include", f"-L{LIBRARY.parent}", f"-Wl,-rpath,{LIBRARY.parent}", "-lplexus_client"]
+        self.run_in_scratch("cc", "-Wall", "-Werror", SCRIPTS / "interface.c", *flags)
+        self.run_in_scratch("./a.out", os.environ["PLEXUS_CLUSTER"], (self.scratch / "token").read_text())
+
+    def check_files(self, fs: Any, mount: Path) -> None:
+        for mode, text, whole in [("w", "long text", "long text"), ("w", "ab", "ab"), ("a", "cd", "abcd")]:
+            with fs.open("plexus://a/file", mode) as file:
+                file.write(text)
+                file.flush()
+                self.assertEqual((mount / "a/file").read_text(), whole)
+        with (mount / "a/file").open("r+b", buffering=0) as file:
+            for count in range(1, 9):
+                file.write(b"x")
+                self.assertEqual(fs.cat("a/file"), b"x" * count + b"abcd"[count:])
+        fs.pipe("a/\udcff", b"0123")
+        fs.mv("a/\udcff", "a/file")
+        self.assertEqual(fs.cat_ranges(["a/file"] * 4, [1, -1, 9, 3], [-1, None, 99, 1]), [b"12", b"3", b"", b""])
+        self.assertEqual(fs.cat(["a", "a/file", "no"], on_error="omit"), {"/a/file": b"0123"})
+        buffer = bytearray(3 * MIB)
+        self.assertEqual((fs.read_into([("a/file", 2, buffer)]), buffer[:3]), ([2], b"23\0"))
+        self.assertRaises(TypeError, fs.read_into, [("a/file", 0, b"read-only")])
+        self.assertRaises(ValueError, fs.read_into, [("a/file", -1, buffer)])
+        self.assertRaises(ValueError, fs.read_into, [("a/file", 0, buffer)] * 2)
+        self.assertRaises(ValueError, fs.rm_file, "a/file\0other")
+        self.assertRaises(shutil.SameFileError, fs.cp_file, "a/file", "a/./file")
+        self.assert_fails(errno.EISDIR, fs.pipe_file, "a", b"")
+        self.assert_fails(errno.ENOTEMPTY, fs.rm, "a")
+        self.assertEqual(pickle.loads(pickle.dumps(fs.open("a/file"))).read(), b"0123")
+
+    def check_links(self, fs: Any, mount: Path) -> None:
+        fs.mkdir("links")
+        for name, target in {"file": "dir/file", "dir": "../a", "loop": "loop", "out": "/a/file"}.items():
+            (mount / "links" / name).symlink_to(target)
+        self.assertEqual(fs.cat("links/file"), b"0123")
+        self.assertEqual([it["type"] for it in fs.ls("links")], ["link", "file", "link", "link"])
+        failures = fs.cat_ranges(["links/loop", "links/out", "a/file/x", "x" * 256], None, None)
+        self.assertEqual([it.errno for it in failures], [errno.ELOOP, errno.EXDEV, errno.ENOTDIR, errno.ENAMETOOLONG])
+        fs.rm("links", recursive=True)
+        self.assertEqual(fs.find("/"), ["/a/file"])
+
+    def check_token(self, node: Daemon, fs: Any, mount: Path) -> None:
+        store(fs, {"a/secret": b"s", "a/closed/file": b"c", "outside": b"o"})
+        (mount / "a/secret").chmod(0o600)
+        (mount / "a/closed").chmod(0o744)
+        audit = self.scratch / "audit"
+        node.plexus("audit", "set", "default", "--file", audit)
+        token = mount_token(node, "limited", "--path", "/a", "--read-only", "--uid", 7, "--gid", 7)
+        limited = connect(token=token)
+        wanted = ["file", "secret", "closed/file", "../outside", fs.info("outside")]
+        allowed, *refused = limited.cat_ranges(wanted, None, None)
+        self.assertEqual(allowed, b"0123")
+        self.assertEqual([it.errno for it in refused], [errno.EACCES, errno.EACCES, errno.EXDEV, errno.ESTALE])
+        self.assert_fails(errno.EACCES, limited.find, "/")
+        self.assertEqual(limited.find("/", on_error="omit"), ["/file", "/secret"])
+        self.assert_fails(errno.EROFS, limited.touch, "new")
+        record = json.loads(wait_for("the record", lambda: re.search(r".*/a/secret.*\n", audit.read_text()))[0])
+        fields = [record[key] for key in ["operation", "result", "uid", "client"]]
+        self.assertEqual(fields, ["read", "refused", 7, "127.0.0.1"])
+        node.plexus("mount-token", "revoke", "limited")
+        self.assert_fails(errno.EACCES, limited.cat_file, "file")
+        self.assertRaisesRegex(PermissionError, "revoked", connect, token=token)
+
+    def check_forks(self, fs: Any) -> None:
+        """Other threads are in calls at each fork."""
+        files, stop = store(fs, {"/forked": os.urandom(300 * KIB)}), threading.Event()
+
+        def read() -> None:
+            self.assertTrue(fs.cat(list(files)) == files)
+
+        def keep_reading() -> None:
+            while not stop.is_set():
+                read()
+
+        with ThreadPoolExecutor() as pool:
+            readers = [pool.submit(keep_reading) for _ in range(2)]
+            try:
+                for _ in range(10):
+                    self.run_forked(read)
+            finally:
+                stop.set()
+        for reader in readers:
+            reader.result()
+
+    def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
+        node = self.daemon()
+        fs = self.connect_as_root(node)
+        fs.pipe("file", b"old")
+        self.run_forked(lambda: (file := fs.open("file"), file.read(), signal.raise_signal(signal.SIGKILL)), -9)
+        node.kill()
+        node.start()
+        fs = connect()
+        begun = time.monotonic()
+        fs.pipe("file", b"new")
+        self.assertEqual(fs.cat("file"), b"new")
+        # It would wait 10 s for a mount.
+        self.assertLess(time.monotonic() - begun, 5)
+        self.assertNotIn("mount did not recover", (node.directory / "log").read_text())
+
+
+class Cluster(LibraryCase):
+    def calls(self) -> int:
+        pages = "".join(node.request("GET", "/metrics").body.decode() for node in self.nodes)
+        return sum(map(int, re.findall(r"^plexus_mount_calls_total (\d+)", pages, re.MULTILINE)))
+
+    def test_small_files_come_in_batches_and_large_ones_from_the_drives(self) -> None:
+        fs = self.connect_as_root(self.cluster()[0])
+        files = store(fs, {f"/data/{number % 16}/{number}": os.urandom(100 * KIB) for number in range(256)})
+        names = random.sample(list(files), len(files))
+        entries = fs.find("data", detail=True)
+        for wanted in [names, [entries[name] for name in names]]:
+            reader = connect()
+            before = self.calls()
+            self.assertTrue(reader.cat_ranges(wanted, None, None) == [files[name] for name in names])
+            calls = self.calls() - before
+            print(f"{calls} calls for {len(names)} files")
+            self.assertTrue(0 < calls <= 0.1 * len(names), calls)
+
+        large = os.urandom(9 * MIB + 123)
+        files |= store(fs, {"/large": large})
+        self.assert_direct("read", len(large), lambda: self.assert_same(fs.cat("large"), large))
+        # It is the only node that the client was given.
+        self.nodes[0].kill()
+        self.assertTrue(fs.cat(list(files)) == files)
+        self.run_forked(lambda: self.assert_same(fs.cat("large"), large))
+
+
+@long_run("library")
+class Guide(LibraryCase):
+    def test_a_data_loader_reads_everything_while_a_node_is_killed(self) -> None:
+        """Runs the guide's examples on the installed wheel. An epoch has more batches than the workers prefetch."""
+        fs, count = self.connect_as_root(self.cluster()[0]), 3000
+        sizes = [4096 if number % 100 else 2 * MIB for number in range(count)]
+        store(fs, {f"train/{at % 10}/{at}": random.Random(at).randbytes(size) for at, size in enumerate(sizes)})
+        examples = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/guide/library.md").read_text(), re.DOTALL)
+        (self.scratch / "examples.py").write_text("\n".join(examples))
+        del os.environ["PLEXUS_LIBRARY"]
+        python, victim = REPOSITORY / "target/peers/torch/bin/python", self.nodes[0].process
+        self.run_in_scratch(python, SCRIPTS / "epochs.py", "examples.py", str(victim.pid), str(count))
+        self.assertEqual(victim.poll(), -signal.SIGKILL)
