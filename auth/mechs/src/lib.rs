@@ -8,6 +8,7 @@
 mod acceptor;
 mod der;
 mod error;
+pub mod initiator;
 pub mod kerberos;
 mod ntlm;
 mod ntlm_keys;

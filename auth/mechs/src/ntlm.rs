@@ -260,7 +260,7 @@ fn av_flags(mut pairs: &[u8]) -> u32 {
     0
 }
 
-fn has_type(message: &[u8], message_type: u32) -> bool {
+pub(crate) fn has_type(message: &[u8], message_type: u32) -> bool {
     message.starts_with(SIGNATURE) && u32_at(message, 8) == Some(message_type)
 }
 
@@ -271,7 +271,7 @@ pub(crate) fn descriptor(length: usize, offset: usize) -> Vec<u8> {
 }
 
 /// The payload field whose descriptor is at `at`.
-fn payload(message: &[u8], at: usize) -> Option<&[u8]> {
+pub(crate) fn payload(message: &[u8], at: usize) -> Option<&[u8]> {
     match (u16_at(message, at)?, u32_at(message, at + 4)?) {
         (0, _) => Some(&[]),
         (length, offset) => message.get(offset as usize..)?.get(..usize::from(length)),

@@ -10,7 +10,7 @@ pub mod apple;
 pub mod chain;
 pub mod continuity;
 pub mod directory;
-mod fields;
+pub mod fields;
 pub mod file_info;
 pub mod flags;
 pub mod fs_info;

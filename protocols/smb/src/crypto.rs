@@ -96,6 +96,11 @@ impl Keys {
         Ok(Keys { signer, ciphers: ciphers.transpose()?, next_nonce: AtomicU64::new(1) })
     }
 
+    /// The keys of the other end, which encrypts requests and decrypts replies.
+    pub(crate) fn of_client(self) -> Keys {
+        Keys { ciphers: self.ciphers.map(|(requests, replies)| (replies, requests)), ..self }
+    }
+
     /// The signature of `message`, which starts with `head`.
     fn signature(&self, head: &Header, message: &[u8]) -> Result<[u8; 16], Unspecified> {
         let parts = [&message[..SIGNATURE.start], &[0; 16], &message[SIGNATURE.end..]];

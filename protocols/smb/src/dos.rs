@@ -44,7 +44,8 @@ pub(crate) fn attributes(attr: &Attr, name: Option<&Name>) -> u32 {
     if attributes == 0 { attribute::NORMAL } else { attributes }
 }
 
-fn flags(kind: FileKind, attributes: u32) -> FlagChange {
+/// The change that stores these DOS attributes.
+pub fn flags(kind: FileKind, attributes: u32) -> FlagChange {
     let is_archive = attributes & attribute::ARCHIVE != 0;
     let archive = match kind {
         FileKind::Directory => FlagChange::of(Flags::ARCHIVE, is_archive),

@@ -33,6 +33,7 @@ mod metered;
 mod names;
 mod open;
 mod ops;
+pub mod outbound;
 mod pass_through;
 mod path;
 mod persistent;

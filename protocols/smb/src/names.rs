@@ -74,7 +74,7 @@ pub(crate) fn check(component: &str) -> SmbResult<()> {
 }
 
 /// The name under which one component of a client's path is created.
-pub(crate) fn stored(component: &str) -> SmbResult<Name> {
+pub fn stored(component: &str) -> SmbResult<Name> {
     check(component)?;
     let plain =
         |(plain, private): (char, char)| decode(&format!("{}{plain}", component.strip_suffix(private)?));

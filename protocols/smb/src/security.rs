@@ -197,6 +197,18 @@ fn present_parts(new: &Descriptor) -> u32 {
     new.sacl.iter().flatten().fold(parts, |all, ace| all | sacl::part_of(ace.is_label))
 }
 
+/// The change that gives another server's descriptor to an inode of root with the mode 0.
+pub fn imported(mapper: &Mapper, mut new: Descriptor, kind: FileKind) -> SmbResult<SetAttr> {
+    new.control |= control::DACL_AUTO_INHERIT_REQ;
+    let object = Object { uid: 0, gid: 0, mode: Mode(0), kind, flags: Flags(0), acl: None };
+    let parts = present_parts(&new);
+    let set = change(mapper, &Cred::root(), &object, &new, parts)?;
+    Ok(match sacl::change(mapper, &object, &new, parts)? {
+        Some(system) => sacl::add(set, &object, &system),
+        None => set,
+    })
+}
+
 /// The attributes that the descriptor of a create context gives to a new inode.
 pub(crate) async fn first_attributes(call: &Call<'_>, bytes: &[u8], kind: FileKind) -> SmbResult<SetAttr> {
     let (new, cred) = (Descriptor::decode(bytes)?, &call.ctx.cred);
