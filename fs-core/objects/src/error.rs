@@ -43,6 +43,12 @@ impl StoreError {
         text.strip_prefix(REPLY)
     }
 
+    /// Whether the store has answered that it will not serve this request.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.starts_with(['3', '4']) && !reply.starts_with("429"))
+    }
+
     pub(crate) fn is_bad_request(&self) -> bool {
         self.reply().is_some_and(|reply| reply.starts_with("400"))
     }

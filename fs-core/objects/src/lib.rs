@@ -4,11 +4,13 @@
 
 #![forbid(unsafe_code)]
 
+mod bucket;
 mod clearance;
 mod error;
 mod settings;
 mod store;
 
+pub use bucket::{Bucket, ListingPage, ObjectInfo};
 pub use clearance::Clearance;
 pub use error::StoreError;
 pub use settings::{Provider, StoreSettings};

@@ -3,7 +3,7 @@
 //! Left to itself, `object_store` asks the instance metadata service for credentials, and its HTTP client obeys proxy
 //! variables and follows redirects. So every builder gets explicit credentials and an HTTP client made here.
 
-use crate::{Store, StoreError};
+use crate::{Bucket, Store, StoreError};
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::{HttpClient, HttpConnector};
@@ -56,6 +56,9 @@ pub struct StoreSettings {
     pub is_read_only: bool,
 }
 
+/// The endpoint, and how requests are sent to it.
+type Transport = (Option<String>, Connector, RetryConfig);
+
 #[derive(Debug)]
 struct Connector(reqwest::Client);
 
@@ -81,14 +84,7 @@ impl StoreSettings {
     /// # Errors
     /// [`StoreError::Settings`].
     pub fn open(&self) -> Result<Store, StoreError> {
-        self.check()?;
-        let endpoint = self.endpoint.as_deref().map(parse_endpoint).transpose()?;
-        let connector = self.connector(endpoint.as_deref().is_some_and(|url| url.starts_with("http:")))?;
-        let retry = RetryConfig {
-            backoff: BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() },
-            max_retries: 3,
-            retry_timeout: Duration::from_secs(10),
-        };
+        let (endpoint, connector, retry) = self.transport()?;
         let prefix = Path::parse(&self.prefix).map_err(invalid)?;
         let below_prefix = |store: Arc<dyn ObjectStore>| -> Arc<dyn ObjectStore> {
             Arc::new(PrefixStore::new(store, prefix.clone()))
@@ -96,21 +92,7 @@ impl StoreSettings {
         let mut with_checksums = None;
         let store: Arc<dyn ObjectStore> = match self.provider {
             Provider::S3 => {
-                let mut builder = AmazonS3Builder::new()
-                    .with_bucket_name(&self.bucket)
-                    .with_region(self.region.as_deref().unwrap_or("us-east-1"))
-                    .with_access_key_id(&self.access_key)
-                    .with_secret_access_key(&self.secret)
-                    .with_virtual_hosted_style_request(self.is_virtual_hosted)
-                    .with_disable_bulk_delete(true)
-                    .with_retry(retry)
-                    .with_http_connector(connector);
-                if let Some(endpoint) = endpoint {
-                    builder = builder.with_endpoint(self.s3_endpoint(endpoint)?);
-                }
-                if let Some(token) = &self.session_token {
-                    builder = builder.with_token(token);
-                }
+                let builder = self.s3_builder((endpoint, connector, retry))?;
                 let second = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
                 with_checksums = Some(below_prefix(Arc::new(second.map_err(invalid)?)));
                 Arc::new(builder.build().map_err(invalid)?)
@@ -136,6 +118,45 @@ impl StoreSettings {
             }
         };
         Ok(Store::new(below_prefix(store), with_checksums, self.is_read_only))
+    }
+
+    /// Opens the whole S3 bucket for reading. Nothing is sent to it yet.
+    ///
+    /// # Errors
+    /// [`StoreError::Settings`].
+    pub fn open_bucket(&self) -> Result<Bucket, StoreError> {
+        self.s3_builder(self.transport()?)?.build().map(Bucket).map_err(invalid)
+    }
+
+    fn transport(&self) -> Result<Transport, StoreError> {
+        self.check()?;
+        let endpoint = self.endpoint.as_deref().map(parse_endpoint).transpose()?;
+        let connector = self.connector(endpoint.as_deref().is_some_and(|url| url.starts_with("http:")))?;
+        let retry = RetryConfig {
+            backoff: BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() },
+            max_retries: 3,
+            retry_timeout: Duration::from_secs(10),
+        };
+        Ok((endpoint, connector, retry))
+    }
+
+    fn s3_builder(&self, (endpoint, connector, retry): Transport) -> Result<AmazonS3Builder, StoreError> {
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&self.bucket)
+            .with_region(self.region.as_deref().unwrap_or("us-east-1"))
+            .with_access_key_id(&self.access_key)
+            .with_secret_access_key(&self.secret)
+            .with_virtual_hosted_style_request(self.is_virtual_hosted)
+            .with_disable_bulk_delete(true)
+            .with_retry(retry)
+            .with_http_connector(connector);
+        if let Some(endpoint) = endpoint {
+            builder = builder.with_endpoint(self.s3_endpoint(endpoint)?);
+        }
+        if let Some(token) = &self.session_token {
+            builder = builder.with_token(token);
+        }
+        Ok(builder)
     }
 
     /// For virtual-hosted requests, puts the bucket before the host unless it is there.

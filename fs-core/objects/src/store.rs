@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutPayload};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,17 +14,31 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// A request fails when the store has sent nothing for this long. A slow download has no other limit.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How often a long upload checks that the store still answers.
 const LIVENESS_PERIOD: Duration = Duration::from_secs(15);
 /// The slowest upload that is waited for.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 8 << 10;
 
-async fn within<T>(
+pub(crate) async fn within<T>(
     timeout: Duration,
     request: impl Future<Output = object_store::Result<T>>,
 ) -> Result<T, StoreError> {
     Ok(tokio::time::timeout(timeout, request).await.map_err(|_| StoreError::silent(timeout))??)
+}
+
+/// Does not trust the length that the store announces.
+pub(crate) async fn body(key: &str, reply: GetResult, bytes_max: u64) -> Result<Bytes, StoreError> {
+    let announced = reply.range.end.saturating_sub(reply.range.start).min(bytes_max);
+    let mut data = BytesMut::with_capacity(usize::try_from(announced).unwrap_or(0));
+    let mut stream = reply.into_stream();
+    while let Some(part) = within(SILENCE_MAX, stream.try_next()).await? {
+        if (data.len() + part.len()) as u64 > bytes_max {
+            return Err(StoreError::Failed(format!("object {key} is longer than {bytes_max} bytes")));
+        }
+        data.extend_from_slice(&part);
+    }
+    Ok(data.freeze())
 }
 
 /// Failures that a simulation injects into a store in memory.
@@ -210,20 +224,10 @@ impl Store {
         read
     }
 
-    /// Does not trust the length that the store announces.
     async fn read(&self, key: &str, options: GetOptions, bytes_max: u64) -> Result<Bytes, StoreError> {
         let reply = within(SILENCE_MAX, self.inner.get_opts(&self.path(key)?, options)).await;
         let reply = reply.map_err(|error| error.of_read(key))?;
-        let announced = reply.range.end.saturating_sub(reply.range.start).min(bytes_max);
-        let mut data = BytesMut::with_capacity(usize::try_from(announced).unwrap_or(0));
-        let mut stream = reply.into_stream();
-        while let Some(part) = within(SILENCE_MAX, stream.try_next()).await? {
-            if (data.len() + part.len()) as u64 > bytes_max {
-                return Err(StoreError::Failed(format!("object {key} is longer than {bytes_max} bytes")));
-            }
-            data.extend_from_slice(&part);
-        }
-        Ok(data.freeze())
+        body(key, reply, bytes_max).await
     }
 
     /// The length of an object.
