@@ -53,7 +53,8 @@ fn encode(ace: &Ace) -> nfs_wire::Ace {
     }
 }
 
-fn decode(ace: &nfs_wire::Ace) -> Result<Ace, Status> {
+/// An entry whose user or group is given as a number.
+pub fn decode(ace: &nfs_wire::Ace) -> Result<Ace, Status> {
     if ace.kind > DENY || ace.flag & !(INHERITANCE | IDENTIFIER_GROUP | INHERITED) != 0 {
         return Err(Status::AttrNotSupp);
     }

@@ -45,6 +45,7 @@ mod subtree;
 mod v3;
 mod version3;
 
+pub use acl::decode as decode_ace;
 pub use clients::listing::NfsClient;
 pub use config::NfsConfig;
 pub use exports::{ExportError, ExportTable};

@@ -1,0 +1,220 @@
+//! A directory of this machine as a source, read with the rights of this process.
+//!
+//! Each name is opened with `O_PATH | O_NOFOLLOW` in its directory's descriptor, and must be the inode that was listed.
+//! All else goes through `/proc/self/fd`, so a link, FIFO or device that is swapped in is never followed or opened.
+
+use crate::{Entry, Error, Inode, Permissions, PosixEntry, Result, Source, Stat, Xattrs, check_listing};
+use access::PosixKind;
+use bytes::Bytes;
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, SeekFrom, Statx, StatxFlags, StatxTimestamp};
+use rustix::io::Errno;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+use std::sync::Arc;
+use types::{Device, FileKind, Time};
+
+const POSIX_ACLS: [(&str, PosixKind); 2] =
+    [("system.posix_acl_access", PosixKind::Access), ("system.posix_acl_default", PosixKind::Default)];
+/// The kernel's limit on a value, and on the list of names.
+const XATTR_BYTES: usize = 64 << 10;
+
+/// The top directory.
+pub struct LocalDirectory(Arc<OwnedFd>);
+
+impl LocalDirectory {
+    /// Opens a directory. Only the links in `path` itself are followed.
+    ///
+    /// # Errors
+    /// It is no directory, or the caller may not read it.
+    pub fn open(path: &Path) -> std::io::Result<LocalDirectory> {
+        Ok(LocalDirectory(Arc::new(fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)))
+    }
+}
+
+fn failed(error: Errno) -> Error {
+    if error == Errno::NOENT {
+        Error::Vanished
+    } else {
+        Error::Refused(format!("the source answers: {error}"))
+    }
+}
+
+fn statx(dir: &OwnedFd, name: &[u8]) -> Result<Statx> {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH;
+    fs::statx(dir, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME).map_err(failed)
+}
+
+fn stat_of(status: &Statx) -> Stat {
+    let time = |time: &StatxTimestamp| Time { seconds: time.tv_sec, nanoseconds: time.tv_nsec };
+    let kind = match FileType::from_raw_mode(status.stx_mode.into()) {
+        FileType::RegularFile => FileKind::File,
+        FileType::Directory => FileKind::Directory,
+        FileType::Symlink => FileKind::Symlink,
+        FileType::Fifo => FileKind::Fifo,
+        FileType::CharacterDevice => FileKind::CharDevice,
+        FileType::BlockDevice => FileKind::BlockDevice,
+        _ => FileKind::Socket,
+    };
+    Stat {
+        kind,
+        filesystem: (u64::from(status.stx_dev_major) << 32) | u64::from(status.stx_dev_minor),
+        number: status.stx_ino,
+        links: status.stx_nlink,
+        size: status.stx_size,
+        is_sparse: status.stx_blocks.saturating_mul(512) < status.stx_size,
+        device: Device { major: status.stx_rdev_major, minor: status.stx_rdev_minor },
+        atime: Some(time(&status.stx_atime)),
+        mtime: Some(time(&status.stx_mtime)),
+        btime: (status.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(time(&status.stx_btime)),
+        version: (u128::from(status.stx_ctime.tv_sec.cast_unsigned()) << 32)
+            | u128::from(status.stx_ctime.tv_nsec),
+    }
+}
+
+/// An inode that is held without being open for reading.
+struct Pinned {
+    fd: OwnedFd,
+    status: Statx,
+}
+
+impl Pinned {
+    fn new(entry: &Entry) -> Result<Pinned> {
+        let parent = entry.parent.as_deref().ok_or(Error::Vanished)?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let fd = fs::openat(parent, &entry.name[..], flags, Mode::empty()).map_err(failed)?;
+        let status = statx(&fd, b"")?;
+        let identity = |stat: Stat| (stat.kind, stat.filesystem, stat.number);
+        if entry.stat.is_some_and(|listed| identity(listed) != identity(stat_of(&status))) {
+            return Err(Error::Vanished);
+        }
+        Ok(Pinned { fd, status })
+    }
+
+    fn path(&self) -> String {
+        format!("/proc/self/fd/{}", self.fd.as_raw_fd())
+    }
+
+    /// Only the owner and root may leave the access time as it is.
+    fn open(&self) -> Result<OwnedFd> {
+        let open = |flags: OFlags| fs::open(self.path(), flags | OFlags::CLOEXEC, Mode::empty());
+        open(OFlags::NOATIME).or_else(|_| open(OFlags::RDONLY)).map_err(failed)
+    }
+
+    fn list(&self) -> Result<Vec<Entry>> {
+        let (parent, mut entries) = (Arc::new(self.open()?), Vec::new());
+        for found in fs::Dir::new(self.open()?).map_err(failed)? {
+            let name = Bytes::copy_from_slice(found.map_err(failed)?.file_name().to_bytes());
+            if name != "." && name != ".." {
+                let stat = statx(&parent, &name).ok().as_ref().map(stat_of);
+                entries.push(Entry { name, handle: Bytes::new(), parent: Some(parent.clone()), stat });
+                check_listing(&entries)?;
+            }
+        }
+        Ok(entries)
+    }
+
+    fn xattr(&self, name: &[u8]) -> Result<Vec<u8>> {
+        let mut value = vec![0_u8; XATTR_BYTES];
+        let length = fs::getxattr(self.path(), name, &mut value[..]).map_err(failed)?;
+        value.truncate(length);
+        Ok(value)
+    }
+
+    fn permissions(&self, kind: FileKind, names: &[&[u8]]) -> Result<Permissions> {
+        let mut all =
+            Permissions::plain(self.status.stx_uid, self.status.stx_gid, self.status.stx_mode.into());
+        for (name, which) in POSIX_ACLS {
+            if names.contains(&name.as_bytes()) {
+                let (value, mut entries) = (self.xattr(name.as_bytes())?, Vec::<PosixEntry>::new());
+                for &[tag, _, bits, _, a, b, c, d] in value.get(4..).unwrap_or_default().as_chunks::<8>().0 {
+                    entries.push((tag, u32::from_le_bytes([a, b, c, d]), bits.into()));
+                }
+                all = all.with_posix(kind, which, &entries)?;
+            }
+        }
+        Ok(all)
+    }
+
+    fn xattrs(&self, names: &[&[u8]], omissions: &mut Vec<String>) -> Result<Xattrs> {
+        let mut all = Xattrs::below("");
+        for &name in names {
+            if !name.starts_with(b"system.") {
+                all.add(name, &self.xattr(name)?)?;
+            } else if !name.starts_with(b"system.posix_acl_") {
+                omissions
+                    .push(format!("copied without {}: import from the server's URL", name.escape_ascii()));
+            }
+        }
+        Ok(all)
+    }
+
+    fn inspect(&self) -> Result<Inode> {
+        let (mut inode, mut list) = (Inode::new(stat_of(&self.status)), vec![0_u8; XATTR_BYTES]);
+        let length = match fs::listxattr(self.path(), &mut list[..]) {
+            Err(Errno::NOTSUP) => 0,
+            length => length.map_err(failed)?,
+        };
+        let names: Vec<&[u8]> =
+            list[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()).collect();
+        inode.set_permissions(self.permissions(inode.stat.kind, &names))?;
+        let xattrs = self.xattrs(&names, &mut inode.omissions);
+        inode.xattrs = inode.unless_refused("extended attributes", xattrs)?;
+        if inode.stat.kind == FileKind::Symlink {
+            inode.link = fs::readlinkat(&self.fd, "", Vec::<u8>::new()).map_err(failed)?.into_bytes().into();
+        }
+        Ok(inode)
+    }
+
+    fn read(&self, offset: u64, length: usize) -> Result<Bytes> {
+        let (file, mut data, mut done) = (self.open()?, vec![0_u8; length], 0);
+        while done < data.len() {
+            match rustix::io::pread(&file, &mut data[done..], offset + done as u64).map_err(failed)? {
+                0 => data.truncate(done),
+                count => done += count,
+            }
+        }
+        Ok(data.into())
+    }
+
+    fn next_data(&self, offset: u64) -> Result<Option<u64>> {
+        match fs::seek(self.open()?, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => Ok(None),
+            found => Ok(Some(found.unwrap_or(offset))),
+        }
+    }
+}
+
+type Work<T> = Box<dyn FnOnce(Pinned) -> Result<T> + Send>;
+
+async fn on_thread<T: Send + 'static>(entry: &Entry, work: Work<T>) -> Result<T> {
+    let entry = entry.clone();
+    let done = tokio::task::spawn_blocking(move || Pinned::new(&entry).and_then(work)).await;
+    done.map_err(|error| Error::Fatal(error.to_string()))?
+}
+
+#[async_trait::async_trait]
+impl Source for LocalDirectory {
+    async fn root(&self) -> Result<Entry> {
+        Ok(Entry { name: Bytes::from_static(b"."), parent: Some(self.0.clone()), ..Entry::default() })
+    }
+
+    async fn list(&self, directory: &Entry) -> Result<Vec<Entry>> {
+        on_thread(directory, Box::new(|it: Pinned| it.list())).await
+    }
+
+    async fn stat(&self, entry: &Entry) -> Result<Stat> {
+        on_thread(entry, Box::new(|it: Pinned| Ok(stat_of(&it.status)))).await
+    }
+
+    async fn inspect(&self, entry: &Entry) -> Result<Inode> {
+        on_thread(entry, Box::new(|it: Pinned| it.inspect())).await
+    }
+
+    async fn read(&self, entry: &Entry, offset: u64, length: usize) -> Result<Bytes> {
+        on_thread(entry, Box::new(move |it: Pinned| it.read(offset, length))).await
+    }
+
+    async fn next_data(&self, entry: &Entry, offset: u64) -> Result<Option<u64>> {
+        on_thread(entry, Box::new(move |it: Pinned| it.next_data(offset))).await
+    }
+}

@@ -1,0 +1,322 @@
+//! One pass: what its two walks share, how they run in parallel, and what they do after an error.
+
+use crate::file::HardLinks;
+use crate::{Entry, Error, Progress, Result, Source, Stat, Target};
+use env::SpawnIn;
+use std::collections::{BTreeMap, btree_map};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{JoinError, JoinSet};
+use types::{Attr, FileId, FileKind, FsError, Name};
+use vfs::BoxFuture;
+
+const FILES_AT_ONCE: usize = 64;
+const DIRECTORIES_AT_ONCE: usize = 16;
+const BLOCKS_AT_ONCE: usize = 32;
+const DEPTH_MAX: usize = 256;
+/// The pauses before further attempts at a source that is unavailable.
+const SOURCE_PAUSE_SECONDS: [u64; 5] = [0, 1, 2, 4, 8];
+/// Longer than a grace period.
+const TARGET_WAIT_SECONDS: usize = 300;
+
+/// What a pass does beside copying.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Delete what only the target has.
+    pub delete: bool,
+    /// Compare the content of all files, and copy those again that differ.
+    pub verify: bool,
+    /// Names that are neither copied nor deleted, in any directory.
+    pub exclude: Vec<String>,
+}
+
+pub(crate) struct Pass {
+    pub(crate) source: Arc<dyn Source>,
+    pub(crate) target: Target,
+    pub(crate) options: Options,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) hard_links: HardLinks,
+    /// A permit for each block of data in memory.
+    pub(crate) blocks: Semaphore,
+    files: Arc<Semaphore>,
+    directories: Arc<Semaphore>,
+    has_failed_listing: AtomicBool,
+}
+
+/// An entry of the source, and its place at the target.
+pub(crate) struct Item {
+    pub(crate) entry: Entry,
+    pub(crate) parent: Arc<Directory>,
+    pub(crate) name: Name,
+    /// What the target had there when it was listed.
+    pub(crate) old: Option<Attr>,
+}
+
+/// A directory that a walk has entered.
+pub(crate) struct Directory {
+    pub(crate) path: String,
+    pub(crate) entry: Entry,
+    pub(crate) stat: Stat,
+    pub(crate) attr: Attr,
+    pub(crate) parent: Option<Arc<Directory>>,
+}
+
+impl Directory {
+    pub(crate) fn path_of(&self, name: &[u8]) -> String {
+        let name = str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned);
+        if self.parent.is_none() { name } else { format!("{}/{name}", self.path) }
+    }
+}
+
+impl Item {
+    pub(crate) fn path(&self) -> String {
+        self.parent.path_of(self.name.as_bytes())
+    }
+
+    pub(crate) fn dir(&self) -> FileId {
+        self.parent.attr.file
+    }
+
+    pub(crate) fn entered(self, stat: Stat, attr: Attr) -> Arc<Directory> {
+        let path = self.path();
+        Arc::new(Directory { path, entry: self.entry, stat, attr, parent: Some(self.parent) })
+    }
+}
+
+/// How often one step has failed, by cause.
+#[derive(Default)]
+pub(crate) struct Attempts {
+    has_changed: bool,
+    source: usize,
+    target: usize,
+}
+
+/// Awaits `$step` again for as long as [`Pass::pause`] allows.
+macro_rules! retried {
+    ($pass:expr, $step:expr) => {{
+        let mut attempts = $crate::pass::Attempts::default();
+        loop {
+            let error = match $step.await {
+                Ok(value) => break Ok(value),
+                Err(error) => error,
+            };
+            if let Err(error) = $pass.pause(error, &mut attempts).await {
+                break Err(error);
+            }
+        }
+    }};
+}
+pub(crate) use retried;
+
+/// Runs one pass. What it cannot copy is listed in `progress`.
+///
+/// # Errors
+/// Why the pass has ended early.
+#[env::boxed]
+pub async fn run(
+    source: Arc<dyn Source>,
+    target: Target,
+    options: Options,
+    progress: Arc<Progress>,
+) -> Result<()> {
+    let pass = Arc::new(Pass {
+        source,
+        target,
+        options,
+        progress,
+        hard_links: HardLinks::default(),
+        blocks: Semaphore::new(BLOCKS_AT_ONCE),
+        files: Arc::new(Semaphore::new(FILES_AT_ONCE)),
+        directories: Arc::new(Semaphore::new(DIRECTORIES_AT_ONCE)),
+        has_failed_listing: AtomicBool::new(false),
+    });
+    let entry = retried!(pass, pass.source.root())?;
+    let inode = retried!(pass, pass.source.inspect(&entry))?;
+    if inode.stat.kind != FileKind::Directory {
+        return Err(Error::refused("the source is not a directory"));
+    }
+    // A mount point without its file system looks like this.
+    if pass.options.delete && retried!(pass, pass.source.list(&entry))?.is_empty() {
+        return Err(Error::refused("the source is empty, so nothing is deleted"));
+    }
+    let attr = retried!(pass, pass.target.top())?;
+    retried!(pass, pass.update(".", &inode, &attr))?;
+    let top = |stat: Stat, attr: Attr| {
+        Arc::new(Directory { path: ".".to_owned(), entry: entry.clone(), stat, attr, parent: None })
+    };
+    pass.copy_entries(top(inode.stat, attr.clone())).await?;
+    let stat = retried!(pass, pass.source.stat(&entry))?;
+    let attr = retried!(pass, pass.target.attr(attr.file))?;
+    pass.check_entries(top(stat, attr)).await
+}
+
+impl Pass {
+    /// Waits before the next attempt, or returns the error that counts.
+    pub(crate) async fn pause(&self, error: Error, attempts: &mut Attempts) -> Result<()> {
+        let seconds = match &error {
+            Error::Changed if !attempts.has_changed => {
+                attempts.has_changed = true;
+                0
+            }
+            Error::Unavailable(_) if attempts.source < SOURCE_PAUSE_SECONDS.len() => {
+                attempts.source += 1;
+                SOURCE_PAUSE_SECONDS[attempts.source - 1]
+            }
+            Error::Unavailable(_) => {
+                self.source.root().await.map_err(|error| Error::Fatal(error.to_string()))?;
+                return Err(error);
+            }
+            Error::Target(FsError::Grace | FsError::Delay | FsError::Uncertain) => {
+                attempts.target += 1;
+                if attempts.target > TARGET_WAIT_SECONDS {
+                    return Err(Error::Fatal(error.to_string()));
+                }
+                1
+            }
+            _ => return Err(error),
+        };
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        Ok(())
+    }
+
+    /// Lists an error, unless it ends the pass.
+    pub(crate) fn record(&self, path: &str, result: Result<()>) -> Result<()> {
+        match result {
+            Err(error) if !error.is_fatal() => {
+                self.progress.add_problem(path, &error.to_string());
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Like [`Self::record`], for an error that may hide a directory's entries. Nothing is deleted from then on.
+    pub(crate) fn record_listing(&self, path: &str, result: Result<()>) -> Result<()> {
+        self.has_failed_listing.fetch_or(result.is_err(), Ordering::SeqCst);
+        self.record(path, result)
+    }
+
+    pub(crate) fn may_delete(&self) -> bool {
+        self.options.delete && !self.has_failed_listing.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_excluded(&self, name: &[u8]) -> bool {
+        self.options.exclude.iter().any(|excluded| excluded.as_bytes() == name)
+    }
+
+    /// The source's entries that have valid names, each with its [`Entry::stat`], and what only the target has.
+    pub(crate) async fn pair(&self, dir: &Arc<Directory>) -> Result<(Vec<Item>, BTreeMap<Name, Attr>)> {
+        let mut named: BTreeMap<Name, Entry> = BTreeMap::new();
+        for entry in retried!(self, self.source.list(&dir.entry))? {
+            if self.is_excluded(&entry.name) {
+                continue;
+            }
+            let why = match Name::new(entry.name.clone()) {
+                Ok(name) => match named.entry(name) {
+                    btree_map::Entry::Vacant(place) => {
+                        place.insert(entry);
+                        continue;
+                    }
+                    btree_map::Entry::Occupied(_) => {
+                        "the source has this name twice; one was left out".to_owned()
+                    }
+                },
+                Err(error) => format!("the name cannot be stored: {error}"),
+            };
+            self.progress.add_problem(&dir.path_of(&entry.name), &why);
+        }
+        let (mut items, mut extra) = (Vec::new(), retried!(self, self.target.list(dir.attr.file))?);
+        for (name, mut entry) in named {
+            let old = extra.remove(&name);
+            if entry.stat.is_none() {
+                match retried!(self, self.source.stat(&entry)) {
+                    Ok(stat) => entry.stat = Some(stat),
+                    Err(error) => {
+                        self.record_listing(&dir.path_of(name.as_bytes()), Err(error))?;
+                        continue;
+                    }
+                }
+            }
+            items.push(Item { entry, parent: dir.clone(), name, old });
+        }
+        extra.retain(|name, _| !self.is_excluded(name.as_bytes()));
+        Ok((items, extra))
+    }
+
+    /// Refuses a directory that would make a walk endless.
+    pub(crate) async fn check_descent(&self, item: &Item, stat: &Stat) -> Result<()> {
+        if stat.kind != FileKind::Directory {
+            return Err(Error::Vanished);
+        }
+        let mut above: &Directory = &item.parent;
+        for _ in 0..DEPTH_MAX {
+            if stat.number != 0
+                && (above.stat.filesystem, above.stat.number) == (stat.filesystem, stat.number)
+            {
+                return Err(Error::refused("it leads back to a directory above it"));
+            }
+            if let Some(parent) = above.parent.as_deref() {
+                above = parent;
+                continue;
+            }
+            // The source may be a mount or an export of the target's own filesystem.
+            if stat.number == above.attr.file.ino.0 {
+                let own = self.target.attr(above.attr.file).await?.mtime;
+                if stat.mtime.is_some_and(|time| time.seconds.abs_diff(own.seconds) < 60) {
+                    return Err(Error::refused("it is the target of this import"));
+                }
+            }
+            return Ok(());
+        }
+        Err(Error::Refused(format!("it is more than {DEPTH_MAX} directories deep")))
+    }
+}
+
+/// The work on the entries of one directory. Dropping it cancels the work.
+#[derive(Default)]
+pub(crate) struct Tasks(JoinSet<Result<()>>);
+
+/// Work that lists its own problems, and fails only to end the pass.
+pub(crate) type Task = BoxFuture<'static, Result<()>>;
+
+fn joined(result: std::result::Result<Result<()>, JoinError>) -> Result<()> {
+    result.map_err(|error| Error::Fatal(error.to_string()))?
+}
+
+impl Tasks {
+    fn start(&mut self, permit: Option<OwnedSemaphorePermit>, task: Task) -> Result<()> {
+        while let Some(result) = self.0.try_join_next() {
+            joined(result)?;
+        }
+        self.0.spawn_boxed(async move {
+            let _permit = permit;
+            task.await
+        });
+        Ok(())
+    }
+
+    pub(crate) async fn start_file(&mut self, pass: &Pass, task: Task) -> Result<()> {
+        let permit = pass.files.clone().acquire_owned().await.ok();
+        self.start(permit, task)
+    }
+
+    /// Waiting for a permit could deadlock, so without one the caller waits for the directory instead.
+    pub(crate) async fn start_directory(&mut self, pass: &Pass, task: Task) -> Result<()> {
+        if let Ok(permit) = pass.directories.clone().try_acquire_owned() {
+            return self.start(Some(permit), task);
+        }
+        // In a task of its own, the stack does not grow with the depth.
+        let mut alone = Tasks::default();
+        alone.start(None, task)?;
+        alone.finish().await
+    }
+
+    pub(crate) async fn finish(mut self) -> Result<()> {
+        while let Some(result) = self.0.join_next().await {
+            joined(result)?;
+        }
+        Ok(())
+    }
+}

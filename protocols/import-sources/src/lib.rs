@@ -1,0 +1,76 @@
+//! Other servers as sources of an import: an NFS export, an SMB share or an S3 bucket.
+//!
+//! The clients have no request that changes a file, and contact no host but the one that is named.
+
+#![forbid(unsafe_code)]
+
+mod bucket;
+mod export;
+mod pool;
+mod share;
+mod url;
+
+use identity::{LocalUsers, Mapper};
+use import::{Error, Result, Source};
+use std::sync::Arc;
+use url::Url;
+
+/// Where a source is, and how to log on.
+pub struct Settings {
+    /// `nfs://HOST[:PORT]/PATH`, `smb://HOST[:PORT]/SHARE[/DIR]` or `s3://BUCKET[/PREFIX]`.
+    pub url: String,
+    /// The SMB user, or the S3 access key.
+    pub user: Option<String>,
+    /// Its password or secret key.
+    pub password: Option<String>,
+    /// The S3 server's URL; Amazon's if absent.
+    pub endpoint: Option<String>,
+    /// The S3 region.
+    pub region: Option<String>,
+    /// Certificates in PEM form to trust for S3.
+    pub ca_certificate: Option<String>,
+    /// 3 or 4; by default the newest that serves the path.
+    pub nfs_version: Option<u8>,
+}
+
+/// Checks the settings, and sends nothing yet. `users` and `mapper` give ids to the source's names and SIDs.
+///
+/// # Errors
+/// What is wrong with the settings.
+pub fn open(settings: Settings, users: Arc<LocalUsers>, mapper: Mapper) -> Result<Arc<dyn Source>> {
+    let url = Url::parse(&settings.url)?;
+    let is_for_s3 =
+        settings.endpoint.is_some() || settings.region.is_some() || settings.ca_certificate.is_some();
+    if is_for_s3 && url.scheme != "s3" {
+        return Err(Error::refused("only an S3 source has an endpoint, a region or a CA certificate"));
+    }
+    if settings.nfs_version.is_some_and(|version| url.scheme != "nfs" || !matches!(version, 3 | 4)) {
+        return Err(Error::refused("the NFS version is 3 or 4, and needs an NFS source"));
+    }
+    match (url.scheme, settings.user.clone(), settings.password.clone()) {
+        ("nfs", None, None) => Ok(Arc::new(export::Export::new(url, settings.nfs_version, users))),
+        ("nfs", ..) => Err(Error::refused("an NFS source is read as root, and takes no user or password")),
+        ("smb", Some(user), Some(password)) => Ok(Arc::new(share::Share::new(url, user, password, mapper)?)),
+        (_, Some(key), Some(secret)) => Ok(Arc::new(bucket::Objects::new(url, key, secret, settings)?)),
+        _ => Err(Error::refused("this source needs a user or access key, and its password or secret key")),
+    }
+}
+
+fn unavailable(why: impl std::fmt::Display) -> Error {
+    Error::Unavailable(why.to_string())
+}
+
+/// Ends a listing that a server would continue for ever without new entries.
+const PAGES_MAX: usize = 200_000;
+
+fn endless() -> Error {
+    Error::refused("its listing does not end")
+}
+
+fn no_directory() -> Error {
+    Error::Fatal("the directory service does not answer, so owners and ACLs cannot be mapped".to_owned())
+}
+
+fn malformed() -> Error {
+    Error::refused("the source's reply is malformed")
+}
