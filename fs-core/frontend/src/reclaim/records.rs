@@ -15,7 +15,9 @@ impl ClientRecords {
     /// might be refused or audited, and so must not be buffered.
     #[env::boxed]
     pub async fn verifier_for_new_file(&self, file: types::FileId) -> Option<vfs::Verifier> {
-        let may_buffer = self.0.may_buffer(file).await && !self.0.encodings().is_locked(file.fs).await;
+        let may_buffer = !self.0.quotas().apply_to(file.fs)
+            && self.0.may_buffer(file).await
+            && !self.0.encodings().is_locked(file.fs).await;
         may_buffer.then_some(self.0.verifier)
     }
 
