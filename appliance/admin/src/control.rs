@@ -276,6 +276,23 @@ crate::declare::operations! {
         tier_adopt() -> (), POST "/v1/tier/adopt", Admin, CLUSTER;
     }
 
+    /// Imports from other servers, on the first owner's node.
+    group Imports: ImportHandler {
+        /// All imports from other servers, each with its last pass.
+        imports() -> Imports, GET "/v1/imports", ReadOnly, CLUSTER;
+        /// Starts a pass in the background. It replaces an import with the same URL and target.
+        import_start(body request: StartImport) -> ImportReport, POST "/v1/imports", Admin, CLUSTER;
+        /// An import's last pass, and what it could not copy.
+        import_show(path id: u32) -> ImportDetails, GET "/v1/imports/{id}", Admin, CLUSTER;
+        /// Starts another pass, which copies only differences.
+        import_repeat(path id: u32, body pass: ImportPass) -> ImportReport,
+            POST "/v1/imports/{id}/repeat", Admin, CLUSTER;
+        /// Stops a pass. The next one continues its work.
+        import_stop(path id: u32) -> ImportReport, POST "/v1/imports/{id}/stop", Admin, CLUSTER;
+        /// Stops and forgets an import, with its password. The files stay.
+        import_remove(path id: u32) -> (), DELETE "/v1/imports/{id}", Admin, CLUSTER;
+    }
+
     /// Compression, keys and key servers, on the frontend.
     group Encryption: EncryptionHandler {
         /// Changes a filesystem's compression or key server, or encrypts it.

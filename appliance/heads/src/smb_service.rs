@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-const SERVER_NAME: &str = "PLEXUS";
+pub(crate) const SERVER_NAME: &str = "PLEXUS";
 const CONNECTIONS: usize = 1024;
 
 impl Heads {

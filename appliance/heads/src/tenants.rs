@@ -107,6 +107,14 @@ impl TenantHeads {
         Some(self.started(tenant)?.heads.clone())
     }
 
+    /// The users of a tenant and the mapper of its SIDs, if its servers have started.
+    pub fn identities_of(&self, tenant: &str) -> Option<(Arc<identity::LocalUsers>, identity::Mapper)> {
+        let served = self.started(tenant)?;
+        let (users, server) = (served.heads.users.table.clone(), &served.identity);
+        let guid = smb::node_guid(server.cluster, server.node.unwrap_or(0).into());
+        Some((users.clone(), identity::Mapper::new(crate::smb_service::SERVER_NAME, guid, users)))
+    }
+
     /// The servers of a tenant, if they have started.
     pub(crate) fn started(&self, tenant: &str) -> Option<Arc<Served>> {
         if tenant == vfs::tenant::DEFAULT {

@@ -18,6 +18,10 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.all_quotas()).await.ok().and_then(Result::ok),
         None => None,
     };
+    let imports = match storage {
+        Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.imports()).await.ok().and_then(Result::ok),
+        None => None,
+    };
     let tier = match storage {
         Some(_) => {
             tokio::time::timeout(STORAGE_TIMEOUT, daemon.tier_status()).await.ok().and_then(Result::ok)
@@ -66,6 +70,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         let Some((status, drives, health, filesystems)) = &storage else { return };
         of_status(scrape, status);
         quotas.iter().for_each(|quotas| super::quota_gauges::add(scrape, quotas));
+        imports.iter().for_each(|imports| super::import_gauges::add(scrape, imports));
         tier.iter().for_each(|tier| storage_gauges::of_tier(scrape, tier));
         super::tenants::gauges(scrape, state, &filesystems.filesystems);
         for drive in &drives.drives {

@@ -22,6 +22,7 @@ mod gauges;
 mod growth;
 mod handlers;
 mod history_file;
+mod import_gauges;
 mod load_history;
 mod logins;
 mod monitor;

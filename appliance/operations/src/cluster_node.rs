@@ -83,6 +83,7 @@ impl Control for ClusterMember {
             | Routed::Archives(_)
             | Routed::Quotas(_)
             | Routed::Tier(_)
+            | Routed::Imports(_)
             | Routed::Encryption(_)) => Box::pin(admin.forward(call.into())),
             // The layer in front has answered these.
             Routed::Management(call) => call.unsupported(),

@@ -32,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Answers the calls that all nodes forward to the first owner, while `has_lease`.
 pub fn serve_as_owner(
     parts: CoreParts,
+    importer: Arc<crate::Importer>,
     ownership: Arc<Ownership>,
     heads: StartedHeads,
     has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -41,10 +42,11 @@ pub fn serve_as_owner(
         Some(drives) => CoreAdmin::new(parts, drives.clone()),
         None => CoreAdmin::new(parts, ownership.clone()),
     };
-    forward::serve(&node, Box::new(OwnerAdmin { heads, ownership, core }), has_lease)
+    forward::serve(&node, Box::new(OwnerAdmin { importer, heads, ownership, core }), has_lease)
 }
 
 struct OwnerAdmin {
+    importer: Arc<crate::Importer>,
     heads: StartedHeads,
     ownership: Arc<Ownership>,
     core: CoreAdmin,
@@ -60,6 +62,7 @@ impl Control for OwnerAdmin {
             Routed::Archives(call) => call.run(&self.core.archives),
             Routed::Quotas(call) => call.run(&self.core.quotas),
             Routed::Tier(call) => call.run(&self.core.tier),
+            Routed::Imports(call) => call.run(&*self.importer),
             Routed::Encryption(call) => call.run(&self.core.encodings),
             // No node forwards these.
             call @ (Routed::Node(_)

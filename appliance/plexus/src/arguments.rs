@@ -173,6 +173,8 @@ pub(crate) enum Command {
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),
+    /// Copy files in from another server or a local directory; a repeat copies only differences
+    Import(Box<crate::import::ImportArguments>),
     /// Keep snapshots in an object store, and restore them from there
     #[command(subcommand)]
     Archive(crate::archive::ArchiveCommand),

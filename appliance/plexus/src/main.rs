@@ -25,6 +25,7 @@ mod encryption;
 mod events;
 mod failure;
 mod fsck;
+mod import;
 mod kerberos;
 mod layout;
 mod mount;

@@ -101,7 +101,7 @@ fn read_secret() -> io::Result<Password> {
     read_text(io::stdin().lock(), "the secret").map(Password)
 }
 
-fn read_file(path: PathBuf) -> io::Result<String> {
+pub(crate) fn read_file(path: PathBuf) -> io::Result<String> {
     let path = with_home(path);
     let name = path.display().to_string();
     read_text(File::open(&path).map_err(|error| io::Error::other(format!("{name}: {error}")))?, &name)

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 /// Runs the command; the code is 0, or 1 when fsck finds damage.
 pub(crate) fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
     let mut builder = match arguments.command {
-        Command::Mount { .. } => tokio::runtime::Builder::new_multi_thread(),
+        Command::Mount { .. } | Command::Import(_) => tokio::runtime::Builder::new_multi_thread(),
         _ => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = builder.enable_all().build()?;
@@ -75,6 +75,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             crate::layout::resize(command, &client, &out).await?
         }
         Command::Tier(command) => crate::tier::run(command, &client, &out).await?,
+        Command::Import(import) => {
+            return Box::pin(crate::import::run(*import, data, arguments.tenant.as_deref(), &client, &out))
+                .await;
+        }
         Command::ObjectStore(command) => crate::object_store::run(command, &client, &out).await?,
         Command::Protection(command) => crate::layout::protection(command, &client, &out).await?,
         Command::Upgrade(command) => crate::layout::upgrade(command, &client, &out).await?,

@@ -66,6 +66,7 @@ struct Context {
     tenants: Arc<Tenants>,
     /// Set together with `heads`, which are those of the tenant `default`.
     tenant_heads: watch::Sender<Option<Arc<TenantHeads>>>,
+    importer: Arc<operations::Importer>,
 }
 
 impl Context {
@@ -133,6 +134,7 @@ pub(crate) async fn run(
     let _relay = server::serve_relay(node.port(), Arc::new(move || of_relay.voter_addresses()));
     let _chunks = direct::serve(node.port(), node.direct_host(config.cluster_direct_io));
     let (clients, _client_service) = heads::clients::ClientDirectory::for_cluster(&node);
+    let tenant_heads = watch::Sender::new(None);
     let context = Arc::new(Context {
         clients,
         addresses,
@@ -147,7 +149,8 @@ pub(crate) async fn run(
         random,
         heads: watch::Sender::new(None),
         tenants: management.tenants(),
-        tenant_heads: watch::Sender::new(None),
+        importer: Arc::new(operations::Importer::open(node.clone(), tenant_heads.subscribe())?),
+        tenant_heads,
     });
     context.resume_token_port().await;
     let of_console = context.tenant_heads.subscribe();

@@ -25,11 +25,24 @@ const TARGET_WAIT_SECONDS: usize = 300;
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Delete what only the target has.
-    pub delete: bool,
+    pub(crate) delete: bool,
     /// Compare the content of all files, and copy those again that differ.
-    pub verify: bool,
+    pub(crate) verify: bool,
     /// Names that are neither copied nor deleted, in any directory.
-    pub exclude: Vec<String>,
+    pub(crate) exclude: Vec<String>,
+}
+
+impl Options {
+    /// Whether to delete what only the target has, whether to compare all content, and the names to leave alone.
+    ///
+    /// # Errors
+    /// A path or a pattern is excluded, which would protect nothing.
+    pub fn new(delete: bool, verify: bool, exclude: Vec<String>) -> Result<Options> {
+        if exclude.iter().any(|name| name.is_empty() || name.contains(['/', '*', '?'])) {
+            return Err(Error::refused("only whole names can be excluded, without \"/\", \"*\" or \"?\""));
+        }
+        Ok(Options { delete, verify, exclude })
+    }
 }
 
 pub(crate) struct Pass {

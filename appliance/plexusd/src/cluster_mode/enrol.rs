@@ -242,6 +242,7 @@ impl Enroller<'_> {
     fn table_names(self) -> Vec<String> {
         let tables = settings::HEAD_TABLES.into_iter().chain(settings::MANAGEMENT_TABLES);
         let names = tables.chain([crypto::cluster_key::ENVELOPE_FILE, settings::store_marks::TABLE]);
+        let names = names.chain([operations::IMPORTS_TABLE]);
         names.map(str::to_owned).chain(storage::tables_in(&self.0.config.data)).collect()
     }
 

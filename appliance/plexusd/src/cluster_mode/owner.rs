@@ -311,7 +311,13 @@ fn start_cluster_work(
         rebuilt,
         random: random.clone(),
     };
-    let admin = operations::serve_as_owner(parts, ownership.clone(), context.heads.subscribe(), has_lease);
+    let admin = operations::serve_as_owner(
+        parts,
+        context.importer.clone(),
+        ownership.clone(),
+        context.heads.subscribe(),
+        has_lease,
+    );
     (admin, Task::start(daemon, |stopped| run_s3_jobs(context.clone(), stopped)))
 }
 
@@ -352,6 +358,10 @@ async fn run_s3_jobs(context: Arc<Context>, stopped: Shutdown) {
     let heads =
         context.tenant_heads.subscribe().wait_for(Option::is_some).await.ok().and_then(|heads| heads.clone());
     if let Some(heads) = heads {
-        heads.run_s3_jobs(stopped).await;
+        // Imports, like these jobs, run once in the cluster and use the protocol servers' session.
+        tokio::select! {
+            () = heads.run_s3_jobs(stopped) => {}
+            () = context.importer.clone().run() => {}
+        }
     }
 }
