@@ -124,8 +124,8 @@ impl Importer {
         ImportReport { id, url, target, state, started, ended, counts, error }
     }
 
-    async fn change(&self, change: Change) -> Result<ImportReport, ControlError> {
-        let row = self.table.update(change).await;
+    async fn change(&self, mut change: Change) -> Result<ImportReport, ControlError> {
+        let row = self.table.update(move |rows: &mut Vec<Row>| change(rows)).await;
         self.changed.notify_one();
         Ok(self.report(row?))
     }

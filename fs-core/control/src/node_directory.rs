@@ -24,7 +24,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";
 /// The state files of a single node, which joining makes obsolete.
-const SINGLE_NODE_FILES: [&str; 15] = [
+const SINGLE_NODE_FILES: [&str; 16] = [
     "head-session",
     "authority",
     "mount-tokens",
@@ -33,6 +33,7 @@ const SINGLE_NODE_FILES: [&str; 15] = [
     "cluster-map",
     "exports",
     "s3-keys",
+    "imports",
     "users",
     "groups",
     "shares",

@@ -45,6 +45,7 @@ const DATA_FILES: &[&str] = &[
     "events",
     "events-access",
     "s3-keys",
+    "imports",
     "s3-certificate-key.pem",
     "users",
     "groups",
