@@ -28,6 +28,7 @@ import { Events } from "./pages/events";
 import { Exports } from "./pages/exports";
 import { Files } from "./pages/files";
 import { Filesystems } from "./pages/filesystems";
+import { Imports } from "./pages/imports";
 import { Kerberos } from "./pages/kerberos";
 import { Maintenance } from "./pages/maintenance";
 import { MountTokens } from "./pages/mount-tokens";
@@ -59,6 +60,7 @@ const SECTIONS: [string, Entry[]][] = [
     [
       ["filesystems", "Filesystems", icons.Database, Filesystems],
       ["files", "Files", icons.FolderOpen, Files, "admin"],
+      ["imports", "Imports", icons.Import, Imports, "admin"],
       ["quotas", "Quotas", icons.PieChart, Quotas],
       ["space", "Space", icons.TrendingUp, Space],
       ["activity", "Activity", icons.Activity, Activity, "admin"],
