@@ -1,0 +1,467 @@
+"""`plexus import` from real servers and local directories. The copies are compared through FUSE and SMB. Needs root."""
+
+import contextlib
+import fcntl
+import json
+import math
+import os
+import shutil
+import signal
+import stat
+import struct
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, TypeVar
+
+import descriptors as sd
+import domain
+import old_nas
+import seaweed
+from harness import PASSWORD, PROGRAMS, Daemon, bearer, long_run, wait_for
+from test_monitoring import assert_documented, metrics
+from test_moving_in import back_up, restore, sample
+from trees import TreeCase, describe, overwrite
+
+MIB = 1 << 20
+FAILED, INCOMPLETE = 1, 3
+# A file has its first checkpoint after 64 MiB.
+LARGE = 76 * MIB + 5
+FILES_AT_ONCE = 64
+SMB_LOGON = ["--user", "root", "--password-stdin"]
+Json = dict[str, Any]
+S = TypeVar("S", bound=old_nas.Server)
+
+
+def setUpModule() -> None:
+    domain.isolate()
+
+
+def posix_acl(uid: int) -> bytes:
+    entries = [(1, 7, -1), (2, 5, uid), (4, 4, -1), (8, 6, 77), (0x10, 7, -1), (0x20, 0, -1)]
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+def fill(top: Path) -> None:
+    """What NFS and SMB can both show."""
+    (top / "a/b/empty").mkdir(parents=True)
+    for name, size in [("zero", 0), ("a/small", 100), ("a/Bücher 写真", 20_000), ("a/b/medium", 5 * MIB + 1)]:
+        (top / name).write_bytes(os.urandom(size))
+    with (top / "sparse").open("wb") as file:
+        file.truncate(20 * MIB + 7)
+    for offset in [8192, 9 * MIB]:
+        overwrite(top / "sparse", offset, os.urandom(8192))
+    os.link(top / "a/small", top / "a/b/second")
+    os.link(top / "a/small", top / "third")
+
+
+def fill_unix(top: Path) -> None:
+    fill(top)
+    (top / "link").symlink_to("/nowhere/at/all")
+    (top / "a/up").symlink_to("..")
+    os.mkfifo(top / "fifo")
+    os.mknod(top / "device", stat.S_IFCHR | 0o640, os.makedev(1, 3))
+    for number, name in enumerate([".", "a", "a/small", "link", "fifo"]):
+        os.chown(top / name, 41000 + number, 42000 + number, follow_symlinks=False)
+        os.utime(top / name, ns=(1, 10**18 + number), follow_symlinks=False)
+    (top / "a/small").chmod(0o6751)
+    (top / "a/b").chmod(0o3775)
+
+
+def add_acls(top: Path) -> None:
+    os.setxattr(top / "zero", "system.posix_acl_access", posix_acl(41234))
+    os.setxattr(top / "a", "system.posix_acl_default", posix_acl(44321))
+
+
+def contents(top: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(top)): path.read_bytes() for path in top.rglob("*") if path.is_file()}
+
+
+def outcome(details: Json) -> Json:
+    """The counts, the state and the error, and under `listed` the reasons by path."""
+    listed = {problem["path"]: problem["reason"] for problem in details["problems"]}
+    return details["report"] | details["report"]["counts"] | {"listed": listed}
+
+
+class ImportCase(TreeCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.old = self.scratch / "old"
+        self.old.mkdir()
+        self.node = self.target()
+
+    def target(self) -> Daemon:
+        return self.daemon(size="1G")
+
+    def copy(self, name: str = "new") -> Path:
+        return self.fuse(self.node) / name
+
+    def run_import(self, *arguments: object, status: int = 0, secret: str = PASSWORD) -> Json:
+        return outcome(json.loads(self.node.plexus("--json", "import", *arguments, stdin=secret, status=status)))
+
+    def assert_counts(self, result: Json, **counts: int) -> None:
+        wanted = {"copied": 0, "updated": 0, "deleted": 0} | counts
+        self.assertEqual({key: result[key] for key in wanted}, wanted, result)
+
+    def ended(self) -> Json:
+        def details() -> Json | None:
+            reply = self.node.request("GET", "/v1/imports/1")
+            return reply.json() if reply.status == 200 and reply.json()["report"]["ended"] else None
+
+        return outcome(wait_for("the end of the pass", details))
+
+    def server(self, kind: type[S], *arguments: object) -> S:
+        server = kind(self.scratch / kind.__name__)
+        self.addCleanup(server.stop)
+        server.start(*arguments)
+        return server
+
+    @contextlib.contextmanager
+    def stalled(self, relay: old_nas.Relay, after: int, *arguments: object, secret: str = PASSWORD) -> Iterator[None]:
+        """Starts a pass, which stands still for the length of the block."""
+        relay.limit = relay.passed + after
+        self.node.plexus("import", *arguments, "--background", stdin=secret)
+
+        def is_stalled() -> bool:
+            details = self.node.get("/v1/imports/1")
+            self.assertEqual(details["report"]["state"], "running", details)
+            return relay.passed >= relay.limit
+
+        wait_for("the relay's limit", is_stalled)
+        yield
+        relay.limit = math.inf
+
+    def import_with_kills(self, relay: old_nas.Relay, *arguments: object, secret: str = PASSWORD) -> None:
+        """Kills the daemon early, and again when the large file has a checkpoint."""
+        with self.stalled(relay, 2 * MIB, *arguments, secret=secret):
+            self.node.kill()
+        self.node.start()
+        self.assertEqual((result := self.ended())["state"], "complete", result)
+        self.add_large()
+        with self.stalled(relay, 68 * MIB, *arguments, secret=secret):
+            self.assertNotIn("large", [it["name"] for it in self.node.get("/v1/files?path=default/new")["entries"]])
+            self.node.kill()
+        self.node.start()
+        self.assert_counts(self.ended(), copied=1, bytes=LARGE - 64 * MIB, problems=0)
+        self.assert_counts(self.run_import("repeat", 1), bytes=0)
+        self.node.plexus("fsck")
+
+    def add_large(self) -> None:
+        (self.old / "large").write_bytes(os.urandom(LARGE))
+
+
+class LocalDirectory(ImportCase):
+    @contextlib.contextmanager
+    def blocked(self, *options: str) -> Iterator[subprocess.Popen[str]]:
+        """Starts an import, and holds it up with leases on its first files, after it has listed the top directory."""
+        signal.signal(signal.SIGIO, signal.SIG_IGN)
+        with contextlib.ExitStack() as stack:
+            files = []
+            for number in range(FILES_AT_ONCE + 1):
+                (self.old / f"0-{number:02}").write_text("first")
+                files.append(stack.enter_context((self.old / f"0-{number:02}").open()))
+                fcntl.fcntl(files[-1], fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            command = [PROGRAMS / "plexus", "--data", self.node.data, "--json", "import", self.old, "default/new"]
+            process = self.enterContext(subprocess.Popen([*command, *options], stdout=subprocess.PIPE, text=True))
+            self.addCleanup(process.kill)
+            wait_for("a read", lambda: any(fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK for file in files))
+            yield process
+
+    def test_a_killed_import_is_completed_and_repeats_move_only_differences(self) -> None:
+        old, new = self.old, self.copy()
+        fill_unix(old)
+        add_acls(old)
+        (old / os.fsdecode(b"\xff\n\\")).write_text("not UTF-8")
+        for path, name in [("a", "user.one"), ("zero", "user.two"), ("link", "trusted.three")]:
+            os.setxattr(old / path, name, b"\0value", follow_symlinks=False)
+        with self.blocked() as process:
+            process.kill()
+        self.run_import(old, "default/new")
+        self.assertEqual((old / "third").stat().st_atime_ns, 1)
+        self.assertEqual(describe(new), describe(old))
+        self.assert_counts(self.run_import(old, "default/new"), bytes=0)
+
+        (old / "0-00").write_text("second")
+        (old / "0-01").chmod(0o400)
+        os.removexattr(old / "zero", "user.two")
+        shutil.rmtree(old / "a/b/empty")
+        self.assert_counts(self.run_import(old, "default/new"), copied=1, updated=2, bytes=6, extra=1)
+        # A hard link becomes a copy with the same time, and a hole at the target gets data.
+        (old / "third").unlink()
+        shutil.copy2(old / "a/small", old / "third")
+        overwrite(new / "sparse", 15 * MIB, b"damage")
+        shutil.copystat(old / "sparse", new / "sparse")
+        self.assertEqual(self.run_import(old, "default/new", "--delete", "--verify")["deleted"], 1)
+        self.assertEqual(describe(new), describe(old))
+
+    def test_links_that_are_swapped_in_lead_nowhere(self) -> None:
+        old, new, outside = self.old, self.copy(), self.scratch / "outside"
+        for directory in [old / "directory", old / "planted", outside, new, new.parent / "other"]:
+            directory.mkdir()
+        for path in [old / "file", old / "pipe", old / "over", old / "planted/file", new / "extra", new.parent / "other/file"]:
+            path.write_text("plain")
+        (outside / "secret").write_text("secret")
+        (new / "planted").symlink_to("../other")
+        (new / "over").symlink_to("../other/file")
+        other = describe(new.parent / "other")
+        with self.blocked() as process:
+            for name in ["directory", "file", "pipe"]:
+                (old / name).rename(self.scratch / name)
+            (old / "directory").symlink_to(outside)
+            (old / "file").symlink_to(outside / "secret")
+            os.mkfifo(old / "pipe")
+            (old / "late").touch()
+        result = outcome(json.loads(process.communicate()[0]))
+        self.assertEqual((process.returncode, set(result["listed"])), (INCOMPLETE, {"directory", "file", "pipe", "late", "planted"}))
+        self.assertNotIn(b"secret", contents(new).values())
+        self.assertIn("not a directory", self.run_import(old, "default/new/planted", status=FAILED)["error"])
+        self.assertIn("is the target", self.run_import(new.parent / "other", "default/other/in", status=INCOMPLETE)["listed"]["in"])
+        self.assertIn("empty", self.run_import(self.scratch / "directory", "default/new", "--delete", status=FAILED)["error"])
+        self.run_import(old, "default/new", "--delete", "--exclude", "extra")
+        self.assertEqual(describe(new), describe(old) | {"extra": describe(new)["extra"]})
+        self.assertEqual(describe(new.parent / "other")["file"], other["file"])
+
+    def test_the_callers_rights_count_and_a_failed_listing_prevents_deletion(self) -> None:
+        for name in ["closed", "open"]:
+            (self.old / name).mkdir()
+            (self.old / name / "file").write_text("text")
+        self.run_import(self.old, "default/new")
+        (self.old / "open/file").rename(self.old / "private")
+        for name in ["closed", "private"]:
+            (self.old / name).chmod(0)
+        token = self.scratch / "token"
+        request = {"name": "import", "filesystem": "default", "no_root_squash": True}
+        token.write_text(self.node.request("POST", "/v1/mount-tokens", request).json()["token"])
+        command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", PROGRAMS / "plexus", "import", self.old, "default/new"]
+        command += ["--delete", "--cluster", f"127.0.0.1:{self.node.ports['cluster.']}", "--token-file", token]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, INCOMPLETE, done)
+        self.assertRegex(done.stdout, "^closed: .*Permission denied.*\nprivate: .*Permission denied")
+        self.assertEqual(set(contents(self.copy())), {"closed/file", "open/file"})
+
+    def test_the_daemon_takes_only_urls_and_only_from_cluster_administrators(self) -> None:
+        good = {"url": "nfs://127.0.0.1:1/old", "target": "default"}
+        urls = [str(self.old), f"file://{self.old}", "nfs://127.0.0.1/a/%2e%2e", "smb://u:hidden@127.0.0.1/s", "smb://127.0.0.1/s"]
+        changes: list[Json] = [{"target": "default/../x"}, {"target": "none"}, {"exclude": ["a/b"]}, {"nfs_version": 2}]
+        for change in changes + [{"url": url} for url in urls]:
+            self.assertEqual(self.node.request("POST", "/v1/imports", good | change).status, 400, change)
+        self.assertNotIn("u:hidden", self.node.plexus("events"))
+        self.node.plexus("tenant", "create", "acme")
+        of_tenant = self.node.plexus("--tenant", "acme", "admin", "token", "create", "own", "--role", "admin").strip()
+        for token in [of_tenant, self.node.token("operator", "operator")]:
+            self.assertEqual(self.node.request("POST", "/v1/imports", good, bearer(token)).status, 403)
+        self.assertEqual(self.node.get("/v1/imports"), {"imports": []})
+
+
+class Samba(ImportCase):
+    def assert_same_files(self, name: str = "new") -> None:
+        """SMB has no mode, and times in steps of 100 ns. Samba keeps its own data in further attributes."""
+
+        def shown(top: Path) -> Json:
+            keys = ["nlink", "first name", "data", "user.colour"]
+            return {path: [it["mtime_ns"] // 100, *map(it.get, keys)] for path, it in describe(top).items()}
+
+        self.assertEqual(shown(self.copy(name)), shown(self.old))
+
+    def clients(self, server: old_nas.Samba) -> tuple[sd.Client, sd.Client]:
+        """Fills the share. Returns an administrator of each side."""
+        fill(self.old)
+        os.setxattr(self.old / "zero", "user.colour", b"green")
+        self.node.plexus("user", "create", "boss", "--password-stdin")
+        self.node.plexus("group", "add-member", "administrators", "boss")
+        old = sd.Client(self, server.port, "root", PASSWORD)
+        restore(old, "tree", sample(*(f"S-1-5-21-1-2-3-{rid}" for rid in [1001, 1002, 1003])))
+        return old, sd.Client(self, self.node.ports["smb."], "boss", PASSWORD)
+
+    def test_descriptors_and_streams_arrive_and_a_file_in_use_is_listed(self) -> None:
+        server = self.server(old_nas.Samba, self.old)
+        (old, new), url = self.clients(server), f"smb://127.0.0.1:{server.port}/default"
+        self.assertIn("LOGON_FAILURE", self.run_import(url, "default/new", *SMB_LOGON, secret="wrong", status=FAILED)["error"])
+        with contextlib.closing(sd.File(old.tree, "sparse")) as exclusive:
+            exclusive.create(2, sd.READ, 0, 0, sd.OPEN, 0)
+            result = self.run_import(url, "default/new", *SMB_LOGON, status=INCOMPLETE)
+        self.assertEqual(result["listed"], {"sparse": "the source answers SHARING_VIOLATION"})
+        self.assertEqual(back_up(new, "new/tree"), back_up(old, "tree"))
+        wait_for("the alert", lambda: "import_incomplete" in self.node.alerts())
+        assert_documented(found := metrics(self.node))
+        self.assertEqual(found['plexus_import_problems{import="1",target="default/new"}'], 1)
+        self.assertNotIn(PASSWORD, self.node.plexus("events") + self.node.plexus("--json", "import", "show", 1))
+
+        old.secure("tree/private", dacl=[(sd.ALLOW, 3, sd.FULL, sd.EVERYONE)])
+        old.touch("tree:about", sd.DELETE, options=sd.DELETE_ON_CLOSE)
+        self.assert_counts(self.run_import("repeat", 1, "--verify"), copied=1, updated=2)
+        self.assertEqual(back_up(new, "new/tree"), back_up(old, "tree"))
+        self.assert_same_files()
+        wait_for("the end of the alert", lambda: "import_incomplete" not in self.node.alerts())
+
+    @long_run("import")
+    def test_kills(self) -> None:
+        server = self.server(old_nas.Samba, self.old)
+        (old, new), relay = self.clients(server), self.enterContext(old_nas.Relay(server.port))
+        self.import_with_kills(relay, f"smb://127.0.0.1:{relay.port}/default", "default/new", *SMB_LOGON)
+        self.assert_same_files()
+        self.assertEqual(back_up(new, "new/tree"), back_up(old, "tree"))
+
+    @long_run("import")
+    def test_a_changing_share_gives_a_list_and_forged_replies_are_refused(self) -> None:
+        (self.old / "file").write_bytes(b"true" * 2 * MIB)
+        (self.old / "loop").symlink_to(".")
+        relay = self.enterContext(old_nas.Relay(self.server(old_nas.Samba, self.old).port))
+        with self.stalled(relay, MIB, f"smb://127.0.0.1:{relay.port}/default", "default/new", *SMB_LOGON):
+            (self.old / "file").rename(self.old / "moved")
+            (self.old / "file").write_bytes(b"true" * 2 * MIB)
+        self.assertEqual(set(self.ended()["listed"]), {"file", "moved", "loop"})
+        relay.replacements = {b"true": b"fake"}
+        self.assertIn("signature", self.run_import("repeat", 1, status=INCOMPLETE)["listed"]["file"])
+        self.assertEqual(contents(self.copy()), {})
+
+    @long_run("import")
+    def test_dialects_and_encryption(self) -> None:
+        fill(self.old)
+        server = self.server(old_nas.Samba, self.old)
+        for dialect in ["SMB2_02", "SMB2_10", "SMB3_00", "SMB3_02", "SMB3_11"]:
+            with self.subTest(dialect):
+                server.stop()
+                encrypts = "required" if dialect > "SMB3_00" else "off"
+                server.start(self.old, f"server max protocol = {dialect}\nserver smb encrypt = {encrypts}")
+                self.run_import(f"smb://127.0.0.1:{server.port}/default", f"default/{dialect}", *SMB_LOGON)
+                self.assert_same_files(dialect)
+
+
+@long_run("import")
+class Ganesha(ImportCase):
+    def setUp(self) -> None:
+        super().setUp()
+        fill_unix(self.old)
+        self.ganesha = self.server(old_nas.Ganesha, self.old)
+        self.relay = self.enterContext(old_nas.Relay(self.ganesha.port))
+        self.arguments = [f"nfs://127.0.0.1:{self.relay.port}/old", "default/new"]
+
+    def test_kills(self) -> None:
+        self.import_with_kills(self.relay, *self.arguments)
+        self.assertEqual(describe(self.copy()), describe(self.old))
+
+    def test_older_versions_and_long_listings(self) -> None:
+        for number in range(450):
+            (self.old / f"a/{number:0250}").touch()
+        self.server(old_nas.Rpcbind)
+        for version in ["4.1", "4.0", "3"]:
+            with self.subTest(version):
+                self.ganesha.stop()
+                self.ganesha.start(self.old, version)
+                self.run_import(f"nfs://127.0.0.1:{self.ganesha.port}/old", f"default/{version}")
+                self.assertEqual(describe(self.copy(version)), describe(self.old))
+
+    def test_a_source_that_changes_refuses_or_dies_gives_a_list(self) -> None:
+        old, new = self.old, self.copy()
+        self.run_import(*self.arguments)
+        (old / "slow").write_bytes(os.urandom(20 * MIB))
+        with self.stalled(self.relay, 18 * MIB, *self.arguments):
+            self.assertIn("is running", self.node.plexus("import", self.arguments[0], "default", status=FAILED))
+            overwrite(old / "slow", 0, b"changed while it is read")
+            (old / "a/b/medium").rename(old / "moved")
+        self.assertIn("moved", self.ended()["listed"])
+        self.assertEqual((new / "slow").read_bytes(), (old / "slow").read_bytes())
+
+        with self.stalled(self.relay, MIB, *self.arguments, "--delete"):
+            self.assertIn("stopped", self.node.plexus("import", "stop", 1))
+        with self.stalled(self.relay, MIB, *self.arguments, "--delete", "--verify"):
+            self.ganesha.stop()
+        self.assertIn("unavailable", self.ended()["error"])
+        (old / "a/b/empty").chmod(0o700)
+        (old / "moved").chmod(0o600)
+        self.ganesha.start(old, squash="Root_Squash")
+        self.assertEqual(set(self.run_import("repeat", 1, "--delete", status=INCOMPLETE)["listed"]), {"a/b/empty", "moved"})
+        self.assertTrue((new / "a/b/medium").exists())
+
+        self.ganesha.stop()
+        self.ganesha.start(old)
+        self.run_import("repeat", 1, "--delete")
+        self.assertEqual(describe(new), describe(old))
+
+    def test_hostile_names_are_listed(self) -> None:
+        names = {"AAAAAAAAA": "../escape", "BB": "..", "CCCCCCCC": "/rooted/", "DDDDDD": "nul\0in", "EEEE": "zero"}
+        for name, hostile in names.items():
+            (self.old / name).touch()
+            length = struct.pack(">I", len(name))
+            self.relay.replacements[length + name.encode()] = length + hostile.encode()
+        self.assertEqual(set(self.run_import(*self.arguments, status=INCOMPLETE)["listed"]), set(names.values()))
+        new = self.copy()
+        self.assertEqual((os.listdir(new.parent), set(os.listdir(new))), (["new"], set(os.listdir(self.old)) - set(names)))
+
+
+@long_run("import")
+class AnotherPlexus(ImportCase):
+    """A source with NFSv4 ACLs, extended attributes in NFS, and symbolic links in SMB."""
+
+    def test_acls_attributes_and_links_arrive_in_a_tenant(self) -> None:
+        source = self.daemon(name="node-old")
+        old = self.fuse(source)
+        fill(old)
+        (old / "link").symlink_to("a/small")
+        os.setxattr(old / "zero", "user.colour", b"green")
+        os.setxattr(old / "zero", "system.posix_acl_access", posix_acl(41234))
+        source.plexus("export", "set", "/old", "--filesystem", "default", "--clients", "127.0.0.1", "--squash", "none")
+        source.plexus("user", "create", "boss", "--password-stdin")
+        source.plexus("group", "add-member", "administrators", "boss")
+        self.node.plexus("tenant", "create", "acme")
+        self.run_import(f"nfs://127.0.0.1:{source.ports['nfs.']}/old", "default", "--tenant", "acme")
+        self.assertEqual(describe(self.fuse(self.node, "acme:default")), describe(old))
+        self.run_import(f"smb://127.0.0.1:{source.ports['smb.']}/default", "default/new", "--user", "boss", "--password-stdin")
+        new = self.copy()
+        self.assertEqual((os.readlink(new / "link"), contents(new)), ("a/small", contents(old)))
+
+
+@long_run("import")
+class SeaweedFs(ImportCase):
+    def put(self, key: str, size: int, **more: object) -> None:
+        self.objects[key] = os.urandom(size)
+        self.store.s3.put_object(Bucket="old", Key=f"top/{key}", Body=self.objects[key], **more)
+
+    def add_large(self) -> None:
+        self.put("large", LARGE)
+
+    def test_kills_changes_and_hostile_keys(self) -> None:
+        self.store, self.objects = self.enterContext(seaweed.Seaweed(self.scratch / "weed")), {}
+        self.store.bucket("old")
+        for key, size in [("zero", 0), ("a/b/medium", 5 * MIB), ("a/50% #1+[ü]?", 9), ("odd/QQ/file", 1)]:
+            self.put(key, size)
+        self.put("page", 10, ContentType="text/html", Metadata={"colour": "green"})
+        self.store.s3.put_object(Bucket="old", Key="top-other", Body=b"outside")
+        relay = self.enterContext(old_nas.Relay(self.store.port))
+        logon = ["--endpoint", f"http://127.0.0.1:{relay.port}", "--access-key", seaweed.ACCESS_KEY, "--password-stdin"]
+        self.import_with_kills(relay, "s3://old/top", "default/new", *logon, secret=seaweed.SECRET)
+        new = self.copy()
+        self.assertTrue(contents(new) == self.objects)
+        self.assertEqual(os.getxattr(new / "page", "user.s3.x-amz-meta-colour"), b"green")
+        modified = self.store.s3.head_object(Bucket="old", Key="top/page")["LastModified"]
+        self.assertEqual((new / "page").stat().st_mtime, modified.timestamp())
+
+        self.put("gone", 8 * MIB)
+        self.store.s3.delete_object(Bucket="old", Key="top/zero")
+        relay.replacements = {b"top/odd/QQ/": b"top/odd/../"}
+        with self.stalled(relay, MIB, "repeat", 1, "--delete"):
+            self.store.s3.delete_object(Bucket="old", Key="top/gone")
+            self.put("late", 1)
+        self.assertEqual(set(self.ended()["listed"]), {"gone", "late", "odd"})
+        self.assertTrue((new / "zero").exists())
+        self.assertIn("403", self.run_import("s3://old/top", "default/new", *logon, status=FAILED)["error"])
+
+
+@long_run("import")
+class FailOver(ImportCase):
+    def target(self) -> Daemon:
+        self.nodes = self.cluster()
+        return self.nodes[0]
+
+    def test_the_next_owner_continues_a_pass(self) -> None:
+        fill_unix(self.old)
+        self.run_import(self.old, "default/local", "--verify")
+        relay = self.enterContext(old_nas.Relay(self.server(old_nas.Ganesha, self.old).port))
+        owner = self.nodes.pop(self.node.get("/v1/status")["cluster"]["owner"] - 1)
+        self.node = self.nodes[0]
+        with self.stalled(relay, 2 * MIB, f"nfs://127.0.0.1:{relay.port}/old", "default/new"):
+            owner.kill()
+        self.assertEqual((result := self.ended())["state"], "complete", result)
+        for name in ["new", "local"]:
+            self.assertEqual(describe(self.copy(name)), describe(self.old))
