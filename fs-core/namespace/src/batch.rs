@@ -95,7 +95,7 @@ pub(crate) fn reserve(
     if counters.closed {
         return Err(FsError::Stale.into());
     }
-    counters.inode = counters.inode.max(crate::id_floor::of(work.map, root.slot())?);
+    counters.inode = counters.inode.max(crate::replica::inode_floor(work)?);
     if ranges.len() >= RANGES_MAX || counters.inode.saturating_add(length) >= OF_PARTS {
         return Err(FsError::NoSpace.into());
     }

@@ -498,6 +498,13 @@ pub enum Action {
         /// The directory.
         dir: InodeId,
     },
+    /// A step of replication into the filesystem.
+    Replica {
+        /// See [`crate::replica::Replication::epoch`].
+        epoch: u64,
+        /// The step.
+        action: crate::replica::ReplicaAction,
+    },
 }
 
 /// Channels of a client.
@@ -551,6 +558,7 @@ impl Action {
             Action::Batch { .. } => Claim::Other,
             Action::Arrival(crate::arrival::ArrivalAction::Declare { .. }) => Claim::New,
             Action::SetArchive { .. } | Action::Arrival(_) => Claim::Other,
+            Action::Replica { action, .. } => action.claim(),
             Action::Snapshot(action) if action.is_new() => Claim::New,
             Action::Encoding(crate::encoding::EncodingAction::MakeFilesystem { .. }) => Claim::New,
             Action::Put(_) => Claim::New,

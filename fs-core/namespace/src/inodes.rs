@@ -332,7 +332,7 @@ impl Work<'_> {
         if counters.closed {
             return Err(FsError::Stale.into());
         }
-        counters.inode = counters.inode.max(crate::id_floor::of(self.map, self.preserver.home)?);
+        counters.inode = counters.inode.max(crate::replica::inode_floor(self)?);
         if counters.inode >= OF_PARTS - 1 {
             return Err(FsError::NoSpace.into());
         }

@@ -28,6 +28,7 @@ pub mod queries;
 pub mod quotas;
 pub mod records;
 pub mod recycle;
+pub mod replica;
 pub mod snapshots;
 mod split;
 mod stored;

@@ -91,6 +91,7 @@ impl Command {
             | Action::DropClientsIn { slot, .. } => *slot,
             Action::SetArchive { .. } => Slot(0),
             Action::Arrival(action) => action.home(),
+            Action::Replica { action, .. } => action.home(),
             Action::Clone(action) => action.home(),
             Action::Snapshot(action) => action.home(),
             Action::MakeFilesystem { .. }
@@ -128,6 +129,7 @@ impl Command {
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
             Action::Clone(action) => matches!(action, CloneAction::Create { .. }),
             Action::Snapshot(action) => action.crosses(),
+            Action::Replica { action, .. } => matches!(action, crate::replica::ReplicaAction::Transition(_)),
             Action::SplitDirectory { .. } => true,
             Action::Put(put) => {
                 let source = match put.source {
@@ -405,6 +407,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::ForgetFilesystem { id } => removal::forget(work, id),
         Action::SetArchive { revision, value } => snapshots::archive::set(work, revision, value),
         Action::Arrival(action) => crate::arrival::run(work, action),
+        Action::Replica { epoch, action } => crate::replica::run(work, epoch, action),
         Action::Clone(action) => clones::run(work, action),
         Action::Snapshot(action) => snapshots::run(work, action),
         Action::Create(args) => create::create(work, places[0], args),

@@ -146,4 +146,9 @@ pub enum Reply {
         /// Work is left on inodes that the batch removed: [`crate::Action::Drain`] them.
         drain: bool,
     },
+    /// To a replica's `Apply`.
+    Received {
+        /// The changes that are complete. The next one may be partly done.
+        changes: u32,
+    },
 }

@@ -17,6 +17,7 @@ pub mod records;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use catalog::PROJECTS_FROM;
 pub(crate) use meter::Meter;
 pub(crate) use projects::after_restore;
 

@@ -27,9 +27,9 @@ pub(crate) mod view;
 pub use catalog::{SCHEDULES_MAX, SNAPSHOTS_MAX, is_name};
 pub use view::{Origin, SnapshotView};
 
-pub(crate) use catalog::{allow_removal, load, publish, publish_retired};
+pub(crate) use catalog::{add, allow_removal, load, publish, publish_retired, publish_with};
 pub(crate) use preserve::Preserver;
-pub(crate) use restore::trim;
+pub(crate) use restore::{restore_key, restore_keys, trim};
 
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;

@@ -38,7 +38,7 @@ fn records_are_frozen() {
     frozen(&Whiteout, "01");
     frozen(&Pin, "01");
     frozen(&Usage { inodes: 1, used: 2 }, "010102");
-    frozen(&State { newest: 1, last: 2, restore: None, shared: 3, retired: true }, "020102000301");
+    frozen(&State { newest: 1, last: 2, shared: 3, retired: true, ..State::default() }, "020102000301");
 }
 
 #[test]

@@ -34,6 +34,7 @@ pub(crate) fn remove(work: &mut Work<'_>, id: FsId, retained: bool) -> Step<Repl
     if !retained && !filesystem.is_retired() && work.read().inode(InodeId::ROOT)?.guard().stands(work.now) {
         return Err(FsError::NotPermitted.into());
     }
+    crate::replica::before_removal(work)?;
     if crate::clones::retire(work, &filesystem)? {
         return Ok(Reply::Filesystem(id));
     }

@@ -77,6 +77,16 @@ pub fn locate(
     Ok((located, told))
 }
 
+/// The extents in `range`, clipped to it, even those of a file that is being truncated or deleted.
+///
+/// # Errors
+/// Those of the map.
+pub fn locate_extents(map: &dyn OrderedMap, file: FileId, range: ByteRange) -> Answer<Vec<Located>> {
+    let read = reader(map, file.fs);
+    let runs = read.runs(file.ino, range, usize::MAX)?;
+    runs.iter().filter_map(|run| run.clip(range)).map(|run| place(&read, run)).collect()
+}
+
 fn place(read: &crate::inodes::Reader<'_>, run: Run) -> Answer<Located> {
     let range = run.range();
     let place = match run.extent.source {

@@ -7,7 +7,7 @@ use crate::outcome::Reply;
 use types::{FsError, FsId, InodeId};
 
 /// Quotas take the projects above this one. Users may have given files low ones with `chattr -p`.
-const PROJECTS_FROM: u32 = 1 << 30;
+pub(crate) const PROJECTS_FROM: u32 = 1 << 30;
 /// More directory quotas than are set while a voter is behind.
 const PROJECT_GAP: u32 = 1 << 20;
 

@@ -3,7 +3,7 @@
 
 use super::keys::whole;
 use crate::inodes::{Step, Work};
-use crate::keys::{self, kind};
+use crate::keys;
 use crate::outcome::Reply;
 use crate::queries::{Answer, inode};
 use crate::records::{Filesystem, Inode, Record};
@@ -52,15 +52,19 @@ pub fn archive(map: &dyn OrderedMap, fs: FsId) -> Answer<Archive> {
     Ok(map.get(&key(fs))?.map(|value| Archive::decode(&value)).transpose()?.unwrap_or_default())
 }
 
-/// Some inodes of the slot of `from` that have a name, from `from` on, and the inode to go on with.
+/// Some inodes of the slot of `from` that have a name, from `from` up to `last`, and the inode to go on with.
 ///
 /// # Errors
 /// Those of the map.
-pub fn inodes_from(map: &dyn OrderedMap, from: FileId) -> Answer<(Vec<Attr>, Option<InodeId>)> {
+pub fn inodes_from(
+    map: &dyn OrderedMap,
+    from: FileId,
+    last: InodeId,
+) -> Answer<(Vec<Attr>, Option<InodeId>)> {
     let mut found = Vec::new();
     map.scan(
         &keys::inode(from),
-        &keys::all_of(from.fs, from.ino.slot(), kind::INODE).1,
+        &[&keys::inode(FileId { ino: last, ..from })[..], &[0]].concat(),
         &mut |key, value| {
             found.push((keys::parse_inode(key), Inode::decode(value)));
             found.len() <= PAGE

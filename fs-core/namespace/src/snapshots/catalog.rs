@@ -5,6 +5,7 @@ use super::queries::{Catalog, catalog};
 use super::records::{Numbers, Restore, Schedule, Snapshot, State};
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
+use crate::replica::Role;
 use types::{FsError, FsId};
 
 /// Snapshots of one filesystem, including deleted ones that are not swept yet.
@@ -46,7 +47,7 @@ pub(crate) fn publish_retired(work: &mut Work<'_>) -> Step<Reply> {
     publish_with(work, |state| State { retired: true, ..state })
 }
 
-fn publish_with(work: &mut Work<'_>, change: impl FnOnce(State) -> State) -> Step<Reply> {
+pub(crate) fn publish_with(work: &mut Work<'_>, change: impl FnOnce(State) -> State) -> Step<Reply> {
     let now = catalog(work.map, work.fs)?;
     let state = change(State {
         newest: now.kept().next_back().map_or(0, |(number, _)| number),
@@ -80,12 +81,20 @@ pub(super) fn create(
     if catalog.state.retired {
         return Err(FsError::Stale.into());
     }
-    if catalog.state.restore.is_some() {
+    if catalog.state.restore.is_some() || catalog.state.replication.is_staging() {
         return Err(FsError::Busy.into());
     }
+    let snapshot = Snapshot { name, created: work.now, locked_until, schedule, deleted: false };
+    let number = add(work, &catalog, &snapshot)?;
+    publish(work, None)?;
+    Ok(Reply::Filesystem(FsId::snapshot(number)))
+}
+
+/// Adds a snapshot's record, and returns its number. The caller publishes it.
+pub(crate) fn add(work: &mut Work<'_>, catalog: &Catalog, snapshot: &Snapshot) -> Step<u32> {
     crate::arrival::refuse_snapshot(work)?;
     // SMB clients cannot tell names apart by case.
-    if catalog.existing().any(|(_, other)| other.name.eq_ignore_ascii_case(&name)) {
+    if catalog.existing().any(|(_, other)| other.name.eq_ignore_ascii_case(&snapshot.name)) {
         return Err(FsError::Exists.into());
     }
     let last = work.read().record::<Numbers>(&keys::numbers())?.unwrap_or_default().last;
@@ -94,10 +103,8 @@ pub(super) fn create(
     }
     let number = last + 1;
     work.put(&keys::numbers(), &Numbers { last: number });
-    let snapshot = Snapshot { name, created: work.now, locked_until, schedule, deleted: false };
-    work.put(&keys::snapshot(work.fs, number), &snapshot);
-    publish(work, None)?;
-    Ok(Reply::Filesystem(FsId::snapshot(number)))
+    work.put(&keys::snapshot(work.fs, number), snapshot);
+    Ok(number)
 }
 
 pub(super) fn lock(work: &mut Work<'_>, number: u32, until: i64) -> Step<Reply> {
@@ -115,7 +122,7 @@ pub(super) fn delete(work: &mut Work<'_>, number: u32) -> Step<Reply> {
     if snapshot.is_locked(work.now) {
         return Err(FsError::NotPermitted.into());
     }
-    if catalog.state.restore.is_some() {
+    if catalog.state.restore.is_some() || catalog.state.replication.needs(number) {
         return Err(FsError::Busy.into());
     }
     let snapshot = match catalog.clones_of(number).next() {
@@ -154,6 +161,9 @@ pub(super) fn schedule(work: &mut Work<'_>, name: &str, schedule: Option<Schedul
 pub(super) fn freeze(work: &mut Work<'_>, number: u32) -> Step<Reply> {
     let catalog = load(work)?;
     existing(&catalog, number)?;
+    if catalog.state.replication.role != Role::Writable {
+        return Err(FsError::ReadOnly.into());
+    }
     if catalog.state.restore.is_some() {
         return Err(FsError::Busy.into());
     }

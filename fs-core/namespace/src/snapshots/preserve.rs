@@ -12,6 +12,7 @@ use crate::hooked::WriteHook;
 use crate::inodes::{Step, Stop, Work};
 use crate::keys::{kind, parse_fs, parse_slot};
 use crate::records::{Extent, Piece, Record, Source};
+use crate::replica::Role;
 use map::{MapError, OrderedMap, OrderedMapMut};
 use std::cell::{Cell, RefCell};
 use types::{FsError, FsId, InodeId, Slot};
@@ -34,7 +35,9 @@ enum Mode {
     Ordinary,
     /// The writes change no content, so snapshots may see them.
     InPlace,
-    /// The writes are those of a restore, for which the filesystem is frozen.
+    /// The writes change no content, but snapshots keep the old place.
+    Moving,
+    /// The writes are those of a restore, for which the filesystem is frozen, or of a transfer to a replica.
     Restoring,
     /// The writes free records, which is all that a retired filesystem allows.
     Reclaiming,
@@ -48,7 +51,7 @@ impl Preserver {
 
     /// All state records change in one transaction, so the one in the home's shard also holds for the keys that
     /// the command writes in other shards.
-    pub(super) fn state(&self, map: &dyn OrderedMap) -> Result<State, MapError> {
+    pub(crate) fn state(&self, map: &dyn OrderedMap) -> Result<State, MapError> {
         if let Some(state) = self.state.get() {
             return Ok(state);
         }
@@ -57,7 +60,7 @@ impl Preserver {
         Ok(state)
     }
 
-    pub(super) fn begin_restoring(&self) {
+    pub(crate) fn begin_restoring(&self) {
         self.mode.set(Mode::Restoring);
     }
 
@@ -84,13 +87,21 @@ impl Preserver {
     }
 
     fn preserve(&self, map: &mut dyn OrderedMapMut, key: &[u8], deletes: bool) -> Step<()> {
-        let State { newest, last, restore, retired, .. } = self.state(map)?;
+        let State { newest, last, restore, retired, replication, .. } = self.state(map)?;
         let mode = self.mode.get();
         if retired {
             return if mode == Mode::Reclaiming { Ok(()) } else { Err(FsError::Stale.into()) };
         }
         if restore.is_some() && mode != Mode::Restoring {
             return Err(FsError::Delay.into());
+        }
+        match (replication.role, mode) {
+            (Role::Idle | Role::Rewinding | Role::Receiving, Mode::Ordinary) => {
+                return Err(FsError::ReadOnly.into());
+            }
+            // Extents may overlap until all are rewound.
+            (Role::Rewinding, Mode::InPlace | Mode::Moving) => return Err(FsError::Delay.into()),
+            _ => {}
         }
         if newest == 0 || mode == Mode::InPlace {
             return Ok(());
@@ -157,7 +168,7 @@ impl Work<'_> {
     /// them or none, the snapshots follow the move, and the old place is freed. A snapshot that has a clone
     /// never follows: the clone may have extents of its own in the old place.
     pub(crate) fn prepare_move(&self, ino: InodeId, runs: &[Run]) -> Step<()> {
-        self.preserver.mode.set(Mode::Ordinary);
+        self.preserver.mode.set(Mode::Moving);
         let State { newest, shared, .. } = self.preserver.state(self.map)?;
         if newest == 0 {
             return Ok(());

@@ -1,6 +1,7 @@
 //! The records of snapshots (`docs/formats/snapshots.md`).
 
 use crate::records::{Record, decode_as, encode_as};
+use crate::replica::Replication;
 use bytes::Bytes;
 use map::MapError;
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,9 @@ pub struct State {
     /// The filesystem has been deleted, and stays only for its clones.
     #[serde(skip)]
     pub retired: bool,
+    /// Whether it is a replica, or has been one.
+    #[serde(skip)]
+    pub replication: Replication,
 }
 
 /// A restore in progress.
@@ -89,15 +93,23 @@ pub struct Schedule {
 impl Record for Numbers {}
 impl Record for Snapshot {}
 impl Record for State {
-    /// Version 2 appends `shared` and `retired`, and is written only if one of them is set.
+    /// Version 2 appends `shared` and `retired`, and is written only if one of them is set. So does version 3
+    /// with `replication`.
     fn encode(&self) -> Bytes {
         match (self.shared, self.retired) {
+            more if self.replication != Replication::default() => {
+                encode_as(3, &(self, more, self.replication))
+            }
             (0, false) => encode_as(Self::VERSION, self),
             more => encode_as(2, &(self, more)),
         }
     }
 
     fn decode(value: &[u8]) -> Result<State, MapError> {
+        if value.first() == Some(&3) {
+            let (state, shared, retired, replication): (State, _, _, _) = decode_as(3, value)?;
+            return Ok(State { shared, retired, replication, ..state });
+        }
         if value.first() != Some(&2) {
             return decode_as(Self::VERSION, value);
         }

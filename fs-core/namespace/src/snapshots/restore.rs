@@ -21,6 +21,10 @@ pub(super) fn restore(work: &mut Work<'_>, slot: Slot, number: u32, from: &[u8])
         return Err(FsError::NotFound.into());
     }
     work.preserver.begin_restoring();
+    restore_keys(work, slot, number, from)
+}
+
+pub(crate) fn restore_keys(work: &mut Work<'_>, slot: Slot, number: u32, from: &[u8]) -> Step<Reply> {
     let found = changed_keys(work.map, (work.fs, slot), number..u32::MAX, from, COPIES)?;
     let mut bytes = 0;
     for (done, changed) in found.iter().enumerate() {
@@ -64,7 +68,7 @@ pub(crate) fn trim(work: &mut Work<'_>, slot: Slot, number: u32, from: &[u8]) ->
     Ok(Reply::Emptied { next: None })
 }
 
-fn restore_key(work: &mut Work<'_>, slot: Slot, key: &[u8], old: Option<Bytes>) -> Step<()> {
+pub(crate) fn restore_key(work: &mut Work<'_>, slot: Slot, key: &[u8], old: Option<Bytes>) -> Step<()> {
     let live = work.map.get(key)?;
     match (kind_of(key), old) {
         // Even an unchanged inode needs a new change attribute: its extents may have changed.
@@ -105,7 +109,8 @@ fn restore_inode(
     };
     // Clients rely on a change attribute that never decreases. Those of parts are added up.
     inode.change = inode.change.max(live.map_or(0, |live| live.change));
-    if is_part {
+    // A replica keeps the times of its source.
+    if is_part || work.preserver.state(work.map)?.replication.is_staging() {
         inode.change = inode.change.saturating_add(1);
     } else {
         inode.touch(work.now);

@@ -6,6 +6,7 @@ use super::records::{Changed, Preserved};
 use crate::inodes::{Step, Stop, Work};
 use crate::outcome::Reply;
 use crate::records::{Extent, Record};
+use crate::replica::Role;
 use types::{FsError, Slot};
 
 /// Copies in one step. Each changes at most a piece, its stripe, a garbage record and that slot's usage counters,
@@ -25,7 +26,8 @@ pub(super) fn sweep(work: &mut Work<'_>, slot: Slot, number: u32, older: u32, fr
         return Err(FsError::Stale.into());
     }
     // A restore would miss a copy that is renumbered behind its position.
-    if work.preserver.state(work.map)?.restore.is_some() {
+    let state = work.preserver.state(work.map)?;
+    if state.restore.is_some() || state.replication.role == Role::Rewinding {
         return Err(FsError::Busy.into());
     }
     work.preserver.begin_reclaiming();

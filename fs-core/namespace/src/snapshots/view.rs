@@ -1,15 +1,15 @@
 //! Shows snapshots and `.snapshots` directories as filesystems of their own, so that every query works on them.
 
 use super::keys::{self, PLACE_BYTES, kind_of};
-use super::queries::first_copy;
+use super::queries::{first_copy, state};
 use super::records::Preserved;
-use crate::keys::{kind, parse_fs};
+use crate::keys::{kind, parse_fs, parse_slot};
 use crate::records::{Body, Inode, Record};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use types::{FsId, Time};
+use types::{FsId, Slot, Time};
 
 /// Keys merged at once. The first page is short, because many scans need only one key.
 pub(crate) const FIRST_PAGE: usize = 4;
@@ -24,12 +24,15 @@ pub struct Origin {
     pub changed: Time,
 }
 
-/// A map in which the keys of snapshots and `.snapshots` directories exist. Live keys pass through.
+/// A map in which the keys of snapshots and `.snapshots` directories exist. Live keys pass through, except
+/// that a replica's files are those of the snapshot that it shows.
 pub struct SnapshotView<'a> {
     map: &'a dyn OrderedMap,
     origin: &'a dyn Fn(FsId) -> Option<Origin>,
     /// The last ID read that is not live.
     seen: Cell<Option<FsId>>,
+    /// The last state record read of a replica: its place, and the snapshot that it shows.
+    shown: Cell<Option<((FsId, Slot), u32)>>,
 }
 
 pub(crate) fn in_filesystem(key: &[u8], fs: FsId) -> Vec<u8> {
@@ -55,10 +58,10 @@ pub(crate) fn get_beside_copies(map: &dyn OrderedMap, key: &[u8]) -> Result<Opti
 }
 
 impl<'a> SnapshotView<'a> {
-    /// `origin` returns `None` for a snapshot that does not exist.
+    /// `origin` returns `None` for a snapshot that does not exist, and for a live filesystem that is no replica.
     #[must_use]
     pub fn new(map: &'a dyn OrderedMap, origin: &'a dyn Fn(FsId) -> Option<Origin>) -> SnapshotView<'a> {
-        SnapshotView { map, origin, seen: Cell::new(None) }
+        SnapshotView { map, origin, seen: Cell::new(None), shown: Cell::new(None) }
     }
 
     /// Whether a snapshot that was read does not exist now. Its copies may have been swept during the read, so
@@ -71,6 +74,19 @@ impl<'a> SnapshotView<'a> {
     fn origin_of(&self, fs: FsId) -> Option<Origin> {
         self.seen.set(Some(fs));
         (self.origin)(fs)
+    }
+
+    /// The snapshot that stands in for a live key. It is read from the key's shard, so that all owners switch to the
+    /// next one in the same transaction.
+    fn shown(&self, key: &[u8]) -> Result<Option<u32>, MapError> {
+        let replica = parse_fs(key).filter(|fs| keys::is_preserved(key) && (self.origin)(*fs).is_some());
+        let Some(place) = replica.zip(parse_slot(key).map(keys::state_slot)) else { return Ok(None) };
+        let number = match self.shown.get() {
+            Some((known, number)) if known == place => number,
+            _ => state(self.map, place.0, place.1)?.replication.shown,
+        };
+        self.shown.set(Some((place, number)));
+        Ok((number != 0).then_some(number))
     }
 
     fn get_in_snapshot(&self, key: &[u8], number: u32) -> Result<Option<Bytes>, MapError> {
@@ -87,7 +103,7 @@ impl<'a> SnapshotView<'a> {
         if kind_of(key) != kind::INODE {
             return Ok(None);
         }
-        let Some(value) = self.map.get(key)? else { return Ok(None) };
+        let Some(value) = self.get(key)? else { return Ok(None) };
         let mut inode = Inode::decode(&value)?;
         let Body::Directory(directory) = &mut inode.body else { return Ok(None) };
         directory.split = None;
@@ -102,7 +118,9 @@ impl<'a> SnapshotView<'a> {
 
     fn walk(&self, from: &[u8], to: &[u8], ascending: bool, visit: &mut Visit<'_>) -> Result<(), MapError> {
         let Some(fs) = parse_fs(from).filter(|fs| !fs.is_live()) else {
-            return scan(self.map, from, to, ascending, visit);
+            let Some(number) = self.shown(from)? else { return scan(self.map, from, to, ascending, visit) };
+            let end = [&from[..PLACE_BYTES], &[keys::kind::COPY]].concat();
+            return self.merge(number, (from.to_vec(), to.min(&end).to_vec()), ascending, visit);
         };
         let (Some(origin), Some(place)) = (self.origin_of(fs), from.get(..PLACE_BYTES)) else {
             return Ok(());
@@ -227,7 +245,11 @@ pub(crate) fn scan(
 
 impl OrderedMap for SnapshotView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        let Some(fs) = parse_fs(key).filter(|fs| !fs.is_live()) else { return self.map.get(key) };
+        let Some(fs) = parse_fs(key).filter(|fs| !fs.is_live()) else {
+            return self
+                .shown(key)?
+                .map_or_else(|| self.map.get(key), |number| self.get_in_snapshot(key, number));
+        };
         let Some(origin) = self.origin_of(fs) else { return Ok(None) };
         let key = in_filesystem(key, origin.fs);
         match fs.snapshot_number() {
@@ -245,7 +267,7 @@ impl OrderedMap for SnapshotView<'_> {
     }
 
     fn get_under(&self, key: &[u8], guard: &[u8]) -> Result<Option<Bytes>, MapError> {
-        if parse_fs(key).is_some_and(|fs| !fs.is_live()) {
+        if parse_fs(key).is_some_and(|fs| !fs.is_live()) || self.shown(key)?.is_some() {
             self.get(key)
         } else {
             self.map.get_under(key, guard)

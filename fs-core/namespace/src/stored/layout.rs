@@ -87,6 +87,7 @@ mod clones;
 mod encoding;
 mod quotas;
 mod recycle;
+mod replica;
 mod snapshots;
 mod tier;
 
@@ -169,6 +170,7 @@ enums! {
         3 => ForgetFilesystem { id: FsId },
         129 => SetArchive { revision: u64, value: Bytes },
         176 => Arrival(value: crate::arrival::ArrivalAction),
+        224 => Replica { epoch: u64, action: crate::replica::ReplicaAction },
         128 => Clone(value: crate::clones::CloneAction),
         96 => Snapshot(value: crate::snapshots::SnapshotAction),
         4 => Create(value: Create),
@@ -317,6 +319,7 @@ enums! {
         11 => Buried(value: Vec<StripeId>),
         12 => Appended(value: Appended),
         13 => Reserved { reservation: crate::Reservation, drain: bool },
+        14 => Received { changes: u32 },
     }
     Failure {
         0 => Fs(value: FsError),
