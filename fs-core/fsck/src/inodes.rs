@@ -25,6 +25,10 @@ impl Walk<'_> {
         self.inodes += 1;
         let inode: Option<Inode> = self.read(raw, value);
         if let Some(inode) = &inode {
+            // A replica has the key of its source, so the root's counts.
+            if let (InodeId::ROOT, Body::Directory { hash_key, .. }) = (ino, &inode.body) {
+                self.filesystems.entry(self.part.fs).and_modify(|it| it.hash_key = *hash_key);
+            }
             self.attributes(self.part.file(ino), inode);
             if inode.is_split {
                 self.has_parts(self.part.file(ino))?;

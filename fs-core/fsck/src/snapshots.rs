@@ -18,6 +18,8 @@ const CHANGED: u8 = 0x81;
 pub(crate) const SNAPSHOT: u8 = 0x82;
 const STATE: u8 = 0x83;
 const SCHEDULE: u8 = 0x84;
+const INCOMING: u8 = 0xe0;
+const LANE: u8 = 0xe1;
 pub(crate) const LAYER: [u8; 4] = [0xff; 4];
 pub(crate) const SLOTS_PER_STATE: u16 = 4096;
 
@@ -44,6 +46,38 @@ struct State {
     /// The newest snapshot with a clone, and whether the filesystem is retired.
     #[serde(skip)]
     of_clones: (u32, bool),
+    #[serde(skip)]
+    replication: Replication,
+}
+
+/// See `docs/formats/replication.md`.
+#[derive(Deserialize, Clone, Copy, Default, PartialEq, Eq)]
+struct Replication {
+    role: Role,
+    epoch: u64,
+    shown: u32,
+    base: u32,
+    floor: u64,
+}
+
+#[derive(Deserialize, Clone, Copy, Default, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Writable,
+    Closing,
+    Idle,
+    Rewinding,
+    Receiving,
+}
+
+#[derive(Deserialize)]
+struct Incoming {
+    _name_and_time: (String, Time),
+}
+
+#[derive(Deserialize)]
+struct Lane {
+    _key_balance_and_position: ([u8; 16], u128, Bytes),
 }
 
 #[derive(Deserialize)]
@@ -61,9 +95,15 @@ struct Schedule {
 }
 
 impl Record for Numbers {}
+impl Record for Incoming {}
+impl Record for Lane {}
 impl Record for Snapshot {}
 impl Record for State {
     fn of_version(version: u8, fields: &[u8]) -> Result<State, Unreadable> {
+        if version == 3 {
+            let (state, of_clones, replication) = all_of::<(State, (u32, bool), Replication)>(fields)?;
+            return Ok(State { of_clones, replication, ..state });
+        }
         if version != 2 {
             return Err(unknown(version));
         }
@@ -108,7 +148,18 @@ impl Walk<'_> {
                 states.push(value.and_then(|value| decode::<State>(&value).ok()).unwrap_or_default());
             }
             expected.restore = states.first().and_then(|state| state.restore);
-            if states.iter().any(|state| *state != expected) || expected.last > given {
+            expected.replication = states.first().map(|state| state.replication).unwrap_or_default();
+            let Replication { role, shown, base, .. } = expected.replication;
+            let mut has_all = true;
+            for number in [shown, base].into_iter().filter(|number| *number != 0) {
+                let value = self.view.get(&key(Slot(0), fs, SNAPSHOT, &[&number.to_be_bytes(), &LAYER]))?;
+                has_all &= value.is_some_and(|it| decode::<Snapshot>(&it).is_ok_and(|it| !it.deleted));
+            }
+            // A replica's staging area is checked as a retired filesystem is: all but the tree.
+            if matches!(role, Role::Rewinding | Role::Receiving) {
+                self.retired.insert(fs);
+            }
+            if states.iter().any(|state| *state != expected) || !has_all || expected.last > given {
                 self.findings.add(Kind::Filesystem, None, || {
                     format!("the snapshot state records of filesystem {} do not match its snapshots", fs.0)
                 });
@@ -123,7 +174,20 @@ impl Walk<'_> {
 
     /// Checks a record of snapshots. Returns `false` for any other record.
     pub(crate) fn of_snapshots(&mut self, raw: &[u8], value: &[u8]) -> Result<bool, MapError> {
-        let [s0, s1, f0, f1, f2, f3, 0, 0, 0, 0, kind @ (NUMBERS | COPY..=SCHEDULE), ref body @ ..] = *raw
+        let [
+            s0,
+            s1,
+            f0,
+            f1,
+            f2,
+            f3,
+            0,
+            0,
+            0,
+            0,
+            kind @ (NUMBERS | COPY..=SCHEDULE | INCOMING | LANE),
+            ref body @ ..,
+        ] = *raw
         else {
             return Ok(false);
         };
@@ -140,6 +204,10 @@ impl Walk<'_> {
             (SCHEDULE, ..) if slot == Slot(0) => drop(self.read::<Schedule>(raw, value)),
             (STATE, ..) if slot.0 % SLOTS_PER_STATE == 0 && body == LAYER => {
                 self.read::<State>(raw, value);
+            }
+            (INCOMING, ..) if slot == Slot(0) && body == LAYER => drop(self.read::<Incoming>(raw, value)),
+            (LANE, ..) if slot.0 % SLOTS_PER_STATE == 0 && body == LAYER => {
+                drop(self.read::<Lane>(raw, value))
             }
             (COPY, _, Some((of, number))) => self.copy(raw, of, *number, value)?,
             (CHANGED, Some((number, of)), _) => {
