@@ -166,8 +166,8 @@ crate::declare::operations! {
         snapshot_clone(path name: String, path snapshot: String, body request: CreateClone) -> CloneReport,
             POST "/v1/filesystems/{name}/snapshots/{snapshot}/clones", Admin, shared(&["/name"], &["/name"]);
         /// The paths that differ between a snapshot and the newer snapshot `to`, or the live files.
-        snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
-            -> SnapshotDiff,
+        snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>,
+            query after: Option<String>) -> SnapshotDiff,
             GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin, shared(&["/name"], &[]);
         /// Adds a snapshot schedule, or changes the one of the same name.
         snapshot_schedule_set(path name: String, path schedule: String, body request: SetSnapshotSchedule)

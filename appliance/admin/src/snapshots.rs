@@ -162,6 +162,9 @@ pub struct DiffEntry {
 pub struct SnapshotDiff {
     /// Sorted by path.
     pub changes: Vec<DiffEntry>,
-    /// More changes follow: ask again, with `skip` set to the number received so far.
+    /// More changes follow: ask again, with `after` set to `next`, or else `skip` to the number received so far.
     pub more: bool,
+    /// The position after these changes, if more follow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }

@@ -17,6 +17,8 @@ use types::{FileKind, FsError, FsId};
 
 /// Approximate bytes in one reply to a diff. JSON may need six times as many.
 const DIFF_BYTES: usize = 2 << 20;
+/// The bytes of paths that one pass skips for a client that pages by `skip`.
+const DIFF_SKIP_BYTES: usize = 64 << 20;
 
 const ALERT: &str = "snapshot_failed";
 const ALERT_PERIOD: Duration = Duration::from_secs(10);
@@ -262,27 +264,40 @@ impl SnapshotHandler for SnapshotAdmin {
         snapshot: String,
         to: Option<String>,
         skip: Option<u32>,
+        after: Option<String>,
     ) -> Result<SnapshotDiff, ControlError> {
         let fs = self.filesystem(&name).await?;
         let exists =
             |wanted: &String| self.files.snapshots().list(fs).snapshots.iter().any(|it| it.name == *wanted);
-        let all =
-            self.shared.diff_snapshots(fs, &snapshot, to.as_deref()).await.map_err(|error| match error {
+        let after = hex::decode(after.unwrap_or_default())
+            .map_err(|_| invalid("`after` is not the `next` of a diff"))?;
+        let mut skip = skip.unwrap_or(0) as usize;
+        let mut window =
+            frontend::DiffWindow { after, bytes: if skip > 0 { DIFF_SKIP_BYTES } else { DIFF_BYTES } };
+        loop {
+            let found = self.shared.diff_snapshots(fs, &snapshot, to.as_deref(), &window).await;
+            let (found, mut more) = found.map_err(|error| match error {
                 FsError::Invalid => invalid("the older snapshot must be named first"),
-                FsError::FileTooLarge => {
-                    conflict("more than a million paths differ: compare the trees instead")
-                }
                 error => refused(&name, to.as_ref().filter(|to| !exists(to)).unwrap_or(&snapshot), error),
             })?;
-        let (mut changes, mut bytes) = (Vec::new(), 0);
-        for change in all.into_iter().skip(skip.unwrap_or(0) as usize) {
-            if bytes >= DIFF_BYTES {
-                return Ok(SnapshotDiff { changes, more: true });
+            let (mut changes, mut bytes) = (Vec::new(), 0);
+            for change in found {
+                if bytes >= DIFF_BYTES && change.path != window.after {
+                    more = true;
+                    break;
+                }
+                window.after.clone_from(&change.path);
+                if skip > 0 {
+                    skip -= 1;
+                } else {
+                    bytes += change.path.len() + 16;
+                    changes.push(diff_entry(change));
+                }
             }
-            bytes += change.path.len() + 16;
-            changes.push(diff_entry(change));
+            if !more || !changes.is_empty() {
+                return Ok(SnapshotDiff { changes, more, next: more.then(|| hex::encode(&window.after)) });
+            }
         }
-        Ok(SnapshotDiff { changes, more: false })
     }
 
     async fn snapshot_schedule_set(

@@ -205,12 +205,20 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
             out.report(&client.snapshot_lock(&filesystem, &name, &request).await?, line("kept"))?;
         }
         SnapshotCommand::Diff { filesystem, from, to } => {
-            let mut all = SnapshotDiff { changes: Vec::new(), more: true };
+            let (mut all, mut count) = (SnapshotDiff { changes: Vec::new(), more: true, next: None }, 0usize);
             while all.more {
-                let skip = u32::try_from(all.changes.len()).ok();
-                let page = client.snapshot_diff(&filesystem, &from, to.as_deref(), skip).await?;
-                all.changes.extend(page.changes);
-                all.more = page.more;
+                // Servers of earlier releases give no position.
+                let skip = u32::try_from(count).ok().filter(|_| all.next.is_none());
+                let page = client
+                    .snapshot_diff(&filesystem, &from, to.as_deref(), skip, all.next.as_deref())
+                    .await?;
+                count += page.changes.len();
+                if out.json {
+                    all.changes.extend(page.changes);
+                } else {
+                    out.report(&page, diff)?;
+                }
+                (all.more, all.next) = (page.more, page.next);
             }
             out.report(&all, diff)?;
         }

@@ -79,8 +79,10 @@ pub use reclaim::sessions::SessionList;
 pub use recycle::{BinEntry, BinSettings, BinWalk, RECYCLE_BIN_NAME, RecycleBins, Shortage};
 pub use removals::{FilesystemRemoval, Removals, RemoveError};
 pub use restripe::StripeTotals;
+pub use snapshots::{
+    Acceptance, CloneOrigin, Delivery, DiffWindow, Offer, ReplicaState, SnapshotHold, Snapshots,
+};
 pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};
-pub use snapshots::{CloneOrigin, SnapshotHold, Snapshots};
 pub use tier::{Tier, TierJob, TierJobKind, TierPolicy, TierReport, TierUsage};
 pub use writeback::WriteBack;
 

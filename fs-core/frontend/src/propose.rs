@@ -4,6 +4,7 @@ use crate::{Frontend, Room};
 use env::start_here;
 use map::OrderedMap;
 use metadata::{Course, MetadataError};
+use namespace::replica::Role;
 use namespace::{Action, Append, Applied, Claim, Command, Failure, Outcome, Reply};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -59,7 +60,15 @@ impl Frontend {
         appends: Vec<Append>,
     ) -> Result<Outcome, FsError> {
         let Ctx { cred, request, again, .. } = ctx.clone();
-        crate::snapshots::writable(fs)?;
+        if !fs.is_live() {
+            return Err(FsError::ReadOnly);
+        }
+        if !again
+            && self.snapshots().is_replica(fs)
+            && let Some(outcome) = in_replica(&action, self.snapshots().catalog(fs).state.replication.role)
+        {
+            return Ok(outcome);
+        }
         if !gives_back(&action) && (changes_files(&action) || !self.removals().is_retired(fs)) {
             self.removals().present(fs).await?;
         }
@@ -271,6 +280,21 @@ fn gives_back(action: &Action) -> bool {
         return action.restores();
     }
     matches!(action, Action::EmptySlot { .. } | Action::ForgetStripes { .. } | Action::ForgetReplays { .. })
+}
+
+/// The outcome of an action that must not run on a replica's staging area. Its shards refuse all other changes of files.
+fn in_replica(action: &Action, role: Role) -> Option<Outcome> {
+    match action {
+        // The last write-back may need a truncation to be complete.
+        Action::Drain { .. } if role == Role::Closing => None,
+        // The scan after a promotion finds this work again.
+        Action::Drain { .. } | Action::DropOrphan { .. } => Some(Ok(Reply::Drained { more: false })),
+        Action::NoteRead { .. } | Action::NoteListed { .. } => Some(Ok(Reply::Done)),
+        // Dirty data are written back while the filesystem closes.
+        Action::Commit { .. } | Action::Relocate { .. } => None,
+        _ => (changes_files(action) || matches!(action, Action::MakeSystem))
+            .then_some(Err(Failure::Fs(FsError::ReadOnly))),
+    }
 }
 
 /// Whether an action is refused for a retired filesystem. Its shards refuse all other changes of files too.

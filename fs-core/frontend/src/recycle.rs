@@ -61,12 +61,6 @@ impl RecycleState {
         self.table.read().contains_key(&fs)
     }
 
-    /// All filesystems for which [`Self::apply_to`] holds.
-    #[must_use]
-    pub fn filesystems(&self) -> Vec<FsId> {
-        self.table.read().keys().copied().collect()
-    }
-
     pub(crate) fn invalidate(&self, fs: FsId) {
         self.table.write().insert(fs, Cached::Invalid(self.generation.fetch_add(1, Ordering::Relaxed)));
     }
@@ -78,6 +72,14 @@ fn is_of_file_protocol(ctx: &Ctx) -> bool {
 }
 
 impl RecycleBins<'_> {
+    /// The filesystems whose recycle bin may have entries to purge. That of a replica follows its source.
+    #[must_use]
+    pub fn filesystems(&self) -> Vec<FsId> {
+        let mut all: Vec<FsId> = self.state.table.read().keys().copied().collect();
+        all.retain(|fs| !self.core.snapshots().is_replica(*fs));
+        all
+    }
+
     /// Finds the filesystems that have a recycle bin, without waiting for one that cannot be read now.
     pub(crate) async fn load(self) -> Result<(), FsError> {
         for (_, fs) in self.core.filesystems().await? {

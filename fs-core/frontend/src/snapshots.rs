@@ -7,36 +7,45 @@
 //! - `sweep`: the background task that frees deleted snapshots.
 //! - `schedule`: which snapshots are due, and which have expired.
 //! - `clones`: creating clones, their usage, and reclaiming what stayed for them.
-//! - `restore`, `diff`.
+//! - `changes`: the records and data that differ between two snapshots. `diff`: the paths that do.
+//! - `replica`, `receive`: a filesystem that receives the snapshots of another.
+//! - `restore`.
 
 mod archive;
+mod changes;
 mod clones;
 mod diff;
 mod directory;
 mod manage;
+mod receive;
+mod replica;
 mod restore;
 mod schedule;
 mod sweep;
 
 pub use archive::SnapshotHold;
 pub use clones::CloneOrigin;
-pub use diff::{ChangeKind, PathChange};
+pub use diff::{ChangeKind, DiffWindow, PathChange};
 pub use manage::{SnapshotInfo, SnapshotList};
 pub use namespace::snapshots::records::Schedule as SnapshotSchedule;
+pub use receive::Delivery;
+pub use replica::{Acceptance, Offer, ReplicaState};
 pub use restore::RestoreError;
 
-pub(crate) use directory::{check_clone, check_handle, without_changes, writable, writable_if};
+pub(crate) use receive::ReplicaCall;
 pub(crate) use sweep::run;
 
 use crate::owners::peers::Notice;
 use crate::removals::RemovalProgress;
 use map::{MapError, OrderedMap};
 use namespace::queries::{Answer, QueryError};
+use namespace::replica::{LANES, Role};
 use namespace::snapshots::queries::{Catalog, catalog};
 use namespace::snapshots::{Origin, SnapshotView};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{FsError, FsId, Time};
 
@@ -53,6 +62,10 @@ pub struct SnapshotState {
     loading: AsyncMutex<()>,
     /// Signalled when the background task has work.
     more: Notify,
+    /// Until this is set, reads of live files need no lock on the table.
+    has_had_replicas: AtomicBool,
+    /// Held while a command of a lane is admitted and applied.
+    receiving: [AsyncMutex<()>; LANES],
 }
 
 #[derive(Default)]
@@ -69,10 +82,10 @@ struct Known {
     changed: Time,
     /// A restore hides the filesystem's live files.
     hidden: bool,
-    /// Clients may still cache what a restore has replaced.
+    /// Clients may still cache what a restore or a transfer has replaced.
     awaits_recall: bool,
-    /// The snapshot that is being archived.
-    held: std::sync::Weak<FsId>,
+    /// The snapshot that is being archived, and the one that it is compared with.
+    held: std::sync::Weak<Vec<FsId>>,
     /// Why a schedule last failed, until all succeed.
     schedule_error: Option<FsError>,
 }
@@ -93,7 +106,18 @@ impl SnapshotState {
         }
     }
 
+    /// Whether a filesystem is read-only because it receives the snapshots of another.
+    #[must_use]
+    pub fn is_replica(&self, fs: FsId) -> bool {
+        let is_replica = |known: &Known| known.catalog.state.replication.role != Role::Writable;
+        self.has_had_replicas.load(Ordering::SeqCst)
+            && self.table.read().filesystems.get(&fs).is_some_and(is_replica)
+    }
+
     fn origin(&self, fs: FsId) -> Option<Origin> {
+        if fs.is_live() {
+            return self.is_replica(fs).then_some(Origin { fs, changed: Time::default() });
+        }
         let table = self.table.read();
         let live = fs.listed().or_else(|| table.origins.get(&fs.snapshot_number()?).copied())?;
         // A `.snapshots` directory that a client is in stays valid without snapshots.
@@ -124,6 +148,7 @@ impl SnapshotState {
     }
 
     fn enter(&self, fs: FsId, catalog: Arc<Catalog>, now: Time) {
+        self.has_had_replicas.fetch_or(catalog.state.replication.role != Role::Writable, Ordering::SeqCst);
         let Table { filesystems, origins } = &mut *self.table.write();
         let known = filesystems.entry(fs).or_default();
         if known.catalog != catalog {
@@ -199,7 +224,12 @@ impl Snapshots<'_> {
             if self.core.owners().is_first() && *found != self.state.catalog(fs) {
                 self.core.peers().post(Notice::Catalog(fs));
             }
+            let (was, now) = (self.state.catalog(fs).state.replication, found.state.replication);
             self.state.enter(fs, found.clone(), self.core.clock.now());
+            let is_promoted = now.role == Role::Writable && was.epoch != now.epoch;
+            if is_promoted || was.shown != now.shown {
+                self.note_switch(fs, is_promoted);
+            }
         }
         match found {
             Some(found) if self.core.removals().of(fs) != Some(RemovalProgress::Gone) => Ok(found),

@@ -6,7 +6,7 @@ use types::FsError;
 use vfs::{Access, AccessReply, Ctx};
 
 pub(crate) async fn access(fe: &Frontend, ctx: &Ctx, request: Access) -> Result<AccessReply, FsError> {
-    let request = crate::snapshots::without_changes(request);
+    let request = fe.snapshots().without_changes(request);
     fe.read_stable(|| async {
         let inode = fe.stored_inode_of(request.file).await?;
         let granted = inode::access(&ctx.cred, &inode, request.mask);

@@ -20,7 +20,7 @@ pub(crate) async fn allocate(fe: &Frontend, ctx: &Ctx, request: Allocate) -> Res
     if ctx.again {
         return progress::completed(fe, ctx, file).await.map(drop);
     }
-    crate::snapshots::writable(file.fs)?;
+    fe.snapshots().writable(file.fs)?;
     may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
     if range.is_empty() {
         return Err(FsError::Invalid);

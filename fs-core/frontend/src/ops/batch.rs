@@ -25,7 +25,7 @@ impl Frontend {
     /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens. Quotas
     /// are left to [`crate::Quotas::refill_credit`].
     pub(crate) async fn may_buffer(&self, root: FileId) -> bool {
-        root.fs.is_live()
+        self.snapshots().writable(root.fs).is_ok()
             && self.write_back().has_space_for(FREE_BYTES_MIN)
             && !self.recycle_bins().may_be_on(root.fs).await
             && !self.audit().is_audited(root.fs).await
@@ -111,7 +111,7 @@ fn check(Batch { root, changes, data }: &Batch) -> FsResult<()> {
 
 async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
     let root = batch.root;
-    crate::snapshots::writable(root.fs)?;
+    fe.snapshots().writable(root.fs)?;
     let inline_max = if fe.encodings().is_encrypted(root.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
     let Plan { mut steps, shared, places } = Plan::of(batch, inline_max, fe.clock.now());
     let mut whole = None;

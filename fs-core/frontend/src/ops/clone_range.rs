@@ -16,7 +16,7 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
     if ctx.again {
         return progress::completed(fe, ctx, to).await.map(drop);
     }
-    crate::snapshots::check_clone(from.fs, to.fs)?;
+    fe.snapshots().check_clone(from.fs, to.fs)?;
     if from.fs != to.fs {
         return Err(FsError::CrossFilesystem);
     }

@@ -230,7 +230,7 @@ fn may_open(cred: &Cred, inode: &Inode, request: &Open, cuts: bool) -> Result<()
 
 pub(crate) async fn reopen(fe: &Frontend, ctx: &Ctx, request: Reopen) -> Result<(), FsError> {
     let opened = fe.opens.find(request.open)?;
-    crate::snapshots::writable_if(opened.file.fs, request.access.write)?;
+    fe.snapshots().writable_if(opened.file.fs, request.access.write)?;
     let OpenAccess { read, write } = request.access;
     let more = OpenAccess { read: read && !opened.access.read, write: write && !opened.access.write };
     if more.read || more.write {

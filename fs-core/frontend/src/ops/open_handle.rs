@@ -24,7 +24,7 @@ pub(crate) async fn open_handle(
     ctx: &Ctx,
     request: OpenHandle,
 ) -> Result<OpenHandleReply, FsError> {
-    crate::snapshots::check_handle(&request)?;
+    fe.snapshots().check_handle(&request)?;
     let OpenHandle { handle, target, mut cache } = request;
     if cache.key.is_some() {
         subscribe(fe, ctx.client);

@@ -16,7 +16,7 @@ use types::{FileId, FsError, Mode};
 use vfs::{Ctx, Durability, OpenReply, OwnerId, Put, PutIf, PutReply, PutSource, Stage, Write, WriteOffset};
 
 pub(crate) async fn put(fe: &Frontend, ctx: &Ctx, request: Put) -> Result<PutReply, FsError> {
-    crate::snapshots::writable(request.dir.fs)?;
+    fe.snapshots().writable(request.dir.fs)?;
     if request.keep.as_ref().is_some_and(|(keep, _)| keep.fs != request.dir.fs) {
         return Err(FsError::CrossFilesystem);
     }

@@ -17,6 +17,7 @@ pub(crate) async fn setattr(fe: &Frontend, ctx: &Ctx, request: SetAttrOf) -> Res
     if ctx.again {
         return first_answer(fe, ctx, file, set).await;
     }
+    fe.snapshots().writable(file.fs)?;
     if set.size.is_some() {
         may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
         fe.watches().note_writer(file, open).await;

@@ -25,7 +25,7 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
         return super::progress::of_write(fe, ctx, &request).await;
     }
     let file = request.file;
-    crate::snapshots::writable(file.fs)?;
+    fe.snapshots().writable(file.fs)?;
     if request.data.len() > IO_BYTES_MAX {
         may_use(fe, ctx, file, request.open, WRITE).await?;
         return Err(FsError::Invalid);
@@ -255,6 +255,8 @@ fn buffer_write(
     if let Some(Appended { offset, whole: true, .. }) = appended {
         return Ok(Taken::Before(offset));
     }
+    // Again, with the state locked: a filesystem that becomes a replica writes back all that has passed here.
+    fe.snapshots().writable(request.file.fs)?;
     may_use_inode(fe, ctx, (request.file, &inode), request.open, WRITE)?;
     answer(inode::refuse_retained(&inode, fe.clock.now()))?;
     let at_end = inode.size.max(state.end());

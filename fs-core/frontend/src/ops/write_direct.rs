@@ -34,7 +34,7 @@ pub(crate) async fn grant_write(
     let bytes = range.end.checked_sub(range.offset).filter(|_| range.end <= FILE_BYTES_MAX);
     let sizes = WRITE_BYTES_MIN as u64..=WRITE_BYTES_MAX as u64;
     let bytes = bytes.filter(|bytes| sizes.contains(bytes)).ok_or(FsError::Invalid)?;
-    crate::snapshots::writable(file.fs)?;
+    fe.snapshots().writable(file.fs)?;
     let active = fe.inodes.get(file);
     let trial = fe.unlocked(|| admit(fe, ctx, &active, open, range, MARGIN_BYTES)).await?.quota.take();
     trial.into_iter().for_each(|reservation| fe.quotas().cancel(reservation));

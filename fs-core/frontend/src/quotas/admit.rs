@@ -84,6 +84,7 @@ fn may_grow(action: &Action) -> bool {
         | Action::Link { .. } => true,
         Action::CloneRange { .. } | Action::Batch { .. } => true,
         Action::Arrival(ArrivalAction::Declare { .. }) => true,
+        Action::Replica { action, .. } => action.receives(),
         Action::Space { space, .. } => *space != Space::Punch,
         Action::SetAttr { set, .. } => set.uid.is_some() || set.gid.is_some(),
         // S3 restores a version when it deletes a newer one.

@@ -6,6 +6,7 @@ use crate::maintenance::{CONCURRENT_FILES, ended};
 use crate::{Core, Frontend};
 use env::SpawnIn;
 use namespace::Reply;
+use namespace::clones::CloneView;
 use namespace::quotas::{QuotaAction, queries};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -99,7 +100,8 @@ impl Quotas<'_> {
     /// Returns whether the slot may have more to count.
     async fn count_some(self, fs: FsId, slot: Slot) -> Result<bool, FsError> {
         self.core.removals().present(fs).await?;
-        if !self.core.unlocked(|| self.core.query(|map| queries::needs_count(map, fs, slot))).await? {
+        // Of a replica the staged inodes count, not those that clients see.
+        if !self.read_quotas(|map| queries::needs_count(&CloneView::new(map), fs, slot)).await? {
             return Ok(false);
         }
         Ok(self.change_quotas(fs, QuotaAction::Count { slot }).await? == Reply::Drained { more: true })
@@ -125,7 +127,7 @@ impl Quotas<'_> {
             }
         }
         let slots = quotas.edit(fs, |book| book.relabels.clone());
-        if slots.is_empty() {
+        if slots.is_empty() || self.core.snapshots().is_replica(fs) {
             return Ok(false);
         }
         let (mut result, mut steps) = (Ok(()), JoinSet::new());

@@ -101,7 +101,7 @@ impl RecycleBins<'_> {
         if self.now().seconds < self.state.futile_until.load(Ordering::Relaxed) {
             return false;
         }
-        for fs in self.state.filesystems() {
+        for fs in self.filesystems() {
             if self.low_space().is_some() && self.has_bins(fs).await {
                 return true;
             }

@@ -3,13 +3,14 @@
 use super::Snapshots;
 use bytes::Bytes;
 use namespace::Action;
+use namespace::records::Body;
 use namespace::snapshots::archive::{self, Archive};
 use std::sync::Arc;
 use types::{Attr, Cred, FileId, FsError, FsId, InodeId, Slot};
 
-/// While this exists, no schedule deletes the snapshot.
+/// While this exists, no schedule deletes the snapshots.
 pub struct SnapshotHold {
-    _held: Arc<FsId>,
+    _held: Arc<Vec<FsId>>,
 }
 
 impl Snapshots<'_> {
@@ -40,10 +41,10 @@ impl Snapshots<'_> {
         self.core.encodings().is_locked(fs).await
     }
 
-    /// Keeps schedules from deleting a snapshot of `fs`. A filesystem has one such hold at a time.
+    /// Keeps schedules from deleting snapshots of `fs`. A filesystem has one such hold at a time.
     #[must_use]
-    pub fn hold_snapshot(self, fs: FsId, snapshot: FsId) -> SnapshotHold {
-        let held = Arc::new(snapshot);
+    pub fn hold_snapshots(self, fs: FsId, snapshots: Vec<FsId>) -> SnapshotHold {
+        let held = Arc::new(snapshots);
         self.state.edit(fs, |known| known.held = Arc::downgrade(&held));
         SnapshotHold { _held: held }
     }
@@ -51,7 +52,7 @@ impl Snapshots<'_> {
     /// Whether the snapshot of this name has a hold.
     pub(super) fn is_held(self, fs: FsId, name: &str) -> bool {
         let held = self.state.edit(fs, |known| known.held.upgrade());
-        held.is_some_and(|held| self.snapshot(fs, name).is_ok_and(|(_, info)| info.id == *held))
+        held.is_some_and(|held| self.snapshot(fs, name).is_ok_and(|(_, info)| held.contains(&info.id)))
     }
 
     /// The slots in which a snapshot that exists now may have inodes.
@@ -66,7 +67,18 @@ impl Snapshots<'_> {
         self.used_slots(&self.core.view_of_all().await?).await
     }
 
-    /// Some of a snapshot's inodes in the slot of `from`, from `from` on, and the inode to go on with. Each has a
+    /// Where a file ends, or the offset of its unfinished truncation. Extents from there on read as a hole.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn end_of_data(&self, file: FileId) -> Result<u64, FsError> {
+        let inode = self.core.inode(file).await?;
+        let cut = if let Body::File(body) = &inode.body { body.cut } else { None };
+        Ok(cut.map_or(inode.size, |cut| cut.min(inode.size)))
+    }
+
+    /// Some of a snapshot's inodes in the slot of `from`, from `from` up to `last`, and the inode to go on with. Each has a
     /// digest of its extents: a write-back of several commands changes a file's attributes only with the first.
     ///
     /// # Errors
@@ -75,9 +87,10 @@ impl Snapshots<'_> {
     pub async fn snapshot_inodes(
         &self,
         from: FileId,
+        last: InodeId,
     ) -> Result<(Vec<(Attr, [u8; 16])>, Option<InodeId>), FsError> {
         let (page, next) =
-            self.core.unlocked(|| self.core.query(|map| archive::inodes_from(map, from))).await?;
+            self.core.unlocked(|| self.core.query(|map| archive::inodes_from(map, from, last))).await?;
         let mut found = Vec::with_capacity(page.len());
         for attr in page {
             let (file, mut digest, mut position) = (attr.file, [0; 16], (attr.used > 0).then_some(0));

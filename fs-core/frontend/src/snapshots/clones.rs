@@ -157,7 +157,9 @@ impl Snapshots<'_> {
             return self.core.removals().decide_removal(fs, true).await.map(|()| true);
         }
         let unreachable = catalog.kept().filter(|(_, it)| it.name.is_empty() || catalog.state.retired);
-        let unused = unreachable.map(|(number, _)| number).find(|it| catalog.clones_of(*it).next().is_none());
+        let is_unused =
+            |it: &u32| catalog.clones_of(*it).next().is_none() && !catalog.state.replication.needs(*it);
+        let unused = unreachable.map(|(number, _)| number).find(is_unused);
         let Some(number) = unused else { return Ok(false) };
         self.change_catalog(fs, SnapshotAction::Delete { number }).await.map(|_| true)
     }

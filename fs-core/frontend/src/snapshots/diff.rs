@@ -1,9 +1,9 @@
 //! The paths that differ between a snapshot and a later one, or the live filesystem.
 //!
-//! The index of copies names the entries and inodes that changed. A changed entry is compared in full, with all
-//! that is below it, if its directory has the same path on both sides; otherwise a changed entry further up covers
-//! it. A modified file with one name is searched for in its primary parent. An inode does not record other names,
-//! so these are searched for slot by slot, first in its own.
+//! The index of copies names the entries and inodes that changed, and is read page by page. A changed entry is compared
+//! in full, with all that is below it, if its directory has the same path on both sides; otherwise a changed entry
+//! further up covers it. A modified file with one name is searched for in its primary parent. An inode does not record
+//! other names, so these are searched for slot by slot, first in its own. Only the paths of one [`DiffWindow`] are kept.
 
 use super::Snapshots;
 use crate::Frontend;
@@ -20,8 +20,10 @@ use types::{Attr, Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId, Name, 
 
 /// Records read in one step.
 const PAGE: usize = 256;
-/// The limit on changed inodes, on changed entries, and on reported paths.
-const CHANGES_MAX: usize = 1_000_000;
+/// Modified inodes whose names are searched for together, and directories whose paths are cached.
+const BATCH: usize = 1 << 18;
+/// What a change counts in a window, besides its path.
+const CHANGE_BYTES: usize = 16;
 
 /// How a path differs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -48,12 +50,29 @@ pub struct PathChange {
 /// What a name leads to.
 type Target = Option<(InodeId, FileKind)>;
 
-/// What has changed of an inode.
-#[derive(Clone, Copy, Default)]
-struct Touched {
-    record: bool,
-    extents: bool,
-    attributes: bool,
+/// The part of a diff to return. Each part takes a pass over all changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DiffWindow {
+    /// Only paths after this one; empty at first.
+    pub after: Vec<u8>,
+    /// About the length of the paths together. At least one path is returned, and all changes of each.
+    pub bytes: usize,
+}
+
+impl DiffWindow {
+    /// Everything.
+    pub const ALL: DiffWindow = DiffWindow { after: Vec::new(), bytes: usize::MAX };
+}
+
+/// A directory's path on the newer side, and the directory at that path on the older.
+type Placed = Option<(Vec<u8>, InodeId)>;
+
+/// Different things at one path, whose entries are being compared: first those of the older, then of the newer.
+struct Level {
+    path: Vec<u8>,
+    targets: [Target; 2],
+    side: usize,
+    after: Cookie,
 }
 
 struct Diff<'a> {
@@ -66,27 +85,32 @@ struct Diff<'a> {
     slots: Vec<Slot>,
     /// Modified inodes that exist on both sides, as they are on the newer: kind, links and primary parent.
     modified: BTreeMap<InodeId, (FileKind, u32, Option<InodeId>)>,
-    /// The paths of directories; `None` if it is not the same on both sides. The root's is empty.
-    paths: HashMap<InodeId, Option<Vec<u8>>>,
+    /// The root's path is empty.
+    paths: HashMap<InodeId, Placed>,
     /// The names of the subdirectories of the directories listed so far, on the newer side.
     names: HashMap<InodeId, Name>,
     listed: BTreeSet<InodeId>,
+    window: &'a DiffWindow,
     changes: BTreeSet<PathChange>,
+    bytes: usize,
+    /// The first path that has not fitted into the window.
+    ceiling: Option<Vec<u8>>,
 }
 
 impl Snapshots<'_> {
-    /// The paths that differ between the snapshot `from` and the later snapshot `to`, or the live files, in order.
+    /// The paths that differ between the snapshot `from` and the later snapshot `to`, or the live files, in order,
+    /// and whether more follow.
     ///
     /// # Errors
-    /// [`FsError::NotFound`]; [`FsError::Invalid`] if `to` is older; [`FsError::FileTooLarge`] beyond a million
-    /// changes; [`FsError::Busy`] during a restore.
+    /// [`FsError::NotFound`]; [`FsError::Invalid`] if `to` is older; [`FsError::Busy`] during a restore.
     #[env::boxed]
     pub async fn diff_snapshots(
         &self,
         fs: FsId,
         from: &str,
         to: Option<&str>,
-    ) -> Result<Vec<PathChange>, FsError> {
+        window: &DiffWindow,
+    ) -> Result<(Vec<PathChange>, bool), FsError> {
         let first = self.snapshot(fs, from)?.0;
         let end = to.map(|to| self.snapshot(fs, to)).transpose()?.map_or(u32::MAX, |(number, _)| number);
         if end < first {
@@ -108,17 +132,20 @@ impl Snapshots<'_> {
             old: FsId::snapshot(first),
             new: if to.is_some() { FsId::snapshot(end) } else { fs },
             modified: BTreeMap::new(),
-            paths: HashMap::from([(InodeId::ROOT, Some(Vec::new()))]),
+            paths: HashMap::new(),
             names: HashMap::new(),
             listed: BTreeSet::new(),
+            window,
             changes: BTreeSet::new(),
+            bytes: 0,
+            ceiling: None,
         };
         diff.run(first, end).await?;
         // Reads take the files of a snapshot that is deleted meanwhile for missing.
         for side in [diff.old, diff.new] {
             self.state.live_of(side).map_err(|_| FsError::NotFound)?;
         }
-        Ok(diff.changes.into_iter().collect())
+        Ok((diff.changes.into_iter().collect(), diff.ceiling.is_some()))
     }
 }
 
@@ -153,51 +180,100 @@ impl Diff<'_> {
         Ok(found.flatten().map(|(ino, inode)| (ino, inode.kind)))
     }
 
-    /// All entries of `target`, if it is a directory.
-    async fn entries(&self, fs: FsId, target: Target) -> Result<Vec<(Name, InodeId, FileKind)>, FsError> {
-        let (mut all, mut after) = (Vec::new(), Cookie::START);
-        let Some((ino, FileKind::Directory)) = target else { return Ok(all) };
-        loop {
-            let (dir, root) = (FileId { fs, ino }, Cred::root());
-            let page = self.query(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false)).await?;
-            let Some((page, end)) = page else { return Ok(all) };
-            after = page.last().map_or(after, |last| last.cookie);
-            all.extend(page.into_iter().map(|entry| (entry.name, entry.file.ino, entry.kind)));
-            if end {
-                return Ok(all);
-            }
-        }
+    /// Some entries of a directory, and the cookie to go on after.
+    async fn entries(
+        &self,
+        fs: FsId,
+        ino: InodeId,
+        after: Cookie,
+    ) -> Result<(Vec<directory::Listed>, Option<Cookie>), FsError> {
+        let (dir, root) = (FileId { fs, ino }, Cred::root());
+        let page = self.query(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false)).await?;
+        let Some((page, end)) = page else { return Ok((Vec::new(), None)) };
+        let next = page.last().map_or(after, |last| last.cookie);
+        Ok((page, (!end).then_some(next)))
     }
 
-    fn report(&mut self, path: &[u8], change: ChangeKind, kind: FileKind) -> Result<(), FsError> {
+    fn is_beyond(&self, path: &[u8]) -> bool {
+        self.ceiling.as_deref().is_some_and(|ceiling| path >= ceiling)
+    }
+
+    /// Whether neither this path nor any below it is in the window. `0` follows `/`.
+    fn is_outside(&self, path: &[u8]) -> bool {
+        self.is_beyond(path) || [path, b"0"].concat() <= self.window.after
+    }
+
+    fn report(&mut self, path: &[u8], change: ChangeKind, kind: FileKind) {
         let path = if path.is_empty() { b"/".to_vec() } else { path.to_vec() };
-        self.changes.insert(PathChange { path, change, kind });
-        if self.changes.len() > CHANGES_MAX { Err(FsError::FileTooLarge) } else { Ok(()) }
+        let bytes = path.len() + CHANGE_BYTES;
+        if path > self.window.after
+            && !self.is_beyond(&path)
+            && self.changes.insert(PathChange { path, change, kind })
+        {
+            self.bytes += bytes;
+        }
+        while let Some((first, last)) = self.changes.first().zip(self.changes.last())
+            && ((self.bytes > self.window.bytes && first.path != last.path) || self.is_beyond(&last.path))
+        {
+            self.bytes -= last.path.len() + CHANGE_BYTES;
+            self.ceiling = self.changes.pop_last().map(|last| last.path);
+        }
     }
 
     async fn run(&mut self, first: u32, end: u32) -> Result<(), FsError> {
-        let (entries, inodes) = self.read_index(first, end).await?;
-        for (ino, touched) in inodes {
-            let (old, new) = (self.inode(self.old, ino).await?, self.inode(self.new, ino).await?);
-            // Moving data changes extents, but not their inode.
-            let differs = touched.attributes || touched.extents && touched.record;
-            if let Some((old, new)) = old.zip(new)
-                && (differs || compared(&old) != compared(&new))
-            {
-                self.modified.insert(ino, (new.kind, new.links, new.parent()));
-            }
-        }
-        self.attribute_streams().await?;
-        for (dir, name) in entries {
-            if let Some(path) = self.path(dir).await? {
-                let old = self.target(self.old, dir, &name).await?;
-                let new = self.target(self.new, dir, &name).await?;
-                if old != new {
-                    self.compare(joined(&path, &name), old, new).await?;
+        for slot in self.slots.clone() {
+            let mut position = Some(Bytes::new());
+            while let Some(from) = position {
+                let page = |map: &dyn OrderedMap| {
+                    let found = changed_keys(map, (self.live, slot), first..end, &from, PAGE)?;
+                    let mut subjects = Vec::new();
+                    for changed in &found {
+                        if let Some(subject) = changed.subject().filter(|it| subjects.last() != Some(it))
+                            && value_in(map, &changed.key, first)? != value_in(map, &changed.key, end)?
+                        {
+                            subjects.push(subject);
+                        }
+                    }
+                    Ok((subjects, found.get(PAGE - 1).map(|last| last.next())))
+                };
+                let (subjects, next) = self.query(page).await?.ok_or(FsError::Stale)?;
+                for subject in subjects {
+                    self.examine(subject).await?;
                 }
+                if self.modified.len() >= BATCH {
+                    self.report_modified().await?;
+                }
+                position = next;
             }
         }
         self.report_modified().await
+    }
+
+    /// `subject` has a record that differs.
+    async fn examine(&mut self, subject: Subject) -> Result<(), FsError> {
+        let (Subject::Inode(ino) | Subject::Extent(ino) | Subject::Attribute(ino) | Subject::Entry(ino, _)) =
+            subject;
+        if let Subject::Entry(_, name) = &subject {
+            let Some((path, _)) = self.path(ino).await?.filter(|(_, old)| *old == ino) else { return Ok(()) };
+            let path = joined(&path, name);
+            if !self.is_outside(&path) {
+                let targets =
+                    [self.target(self.old, ino, name).await?, self.target(self.new, ino, name).await?];
+                self.compare(path, targets).await?;
+            }
+        } else if !self.modified.contains_key(&ino)
+            && let Some(old) = self.inode(self.old, ino).await?
+            && let Some(new) = self.inode(self.new, ino).await?
+        {
+            let is_modified = match subject {
+                Subject::Inode(_) => compared(&old) != compared(&new),
+                // Moving data changes extents, but not their inode.
+                Subject::Extent(_) => old != new,
+                _ => true,
+            };
+            self.modified.extend(is_modified.then_some((ino, (new.kind, new.links, new.parent()))));
+        }
+        Ok(())
     }
 
     /// Takes a modified named stream for a modification of its file. Both are in one slot.
@@ -221,47 +297,11 @@ impl Diff<'_> {
         Ok(())
     }
 
-    /// The entries and inodes that have a copy with a number in `first..end`.
-    async fn read_index(
-        &self,
-        first: u32,
-        end: u32,
-    ) -> Result<(BTreeSet<(InodeId, Name)>, BTreeMap<InodeId, Touched>), FsError> {
-        let (mut entries, mut inodes) = (BTreeSet::new(), BTreeMap::<InodeId, Touched>::new());
-        for &slot in &self.slots {
-            let mut position = Some(Bytes::new());
-            while let Some(from) = position {
-                let page = |map: &dyn OrderedMap| {
-                    let found = changed_keys(map, (self.live, slot), first..end, &from, PAGE)?;
-                    let mut subjects = Vec::new();
-                    for changed in &found {
-                        let Some(subject) = changed.subject() else { continue };
-                        let differs =
-                            value_in(map, &changed.key, first)? != value_in(map, &changed.key, end)?;
-                        subjects.push((subject, differs));
-                    }
-                    Ok((subjects, found.get(PAGE - 1).map(|last| last.next())))
-                };
-                let (subjects, next) = self.query(page).await?.ok_or(FsError::Stale)?;
-                for (subject, differs) in subjects {
-                    match subject {
-                        Subject::Inode(ino) => inodes.entry(ino).or_default().record = true,
-                        Subject::Extent(ino) => inodes.entry(ino).or_default().extents |= differs,
-                        Subject::Attribute(ino) => inodes.entry(ino).or_default().attributes |= differs,
-                        Subject::Entry(dir, name) => entries.extend(differs.then_some((dir, name))),
-                    }
-                }
-                if entries.len().max(inodes.len()) > CHANGES_MAX {
-                    return Err(FsError::FileTooLarge);
-                }
-                position = next;
-            }
+    async fn path(&mut self, dir: InodeId) -> Result<Placed, FsError> {
+        if self.paths.is_empty() || self.paths.len() > BATCH {
+            self.paths = HashMap::from([(InodeId::ROOT, Some((Vec::new(), InodeId::ROOT)))]);
+            (self.names, self.listed) = Default::default();
         }
-        Ok((entries, inodes))
-    }
-
-    /// The path of a directory, if it is the same on both sides.
-    async fn path(&mut self, dir: InodeId) -> Result<Option<Vec<u8>>, FsError> {
         let (mut below, mut at) = (Vec::new(), dir);
         while !self.paths.contains_key(&at) {
             // Also ends a loop, which a view of the live files during renames can show.
@@ -273,66 +313,89 @@ impl Diff<'_> {
             at = body.parent;
         }
         for (ino, parent) in below.into_iter().rev() {
-            let Some(Some(above)) = self.paths.get(&parent).cloned() else { break };
-            if self.listed.insert(parent) {
-                let entries = self.entries(self.new, Some((parent, FileKind::Directory))).await?;
-                let subdirectories = entries.into_iter().filter(|(.., kind)| *kind == FileKind::Directory);
-                self.names.extend(subdirectories.map(|(name, ino, _)| (ino, name)));
+            let Some(Some((above, old_parent))) = self.paths.get(&parent).cloned() else { break };
+            let mut position = self.listed.insert(parent).then_some(Cookie::START);
+            while let Some(after) = position {
+                let (entries, next) = self.entries(self.new, parent, after).await?;
+                let subdirectories = entries.into_iter().filter(|entry| entry.kind == FileKind::Directory);
+                self.names.extend(subdirectories.map(|entry| (entry.file.ino, entry.name)));
+                position = next;
             }
             if let Some(name) = self.names.remove(&ino)
-                && self.target(self.old, parent, &name).await? == Some((ino, FileKind::Directory))
+                && let Some((old, FileKind::Directory)) = self.target(self.old, old_parent, &name).await?
             {
-                self.paths.insert(ino, Some(joined(&above, &name)));
+                self.paths.insert(ino, Some((joined(&above, &name), old)));
             }
         }
         Ok(self.paths.get(&dir).cloned().flatten())
     }
 
+    /// Reports a path that leads to different things. The index has the changes of what is the same on both sides.
+    fn enter(&mut self, path: Vec<u8>, targets: [Target; 2]) -> Option<Level> {
+        match targets {
+            [old, new] if old == new => return None,
+            [Some((_, was)), Some((_, kind))] if was == kind => {
+                self.report(&path, ChangeKind::Modified, kind)
+            }
+            _ => {
+                for (target, change) in targets.into_iter().zip([ChangeKind::Removed, ChangeKind::Added]) {
+                    if let Some((_, kind)) = target {
+                        self.report(&path, change, kind);
+                    }
+                }
+            }
+        }
+        Some(Level { path, targets, side: 0, after: Cookie::START })
+    }
+
     /// Compares what a path leads to on both sides, and everything below.
-    async fn compare(&mut self, path: Vec<u8>, old: Target, new: Target) -> Result<(), FsError> {
-        let mut left = vec![(path, old, new)];
-        while let Some((path, old, new)) = left.pop() {
-            match (old, new) {
-                (Some((one, was)), Some((other, kind))) if was == kind => {
-                    if one != other || self.modified.contains_key(&one) {
-                        self.report(&path, ChangeKind::Modified, kind)?;
-                    }
+    async fn compare(&mut self, path: Vec<u8>, targets: [Target; 2]) -> Result<(), FsError> {
+        let (mut levels, sides) = (Vec::from_iter(self.enter(path, targets)), [self.old, self.new]);
+        while let Some(Level { path, targets, side, after }) = levels.pop() {
+            let (entries, next) = match targets[side] {
+                _ if self.is_outside(&path) => continue,
+                Some((dir, FileKind::Directory)) => self.entries(sides[side], dir, after).await?,
+                _ => (Vec::new(), None),
+            };
+            let rest = next.map(|after| (side, after)).or((side == 0).then_some((1, Cookie::START)));
+            levels.extend(rest.map(|(side, after)| Level { path: path.clone(), targets, side, after }));
+            for entry in entries {
+                let mut below = [None; 2];
+                below[side] = Some((entry.file.ino, entry.kind));
+                if let Some((dir, FileKind::Directory)) = targets[1 - side] {
+                    below[1 - side] = self.target(sides[1 - side], dir, &entry.name).await?;
                 }
-                _ => {
-                    for (side, change) in [(old, ChangeKind::Removed), (new, ChangeKind::Added)] {
-                        side.map_or(Ok(()), |(_, kind)| self.report(&path, change, kind))?;
-                    }
+                if side == 0 || below[0].is_none() {
+                    levels.extend(self.enter(joined(&path, &entry.name), below));
                 }
             }
-            let mut children = BTreeMap::<Name, (Target, Target)>::new();
-            for (name, ino, kind) in self.entries(self.old, old).await? {
-                children.entry(name).or_default().0 = Some((ino, kind));
-            }
-            for (name, ino, kind) in self.entries(self.new, new).await? {
-                children.entry(name).or_default().1 = Some((ino, kind));
-            }
-            left.extend(children.into_iter().map(|(name, (old, new))| (joined(&path, &name), old, new)));
         }
         Ok(())
     }
 
     /// Reports the modified inodes under the paths that they have on both sides.
     async fn report_modified(&mut self) -> Result<(), FsError> {
+        self.attribute_streams().await?;
         let (mut unnamed, mut parents) = (HashMap::new(), BTreeSet::new());
         for (ino, (kind, links, parent)) in std::mem::take(&mut self.modified) {
             if kind != FileKind::Directory {
                 unnamed.extend((links > 0).then_some((ino, links)));
                 parents.extend(parent.filter(|_| links == 1));
-            } else if let Some(path) = self.path(ino).await? {
-                self.report(&path, ChangeKind::Modified, kind)?;
+            } else if let Some((path, _)) = self.path(ino).await? {
+                self.report(&path, ChangeKind::Modified, kind);
             }
         }
         for dir in parents {
-            for (name, ino, kind) in self.entries(self.new, Some((dir, FileKind::Directory))).await? {
-                if unnamed.get(&ino) == Some(&1) {
-                    unnamed.remove(&ino);
-                    self.report_name(dir, &name, (ino, kind)).await?;
+            let mut position = Some(Cookie::START);
+            while let Some(after) = position {
+                let (entries, next) = self.entries(self.new, dir, after).await?;
+                for entry in entries {
+                    if unnamed.get(&entry.file.ino) == Some(&1) {
+                        unnamed.remove(&entry.file.ino);
+                        self.report_name(dir, &entry.name, (entry.file.ino, entry.kind)).await?;
+                    }
                 }
+                position = next;
             }
         }
         let own: BTreeSet<Slot> = unnamed.keys().map(|ino| ino.slot()).collect();
@@ -361,11 +424,11 @@ impl Diff<'_> {
         name: &Name,
         file: (InodeId, FileKind),
     ) -> Result<(), FsError> {
-        match self.path(dir).await? {
-            Some(path) if self.target(self.old, dir, name).await? == Some(file) => {
-                self.report(&joined(&path, name), ChangeKind::Modified, file.1)
-            }
-            _ => Ok(()),
+        if let Some((path, old)) = self.path(dir).await?
+            && self.target(self.old, old, name).await? == Some(file)
+        {
+            self.report(&joined(&path, name), ChangeKind::Modified, file.1);
         }
+        Ok(())
     }
 }

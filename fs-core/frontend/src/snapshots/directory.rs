@@ -15,40 +15,40 @@ use vfs::{Access, Ctx, DirEntry, HandleTarget, Open, OpenHandle, OpenTarget, Rea
 /// No path of 4,096 bytes is deeper.
 const DEPTH_MAX: usize = 2048;
 
-/// Refuses a change in a snapshot or a `.snapshots` directory.
-pub(crate) fn writable(fs: FsId) -> Result<(), FsError> {
-    writable_if(fs, true)
-}
-
-/// Like [`writable`], if the request `changes` anything.
-pub(crate) fn writable_if(fs: FsId, changes: bool) -> Result<(), FsError> {
-    if changes && !fs.is_live() { Err(FsError::ReadOnly) } else { Ok(()) }
-}
-
-/// Ranges cannot be cloned from a snapshot. [`FsError::NotSupported`] makes the heads copy the bytes.
-pub(crate) fn check_clone(from: FsId, to: FsId) -> Result<(), FsError> {
-    writable(to)?;
-    if from.is_live() { Ok(()) } else { Err(FsError::NotSupported) }
-}
-
-/// Refuses a handle that could change a snapshot.
-pub(crate) fn check_handle(request: &OpenHandle) -> Result<(), FsError> {
-    let access = request.handle.mode.access;
-    match &request.target {
-        HandleTarget::Existing { file, .. } => writable_if(file.fs, access.write || access.delete),
-        _ => Ok(()),
-    }
-}
-
-/// Nobody has the right to write in a snapshot.
-pub(crate) fn without_changes(mut request: Access) -> Access {
-    if !request.file.fs.is_live() {
-        request.mask = request.mask.intersection(AccessMask::READ.union(AccessMask::EXECUTE));
-    }
-    request
-}
-
 impl Snapshots<'_> {
+    /// Refuses a change in a snapshot, a `.snapshots` directory or a replica.
+    pub(crate) fn writable(self, fs: FsId) -> Result<(), FsError> {
+        self.writable_if(fs, true)
+    }
+
+    /// Like [`Self::writable`], if the request `changes` anything.
+    pub(crate) fn writable_if(self, fs: FsId, changes: bool) -> Result<(), FsError> {
+        if changes && (!fs.is_live() || self.is_replica(fs)) { Err(FsError::ReadOnly) } else { Ok(()) }
+    }
+
+    /// Ranges cannot be cloned from a snapshot. [`FsError::NotSupported`] makes the heads copy the bytes.
+    pub(crate) fn check_clone(self, from: FsId, to: FsId) -> Result<(), FsError> {
+        self.writable(to)?;
+        if from.is_live() { Ok(()) } else { Err(FsError::NotSupported) }
+    }
+
+    /// Refuses a handle that could change what is read-only.
+    pub(crate) fn check_handle(self, request: &OpenHandle) -> Result<(), FsError> {
+        let access = request.handle.mode.access;
+        match &request.target {
+            HandleTarget::Existing { file, .. } => self.writable_if(file.fs, access.write || access.delete),
+            _ => Ok(()),
+        }
+    }
+
+    /// Nobody has the right to write what is read-only.
+    pub(crate) fn without_changes(self, mut request: Access) -> Access {
+        if self.writable(request.file.fs).is_err() {
+            request.mask = request.mask.intersection(AccessMask::READ.union(AccessMask::EXECUTE));
+        }
+        request
+    }
+
     /// Looks up `.snapshots` in a live directory, or a snapshot in `.snapshots`, and returns the name as it is
     /// spelled. `None` for all other lookups, and where a file has the name `.snapshots`.
     pub(crate) async fn lookup_snapshots(
@@ -127,7 +127,7 @@ impl Snapshots<'_> {
     /// Refuses to open a file of a snapshot for writing, and `.snapshots` or its entries as files.
     pub(crate) async fn check_snapshot_open(self, ctx: &Ctx, request: &Open) -> Result<(), FsError> {
         let (OpenTarget::File(file) | OpenTarget::Entry { dir: file, .. }) = &request.target;
-        writable_if(file.fs, request.access.write || request.truncate || request.create.is_some())?;
+        self.writable_if(file.fs, request.access.write || request.truncate || request.create.is_some())?;
         if let (OpenTarget::Entry { dir, name }, None) = (&request.target, &request.create)
             && self.lookup_snapshots(ctx, *dir, name, false).await?.is_some()
         {

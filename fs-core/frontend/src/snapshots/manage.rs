@@ -172,7 +172,12 @@ impl Snapshots<'_> {
             snapshots: catalog.existing().map(SnapshotInfo::of).collect(),
             schedules: catalog.schedules.clone(),
             deleting: catalog.snapshots.iter().filter(|(_, snapshot)| snapshot.deleted).count(),
-            kept_for_clones: catalog.kept().count() - catalog.existing().count(),
+            kept_for_clones: catalog
+                .kept()
+                .filter(|(number, it)| {
+                    (it.name.is_empty() || catalog.state.retired) && !catalog.state.replication.needs(*number)
+                })
+                .count(),
             restoring: restored.map(|(_, snapshot)| snapshot.name.clone()),
             schedule_error: table.filesystems.get(&fs).and_then(|known| known.schedule_error),
         }

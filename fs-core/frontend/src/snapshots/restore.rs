@@ -54,6 +54,7 @@ impl Snapshots<'_> {
         force: bool,
     ) -> Result<SnapshotInfo, RestoreError> {
         let (number, info) = self.snapshot(fs, name)?;
+        self.writable(fs)?;
         let this = self.core.clone();
         let restoring = run_to_completion(async move {
             let _alone = this.removals().state.removing.lock().await;

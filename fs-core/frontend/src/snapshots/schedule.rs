@@ -45,7 +45,7 @@ impl Snapshots<'_> {
         let mut deleted = Vec::new();
         for fs in self.state.filesystems() {
             let (catalog, mut failure) = (self.state.catalog(fs), None);
-            if catalog.state.restore.is_some() || catalog.state.retired {
+            if catalog.state.restore.is_some() || catalog.state.retired || self.is_replica(fs) {
                 continue;
             }
             for (schedule, rule) in &catalog.schedules {

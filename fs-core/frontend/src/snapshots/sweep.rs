@@ -1,4 +1,4 @@
-//! The background task of snapshots: sweeps deleted ones, and completes interrupted restores.
+//! The background task of snapshots: sweeps deleted ones, and completes interrupted restores and rewinds.
 //!
 //! It keeps no state. After a restart it begins again and finds only what is left.
 
@@ -10,6 +10,7 @@ use crate::{Core, Frontend};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::queries::accounts;
+use namespace::replica::Role;
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::queries::changed_keys;
 use namespace::{Action, Reply};
@@ -52,6 +53,9 @@ impl Snapshots<'_> {
         if catalog.state.restore.is_some() || self.state.edit(fs, |known| known.hidden) {
             let _alone = self.core.removals().state.removing.lock().await;
             return self.settle_restore(fs).await.map(|()| true);
+        }
+        if catalog.state.replication.role == Role::Rewinding {
+            return self.rewind(fs, catalog.state.replication).await.map(|()| true);
         }
         if self.release_unused(&catalog, fs).await? {
             return Ok(true);

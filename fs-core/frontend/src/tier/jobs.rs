@@ -86,7 +86,9 @@ impl Tier<'_> {
     /// # Errors
     /// [`FsError::Busy`] if too many are running; [`FsError::ReadOnly`] for a fetch in a snapshot.
     pub fn start_tier_job(self, kind: TierJobKind, top: FileId, path: String) -> Result<TierJob, FsError> {
-        crate::snapshots::writable_if(top.fs, kind == TierJobKind::Fetch)?;
+        if kind == TierJobKind::Fetch && !top.fs.is_live() {
+            return Err(FsError::ReadOnly);
+        }
         let Jobs(jobs) = &mut *self.state.jobs.lock();
         if jobs.iter().filter(|job| job.lock().result.is_none()).count() >= RUNNING_MAX {
             return Err(FsError::Busy);

@@ -209,6 +209,11 @@ impl WriteBack<'_> {
                 self.drop_dirty(&mut state);
                 Ok(())
             }
+            // The filesystem has become a replica, whose files nothing may overlay.
+            Err(FsError::ReadOnly) => {
+                self.drop_dirty(&mut state);
+                Err(FsError::ReadOnly)
+            }
             Err(error) => {
                 self.restore_dirty(&mut state);
                 state.failures = state.failures.saturating_add(1);

@@ -31,7 +31,8 @@ impl Subtrees {
             }
             let ctx = Ctx::new(Cred::root());
             let parent = Box::pin(vfs.lookup_parent(&ctx, LookupParent { dir: at })).await?.attr.file;
-            if parent == at {
+            // A replica may have been sent a ring of directories that no path leads to.
+            if parent == at || walked.len() > usize::from(u16::MAX) {
                 return Err(FsError::Stale);
             }
             walked.push(std::mem::replace(&mut at, parent));

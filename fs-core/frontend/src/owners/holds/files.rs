@@ -35,6 +35,8 @@ pub(crate) enum FileCall {
     StoreArchived(FsId, VecDeque<Piece>),
     /// Writes data from the tier to a stripe of this owner. Replies with a `Result<(), String>`.
     StoreFetched(FsId, Bytes, Vec<Move>),
+    /// Reads or stores a part of the changes between two snapshots.
+    Replica(crate::snapshots::ReplicaCall),
 }
 
 impl OwnerCall for FileCall {
@@ -78,6 +80,7 @@ impl Frontend {
             FileCall::StoreArchived(fs, pieces) => {
                 Box::pin(self.archive_restore().store_pieces(fs, pieces)).await?
             }
+            FileCall::Replica(call) => return self.snapshots().answer_replica_call(call).await,
             FileCall::StoreFetched(fs, data, moves) => {
                 return encode(&Box::pin(self.tier().store_for_job(fs, data, moves)).await);
             }

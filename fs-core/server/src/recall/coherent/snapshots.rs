@@ -4,7 +4,7 @@
 use super::all_owners::Recall;
 use super::{ALL, Coherent, NOBODY};
 use frontend::run_to_completion;
-use frontend::{PathChange, RestoreError, SnapshotInfo};
+use frontend::{DiffWindow, PathChange, RestoreError, SnapshotInfo};
 use futures_util::future::try_join_all;
 use locking::Need;
 use std::sync::{Arc, Weak};
@@ -84,11 +84,12 @@ impl Coherent {
         fs: FsId,
         from: &str,
         to: Option<&str>,
-    ) -> Result<Vec<PathChange>, FsError> {
+        window: &DiffWindow,
+    ) -> Result<(Vec<PathChange>, bool), FsError> {
         if to.is_none() {
             self.fetch_buffered(fs).await?;
         }
-        self.frontend()?.snapshots().diff_snapshots(fs, from, to).await
+        self.frontend()?.snapshots().diff_snapshots(fs, from, to, window).await
     }
 
     /// Like [`frontend::Snapshots::restore_snapshot`], and invalidates the clients' caches.
@@ -118,6 +119,15 @@ impl Coherent {
             Ok(restored.and_then(|info| Ok(recalled.map(|()| info)?)))
         })
         .await?
+    }
+
+    /// Has the clients of all owners send what they have buffered of a filesystem, and drop what they cache.
+    ///
+    /// # Errors
+    /// An owner is absent.
+    #[env::boxed]
+    pub async fn recall_filesystem(&self, fs: FsId) -> Result<(), FsError> {
+        self.recall_at_all_owners(Recall::Everything(fs)).await
     }
 
     /// Ends all delegations and leases in a filesystem, and has the clients drop the writes that they would
