@@ -1,7 +1,8 @@
-//! Uploads a snapshot: goes through its inodes in order, beside the table of the previous upload.
+//! Uploads a snapshot, beside the table of the previous upload.
 //!
-//! A page of inodes with unchanged attributes is used again without being read. A changed file is read whole, and
-//! only the blocks whose digests differ are written.
+//! While the cluster has the snapshot of that upload, the diff names the pages of inodes and the blocks to read.
+//! Otherwise all inodes are compared by digest, and a changed file is read whole. Either way only the pages and blocks
+//! whose digests differ are written.
 
 use crate::format::{
     Attribute, AttributeKind, BLOCK_BYTES, BLOCK_PAGE_BITS, Block, Digest, Entry, INODE_PAGE_BITS, Item,
@@ -12,28 +13,39 @@ use crate::repository::{Content, PackWriter, Repository};
 use crate::{ArchiveError, Progress, Result, damage};
 use bytes::Bytes;
 use frontend::Frontend;
+use namespace::replica::Change;
+use namespace::replica::diff::{Cursor, Pass, Span};
 use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use types::limits::INLINE_FILE_BYTES_MAX;
 use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
 use vfs::{Ctx, SeekWhat, Vfs};
 
 /// A list up to this long stays in its node.
 const INLINE_BYTES: usize = 1024;
 const ENTRIES_PER_PAGE: u32 = 1024;
+/// Above the index of every block.
+const BLOCKS_END: u64 = u64::MAX / BLOCK_BYTES;
 
 struct Upload<'a> {
     files: &'a Frontend,
     ctx: Ctx,
     snapshot: FsId,
+    /// From the snapshot of the previous upload to this one.
+    span: Option<Span>,
     earlier: PackReader,
     packs: PackWriter<'a>,
     progress: &'a Progress,
 }
 
-/// `base` is the table of an earlier snapshot of the same filesystem, or empty.
+/// `base` is the table of an earlier snapshot of the same filesystem, or empty. With `since` it is whole, and
+/// that of the older snapshot.
 pub(crate) async fn upload(
     files: &Frontend,
     (snapshot, summary, rank): (FsId, Summary, Rank),
     (repository, base): (&Repository, &Table),
+    since: Option<(Span, &Summary)>,
     progress: &Progress,
 ) -> Result<Summary> {
     let (ctx, packs) = (Ctx::new(Cred::root()), PackWriter::new(repository, summary.upload));
@@ -41,28 +53,79 @@ pub(crate) async fn upload(
         Err(FsError::ReadOnly) => None,
         found => Some(found?.dir.ino.0),
     };
-    let mut upload = Upload { files, ctx, snapshot, earlier: PackReader::new(repository), packs, progress };
-    let (mut table, mut stamps) = (Table { system, pages: Vec::new() }, Vec::<Stamp>::new());
-    for slot in files.snapshots().snapshot_slots().await? {
-        let mut position = Some(InodeId::new(slot, 0));
-        while let Some(ino) = position {
-            let (found, next) = files.snapshots().snapshot_inodes(FileId { fs: snapshot, ino }).await?;
-            for (attr, extents) in found {
-                if stamps.last().is_some_and(|last| (last.ino ^ attr.file.ino.0) >> INODE_PAGE_BITS != 0) {
-                    table.pages.extend(upload.inodes(std::mem::take(&mut stamps), base).await?);
-                }
-                stamps.push(Stamp::of(&attr, extents));
-            }
-            position = next;
-            tokio::task::yield_now().await;
-        }
-    }
-    table.pages.extend(upload.inodes(stamps, base).await?);
+    let (span, earlier) = (since.map(|(span, _)| span), PackReader::new(repository));
+    let mut upload = Upload { files, ctx, snapshot, span, earlier, packs, progress };
+    let pages = match since {
+        Some((span, previous)) => upload.changed_pages(span, previous, base).await?,
+        None => upload.all_pages(base).await?,
+    };
     let (files, bytes) = progress.read();
-    upload.packs.finish(&table, Summary { files, bytes, ..summary }, rank).await
+    upload.packs.finish(&Table { system, pages }, Summary { files, bytes, ..summary }, rank).await
 }
 
 impl Upload<'_> {
+    async fn all_pages(&mut self, base: &Table) -> Result<Vec<Page>> {
+        let (snapshots, mut pages, mut stamps) = (self.files.snapshots(), Vec::new(), Vec::<Stamp>::new());
+        for slot in snapshots.snapshot_slots().await? {
+            let (mut position, last) =
+                (Some(InodeId::new(slot, 0)), InodeId::new(slot, (1 << InodeId::SEQUENCE_BITS) - 1));
+            while let Some(ino) = position {
+                let (found, next) =
+                    snapshots.snapshot_inodes(FileId { fs: self.snapshot, ino }, last).await?;
+                for (attr, extents) in found {
+                    if stamps.last().is_some_and(|last| (last.ino ^ attr.file.ino.0) >> INODE_PAGE_BITS != 0)
+                    {
+                        pages.extend(self.inodes(std::mem::take(&mut stamps), base).await?);
+                    }
+                    stamps.push(Stamp::of(&attr, extents));
+                }
+                position = next;
+                tokio::task::yield_now().await;
+            }
+        }
+        pages.extend(self.inodes(stamps, base).await?);
+        Ok(pages)
+    }
+
+    async fn changed_pages(&mut self, span: Span, previous: &Summary, base: &Table) -> Result<Vec<Page>> {
+        let (snapshots, mut keys) = (self.files.snapshots(), BTreeSet::new());
+        for slot in snapshots.changed_slots(span).await? {
+            let mut cursors =
+                vec![Cursor::of_slot(Pass::Removals, slot), Cursor::of_slot(Pass::Additions, slot)];
+            while let Some(cursor) = cursors.pop() {
+                let page = snapshots.changes(span, &cursor).await?;
+                let inodes =
+                    page.records.iter().map(Change::ino).chain(page.data.iter().map(|(ino, _)| *ino));
+                keys.extend(inodes.map(|ino| namespace::whole_of(ino).0 >> INODE_PAGE_BITS));
+                cursors.extend(page.next);
+            }
+        }
+        let mut pages: Vec<Page> =
+            base.pages.iter().filter(|page| !keys.contains(&page.key)).cloned().collect();
+        let (mut files, mut bytes) = (previous.files, previous.bytes);
+        for key in keys {
+            for stamp in self.stamps(FsId::snapshot(span.old.unwrap_or_default()), key).await? {
+                (files, bytes) = (files.saturating_sub(1), bytes.saturating_sub(stamp.used));
+            }
+            let stamps = self.stamps(self.snapshot, key).await?;
+            pages.extend(self.inodes(stamps, base).await?);
+        }
+        // What is left is in the pages that stay.
+        self.progress.files.fetch_add(files, Ordering::Relaxed);
+        self.progress.bytes.fetch_add(bytes, Ordering::Relaxed);
+        pages.sort_unstable_by_key(|page| page.key);
+        Ok(pages)
+    }
+
+    /// The inodes of one page in a snapshot.
+    async fn stamps(&self, fs: FsId, key: u64) -> Result<Vec<Stamp>> {
+        let ino = InodeId(key << INODE_PAGE_BITS);
+        let last = InodeId(ino.0 | ((1 << INODE_PAGE_BITS) - 1));
+        let (found, next) = self.files.snapshots().snapshot_inodes(FileId { fs, ino }, last).await?;
+        assert!(next.is_none(), "one step reads more inodes than a page has");
+        Ok(found.iter().map(|(attr, extents)| Stamp::of(attr, *extents)).collect())
+    }
+
     /// The items of a page of the previous upload. If it is cold, what it lists is uploaded again.
     async fn earlier_items<T: Item>(&self, page: &Page) -> Result<Vec<T>> {
         match self.earlier.page(page, Fetch::Exact).await {
@@ -167,7 +230,10 @@ impl Upload<'_> {
             {
                 node.blocks = old.blocks.clone();
             }
-            (FileKind::File, _) => node.blocks = self.blocks(file, old.map(|old| &old.blocks)).await?,
+            (FileKind::File, _) => {
+                let changed = self.changed_blocks(&node.stamp, old).await?;
+                node.blocks = self.blocks(file, &changed, old.map(|old| &old.blocks)).await?;
+            }
             _ => {}
         }
         Ok(node)
@@ -194,30 +260,101 @@ impl Upload<'_> {
         }
     }
 
-    async fn blocks(&mut self, file: FileId, old: Option<&List<Block>>) -> Result<List<Block>> {
-        let mut reader = BlockReader { files: self.files, ctx: self.ctx.clone(), file, data: 0..0 };
-        let (mut list, mut key, mut items, mut earlier) =
-            (List::default(), None, Vec::new(), Vec::<Block>::new());
-        while let Some((index, runs)) = reader.next().await? {
-            let page = index >> BLOCK_PAGE_BITS;
-            if key != Some(page) {
-                self.append(&mut list, (key.unwrap_or(0), std::mem::take(&mut items), false), old).await?;
-                key = Some(page);
-                earlier = match old.and_then(|old| page_at(&old.pages, page)) {
-                    Some(page) => self.earlier_items(page).await?,
-                    None => old.map(|old| old.rest.clone()).unwrap_or_default(),
-                };
+    /// The indexes of the blocks that may differ from those of `old`, as ascending ranges.
+    async fn changed_blocks(&self, new: &Stamp, old: Option<&Node>) -> Result<Vec<Range<u64>>> {
+        let (Some(span), Some(old)) = (self.span, old.filter(|old| old.stamp.kind == new.kind)) else {
+            return Ok(Vec::from_iter(Some(0..BLOCKS_END)));
+        };
+        let (snapshots, ino, mut all) = (self.files.snapshots(), InodeId(new.ino), Vec::<Range<u64>>::new());
+        let mut add = |offset: u64, end: u64| {
+            let range = offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
+            match all.last_mut().filter(|last| (last.start..=last.end).contains(&range.start)) {
+                Some(last) => last.end = last.end.max(range.end),
+                None => all.push(range),
             }
-            let plain = encode(&runs)?;
-            let digest = digest_of(&plain);
-            let blob = match earlier.iter().find(|block| block.digest == digest) {
-                Some(block) => block.blob,
-                None => self.packs.add(Content::Data, &plain).await?,
-            };
-            items.push(Block { index, digest, blob });
-            tokio::task::yield_now().await;
+        };
+        // A small file's content is in its inode.
+        if old.stamp.used.min(new.used) <= INLINE_FILE_BYTES_MAX as u64 {
+            add(0, 1);
         }
-        self.append(&mut list, (key.unwrap_or(0), items, true), old).await?;
+        let was =
+            snapshots.end_of_data(FileId { fs: FsId::snapshot(span.old.unwrap_or_default()), ino }).await?;
+        let is = snapshots.end_of_data(FileId { fs: self.snapshot, ino }).await?;
+        if was != is {
+            add(was.min(is), was.max(is));
+        }
+        let mut cursors =
+            vec![Cursor::of_extents(Pass::Removals, ino), Cursor::of_extents(Pass::Additions, ino)];
+        while let Some(cursor) = cursors.pop() {
+            let page = snapshots.changes(span, &cursor).await?;
+            for change in page.records {
+                if let Change::Hole { range, .. } = change {
+                    add(range.offset, range.end);
+                }
+            }
+            page.data.iter().for_each(|(_, range)| add(range.offset, range.end));
+            cursors.extend(page.next);
+        }
+        all.sort_unstable_by_key(|range| range.start);
+        all.dedup_by(|next, last| {
+            let meets = next.start <= last.end;
+            last.end = if meets { last.end.max(next.end) } else { last.end };
+            meets
+        });
+        Ok(all)
+    }
+
+    /// Reads the blocks in the `changed` ranges, and takes the others from `old`.
+    async fn blocks(
+        &mut self,
+        file: FileId,
+        changed: &[Range<u64>],
+        old: Option<&List<Block>>,
+    ) -> Result<List<Block>> {
+        let mut reader = BlockReader { files: self.files, ctx: self.ctx.clone(), file, data: 0..0, end: 0 };
+        let mut list = List::default();
+        let mut next = reader.seek(0, SeekWhat::Data).await?;
+        while let Some(key) = next.map(|offset| (offset / BLOCK_BYTES) >> BLOCK_PAGE_BITS) {
+            let page = key << BLOCK_PAGE_BITS..(key + 1) << BLOCK_PAGE_BITS;
+            next = reader.seek(page.end * BLOCK_BYTES, SeekWhat::Data).await?;
+            let [first, end] = [
+                changed.partition_point(|it| it.end <= page.start),
+                changed.partition_point(|it| it.start < page.end),
+            ];
+            let mut wanted = &changed[first..end];
+            let earlier: Vec<Block> = match old.and_then(|old| page_at(&old.pages, key)) {
+                Some(same) if wanted.is_empty() => {
+                    list.pages.push(same.clone());
+                    continue;
+                }
+                Some(other) => self.earlier_items(other).await?,
+                None => old.map(|old| old.rest.clone()).unwrap_or_default(),
+            };
+            // The page is new, or cold.
+            if earlier.is_empty() {
+                wanted = std::slice::from_ref(&page);
+            }
+            let mut items = earlier.clone();
+            items.retain(|block| {
+                page.contains(&block.index) && !wanted.iter().any(|it| it.contains(&block.index))
+            });
+            for range in wanted {
+                reader
+                    .select(range.start.max(page.start) * BLOCK_BYTES..range.end.min(page.end) * BLOCK_BYTES);
+                while let Some((index, runs)) = reader.next().await? {
+                    let plain = encode(&runs)?;
+                    let digest = digest_of(&plain);
+                    let blob = match earlier.iter().find(|block| block.digest == digest) {
+                        Some(block) => block.blob,
+                        None => self.packs.add(Content::Data, &plain).await?,
+                    };
+                    items.push(Block { index, digest, blob });
+                    tokio::task::yield_now().await;
+                }
+            }
+            items.sort_unstable_by_key(|block| block.index);
+            self.append(&mut list, (key, items, next.is_none()), old).await?;
+        }
         Ok(list)
     }
 }
@@ -232,10 +369,18 @@ struct BlockReader<'a> {
     ctx: Ctx,
     file: FileId,
     /// The unread part of the current run of data.
-    data: std::ops::Range<u64>,
+    data: Range<u64>,
+    /// Where to stop.
+    end: u64,
 }
 
 impl BlockReader<'_> {
+    /// Goes on with a later range of whole blocks.
+    fn select(&mut self, range: Range<u64>) {
+        self.data = self.data.start.max(range.start)..self.data.end.max(range.start);
+        self.end = range.end;
+    }
+
     async fn seek(&self, offset: u64, what: SeekWhat) -> Result<Option<u64>> {
         match self.files.seek(&self.ctx, vfs::Seek { file: self.file, offset, what }).await {
             Err(FsError::NothingThere) => Ok(None),
@@ -251,7 +396,7 @@ impl BlockReader<'_> {
                 self.data = start..self.seek(start, SeekWhat::Hole).await?.ok_or(FsError::Io)?;
             }
             let offset = self.data.start;
-            if *index.get_or_insert(offset / BLOCK_BYTES) != offset / BLOCK_BYTES {
+            if offset >= self.end || *index.get_or_insert(offset / BLOCK_BYTES) != offset / BLOCK_BYTES {
                 break;
             }
             let within = offset % BLOCK_BYTES;

@@ -9,6 +9,7 @@ use crate::repository::{REPORT_AFTER, Repository};
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result, staged, upload};
 use frontend::{Frontend, SnapshotInfo};
+use namespace::replica::diff::Span;
 use objects::Stores;
 use server::{Coherent, Routed};
 use std::sync::Arc;
@@ -62,7 +63,11 @@ impl Worker {
                 Err(FsError::Delay.into())
             }
             Job::Upload(_, info, is_scheduled) => {
-                let _held = self.files.snapshots().hold_snapshot(self.fs, info.id);
+                let previous = self.last_uploaded(archive).map(|(id, _)| id);
+                let _held = self
+                    .files
+                    .snapshots()
+                    .hold_snapshots(self.fs, previous.into_iter().chain([info.id]).collect());
                 // Uploads that follow each other without a pause must not fill the store. An error here comes
                 // back, with its alert, when there is nothing to upload.
                 let clearance =
@@ -152,25 +157,32 @@ impl Worker {
         writer.update(done).await
     }
 
-    /// The table that an upload builds on, and the highest snapshot number so far.
-    async fn base(&self, repository: &Repository, archive: &Archive) -> Result<(Table, u32)> {
+    /// The last upload, if a snapshot of its name and time still exists.
+    fn last_uploaded<'a>(&self, archive: &'a Archive) -> Option<(FsId, &'a Summary)> {
+        let (last, _) = archive.snapshots.last()?;
+        let mut own = self.files.snapshots().list(self.fs).snapshots.into_iter();
+        own.find(|it| it.name == last.name && it.created.seconds == last.created).map(|it| (it.id, last))
+    }
+
+    /// The table that an upload builds on, and the rank of its snapshot.
+    async fn base(&self, repository: &Repository, archive: &Archive) -> Result<(Table, Option<Rank>)> {
         let Some((base, _)) = archive.snapshots.last() else { return Ok(Default::default()) };
-        let highest = match repository.summary(base.upload).await {
+        let rank = match repository.summary(base.upload).await {
             Err(error) if error.is_of_object() => {
                 if self.note_damage(&archive.place, base.upload, &error).await? {
                     return Ok(Default::default());
                 }
-                0
+                None
             }
-            summary => summary?.1.map_or(0, |rank| rank.highest),
+            summary => summary?.1,
         };
         match repository.complete_table(base.upload).await {
             Err(error) if error.is_of_object() => {
                 tracing::warn!(fs = self.fs.0, %error, "the previous upload is unreadable; uploading everything");
                 self.note_damage(&archive.place, base.upload, &error).await?;
-                Ok((Table::default(), highest))
+                Ok((Table::default(), rank))
             }
-            table => Ok((table?, highest)),
+            table => Ok((table?, rank)),
         }
     }
 
@@ -182,13 +194,19 @@ impl Worker {
         let (upload, name, created) = (archive.last_upload, info.name.clone(), info.created.seconds);
         let is_encrypted = self.files.encodings().is_encrypted(self.fs).await?;
         let summary = Summary { upload, name, created, files: 0, bytes: 0, uploaded_bytes: 0, is_encrypted };
-        let (mut base, highest) = self.base(writer.repository, &archive).await?;
+        let (mut base, rank) = self.base(writer.repository, &archive).await?;
+        let (pages, highest) = (base.pages.len(), rank.map_or(0, |rank| rank.highest));
         base.pages.retain(|page| page.packs.iter().all(|(upload, _)| *upload > archive.damage.distrusted));
         let number = info.id.snapshot_number().unwrap_or_default();
+        let old = rank
+            .map(|rank| rank.number)
+            .filter(|old| *old <= number && pages > 0 && pages == base.pages.len());
+        let since = self.last_uploaded(&archive).filter(|(id, _)| id.snapshot_number() == old);
+        let since = since.map(|(_, summary)| (Span { fs: self.fs, old, new: number }, summary));
         let snapshot = (info.id, summary, Rank { number, highest: highest.max(number) });
         let uploaded = tokio::select! {
             biased;
-            done = upload::upload(&self.files, snapshot, (writer.repository, &base), &self.progress) => done,
+            done = upload::upload(&self.files, snapshot, (writer.repository, &base), since, &self.progress) => done,
             conflict = keep_claiming(writer) => return Err(conflict),
         };
         if let (Err(error), Some((last, _))) = (&uploaded, archive.snapshots.last())
