@@ -10,6 +10,7 @@
 //! - `staged`, `reader`: a restore that is served before its data have arrived, and reading these.
 //! - `verify`: checking an archive without a restore. `damage`: what is known to be damaged.
 //! - [`Archiver`]: the operations. `jobs`, `worker`: the background task, and one upload, restore or pruning.
+//! - [`Replicator`]: sends the same diff to a replica in another cluster, and receives it there.
 //!
 //! The reasons are in `docs/internals/archive.md`, the bytes in `docs/formats/archive.md`.
 
@@ -26,6 +27,7 @@ mod jobs;
 mod packs;
 mod reader;
 mod record;
+mod replication;
 mod repository;
 mod restore;
 mod staged;
@@ -40,6 +42,7 @@ pub use catalog::Catalog;
 pub use format::Summary;
 pub use reader::open_archive;
 pub use record::{Retention, has_archives, user_of_store};
+pub use replication::{Keep, Link, MESSAGE_BYTES_MAX, ReplicaStatus, Replicator, Sent, message};
 pub use verify::Verification;
 
 use objects::StoreError;

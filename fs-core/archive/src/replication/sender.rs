@@ -1,0 +1,226 @@
+//! Sends a snapshot as the changes since the newest one that the copy has too.
+//!
+//! Lanes run in parallel. Each sends a page of records with its position, and then that page's data in concurrent
+//! messages. Any error ends the attempt; the next one repeats at most one page of each lane.
+
+use super::Replicator;
+use super::message::{Request, Response};
+use crate::format::{decode, encode};
+use crate::{ArchiveError, Result};
+use bytes::Bytes;
+use env::SpawnIn;
+use frontend::{Acceptance, Delivery, Frontend, SnapshotInfo, retrying};
+use futures_util::future::BoxFuture;
+use namespace::replica::diff::{Changes, Cursor, Pass, Span};
+use namespace::replica::{Change, FileRange, LANES, lane_of};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use types::{ByteRange, FsError, FsId, Slot};
+
+const LANES_AT_ONCE: usize = 8;
+/// Messages with data that one lane has in flight, and the bytes in each.
+const MESSAGES_AT_ONCE: usize = 4;
+const DATA_BYTES: u64 = 4 << 20;
+/// The pause between offers while the copy is being rewound.
+const OFFER_PAUSE: Duration = Duration::from_secs(1);
+const REFUSAL_CHARS_MAX: usize = 300;
+
+/// The way to a copy's [`Replicator::receive`].
+pub trait Link: Send + Sync {
+    /// Delivers a request at most once, and returns the reply or why there is none. Calls run concurrently, and must
+    /// end even if the other side is silent.
+    fn call(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
+}
+
+/// What one attempt has sent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sent {
+    /// The snapshot that both sides had.
+    pub base: Option<String>,
+    /// New, changed and removed inodes.
+    pub inodes: u64,
+    /// Bytes of extents, before compression.
+    pub data_bytes: u64,
+    /// Bytes of all requests.
+    pub sent_bytes: u64,
+}
+
+/// One attempt.
+struct Transfer {
+    files: Arc<Frontend>,
+    link: Arc<dyn Link>,
+    span: Span,
+    epoch: u64,
+    sent: Mutex<Sent>,
+}
+
+fn unexpected() -> ArchiveError {
+    ArchiveError::Invalid("the copy's reply does not match the request".to_owned())
+}
+
+async fn call(link: &dyn Link, request: Bytes) -> Result<Response> {
+    match Response::decode(&link.call(request).await.map_err(ArchiveError::Conflict)?)? {
+        Response::Refused(why) => {
+            let why: String = why.chars().filter(|it| !it.is_control()).take(REFUSAL_CHARS_MAX).collect();
+            Err(ArchiveError::Conflict(format!("the copy refuses: {why}")))
+        }
+        response => Ok(response),
+    }
+}
+
+/// Waits until at most `running` tasks are left.
+async fn wait_for(tasks: &mut JoinSet<Result<()>>, running: usize) -> Result<()> {
+    while tasks.len() > running {
+        tasks.join_next().await.and_then(Result::ok).ok_or(FsError::Io)??;
+    }
+    Ok(())
+}
+
+/// Groups ranges into messages, and splits those that do not fit.
+fn messages(ranges: Vec<FileRange>) -> Vec<Vec<FileRange>> {
+    let (mut all, mut current, mut room) = (Vec::new(), Vec::<FileRange>::new(), DATA_BYTES);
+    for (ino, mut range) in ranges {
+        while !range.is_empty() {
+            let part = ByteRange::new(range.offset, range.len().min(room));
+            current.push((ino, part));
+            (range.offset, room) = (part.end, room - part.len());
+            if room == 0 {
+                all.push(std::mem::take(&mut current));
+                room = DATA_BYTES;
+            }
+        }
+    }
+    all.extend((!current.is_empty()).then_some(current));
+    all
+}
+
+impl Replicator {
+    /// The snapshot of `fs` that has partly arrived at the copy. Sending any other discards that part.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Conflict`] if the link fails or the copy refuses.
+    #[env::boxed]
+    pub async fn unfinished(&self, fs: FsId, link: &dyn Link) -> Result<Option<String>> {
+        let Response::Incoming(incoming) = call(link, Request::Incoming.encode(&[])?).await? else {
+            return Err(unexpected());
+        };
+        let own = self.files.snapshots().list(fs).snapshots;
+        Ok(incoming.filter(|mark| own.iter().any(|it| it.mark() == *mark)).map(|mark| mark.name))
+    }
+
+    /// Returns when the copy shows this snapshot. After an error or a cancellation, the next call resumes.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Conflict`] if the link fails or the copy refuses; any error from reading the snapshot.
+    #[env::boxed]
+    pub async fn send(&self, fs: FsId, snapshot: &str, link: Arc<dyn Link>) -> Result<Sent> {
+        self.require_version()?;
+        let snapshots = self.files.snapshots();
+        let own = snapshots.list(fs).snapshots;
+        let new = own.iter().find(|it| it.name == snapshot);
+        let new = new.ok_or_else(|| ArchiveError::NotFound(format!("there is no snapshot {snapshot}")))?;
+        let (offer, mut sent) =
+            (Request::Offer(snapshots.offer(fs, new).await?).encode(&[])?, Sent::default());
+        let (epoch, base, positions) = loop {
+            sent.sent_bytes += offer.len() as u64;
+            match call(&*link, offer.clone()).await? {
+                Response::Accepted(Acceptance::Shown) => return Ok(sent),
+                Response::Accepted(Acceptance::Later) => tokio::time::sleep(OFFER_PAUSE).await,
+                Response::Accepted(Acceptance::Open { epoch, base, positions })
+                    if positions.len() == LANES =>
+                {
+                    break (epoch, base, positions);
+                }
+                _ => return Err(unexpected()),
+            }
+        };
+        let old =
+            base.map(|base| own.iter().find(|it| it.id < new.id && it.mark() == base).ok_or_else(unexpected));
+        let (old, number) =
+            (old.transpose()?, |it: &SnapshotInfo| it.id.snapshot_number().unwrap_or_default());
+        let span = Span { fs, old: old.map(number), new: number(new) };
+        sent.base = old.map(|old| old.name.clone());
+        let transfer =
+            Arc::new(Transfer { files: self.files.clone(), link, span, epoch, sent: Mutex::new(sent) });
+        let (slots, mut lanes) = (retrying(|| snapshots.changed_slots(span)).await?, JoinSet::new());
+        for (lane, position) in positions.into_iter().enumerate() {
+            let resumed = (!position.is_empty())
+                .then(|| decode::<Cursor>(&position))
+                .transpose()
+                .map_err(|_| unexpected())?;
+            let slots: Vec<Slot> = slots.iter().copied().filter(|slot| lane_of(*slot) == lane).collect();
+            wait_for(&mut lanes, LANES_AT_ONCE - 1).await?;
+            lanes.spawn_boxed(transfer.clone().lane(slots, resumed));
+        }
+        wait_for(&mut lanes, 0).await?;
+        transfer.request(Request::Finish { epoch }, Bytes::new()).await?;
+        let sent = transfer.sent.lock().clone();
+        Ok(sent)
+    }
+}
+
+impl Transfer {
+    async fn request(&self, request: Request, data: Bytes) -> Result<()> {
+        let message = request.encode(&data)?;
+        {
+            let mut sent = self.sent.lock();
+            sent.data_bytes += data.len() as u64;
+            sent.sent_bytes += message.len() as u64;
+        }
+        drop(data);
+        if call(&*self.link, message).await? == Response::Done { Ok(()) } else { Err(unexpected()) }
+    }
+
+    /// All before `position` is durable at the copy.
+    async fn records(&self, position: &Cursor, records: Vec<Change>) -> Result<()> {
+        self.sent.lock().inodes +=
+            records.iter().filter(|it| matches!(it, Change::Inode { .. })).count() as u64;
+        let (epoch, slot, position) = (self.epoch, position.slot, Some(encode(position)?.into()));
+        self.request(
+            Request::Deliver(Delivery { epoch, slot, position, records, ranges: Vec::new() }),
+            Bytes::new(),
+        )
+        .await
+    }
+
+    async fn data(self: Arc<Self>, slot: Slot, ranges: Vec<FileRange>) -> Result<()> {
+        let data = self.files.snapshots().changed_data(self.span, &ranges).await?;
+        let delivery = Delivery { epoch: self.epoch, slot, position: None, records: Vec::new(), ranges };
+        self.request(Request::Deliver(delivery), data).await
+    }
+
+    async fn lane(self: Arc<Self>, slots: Vec<Slot>, resumed: Option<Cursor>) -> Result<()> {
+        let (mut in_flight, mut end) = (JoinSet::new(), None);
+        for pass in [Pass::Removals, Pass::Additions] {
+            for &slot in &slots {
+                let mut position = match &resumed {
+                    _ if pass == Pass::Removals && self.span.old.is_none() => None,
+                    Some(at) if (pass, slot) < (at.pass, at.slot) => None,
+                    Some(at) if (pass, slot) == (at.pass, at.slot) => Some(at.clone()),
+                    _ => Some(Cursor::of_slot(pass, slot)),
+                };
+                while let Some(cursor) = position {
+                    let Changes { records, data, next } =
+                        self.files.snapshots().changes(self.span, &cursor).await?;
+                    if !records.is_empty() || !data.is_empty() {
+                        wait_for(&mut in_flight, 0).await?;
+                        self.records(&cursor, records).await?;
+                        end = Some(cursor.end());
+                    }
+                    for ranges in messages(data) {
+                        wait_for(&mut in_flight, MESSAGES_AT_ONCE - 1).await?;
+                        in_flight.spawn_boxed(self.clone().data(slot, ranges));
+                    }
+                    position = next;
+                }
+            }
+        }
+        wait_for(&mut in_flight, 0).await?;
+        match end {
+            Some(end) => self.records(&end, Vec::new()).await,
+            None => Ok(()),
+        }
+    }
+}
