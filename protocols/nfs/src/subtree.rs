@@ -111,7 +111,8 @@ impl Subtrees {
                 Err(FsError::Stale) if at == file => return Ok(()),
                 Err(error) => return Err(error),
             };
-            if parent == at {
+            // A replica may have been sent a ring of directories that no path leads to.
+            if parent == at || walked.len() > usize::from(u16::MAX) {
                 return Err(FsError::Stale);
             }
             walked.push(std::mem::replace(&mut at, parent));

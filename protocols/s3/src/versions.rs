@@ -148,8 +148,11 @@ impl Head {
             return if make { Err(from_fs(FsError::ReadOnly)) } else { Ok(None) };
         }
         let root = self.files(Cred::root());
-        let system =
-            self.0.vfs.system(&root.ctx, vfs::System { fs: bucket.dir.fs }).await.map_err(from_fs)?.dir;
+        let system = match self.0.vfs.system(&root.ctx, vfs::System { fs: bucket.dir.fs }).await {
+            // A replica whose source has no system directory.
+            Err(FsError::ReadOnly) if !make => return Ok(None),
+            found => found.map_err(from_fs)?.dir,
+        };
         let of_bucket = format!("{:016x}", bucket.dir.ino.0);
         'again: for _ in 0..crate::object::LOOKS {
             let mut dir = system;

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
-use types::{Cred, FileId, FsError, FsId, Mode, Name, Retention, SetAttr};
+use types::{AccessMask, Cred, FileId, FsError, FsId, Mode, Name, Retention, SetAttr};
 use vfs::{
     CacheKey, CacheRequest, Ctx, Filesystem, FsResult, HandleOp, HandleTarget, List, Lookup, Mkdir,
     OpenHandle, Put, PutIf, PutSource, Read, System, Unlink,
@@ -74,6 +74,14 @@ async fn find_directory(server: &Server, fs: FsId, make: bool) -> FsResult<FileI
             Err(error) => return Err(error),
         }
     }
+}
+
+/// A replica cannot store the record of a handle.
+pub(crate) async fn can_record(server: &Server, fs: FsId) -> SmbResult<bool> {
+    let request = vfs::Access { file: FileId::root(fs), mask: AccessMask::WRITE };
+    let reply = server.vfs.access(&server.ctx(Cred::root()), request).await.map_err(status)?;
+    // The flag protects only the root itself.
+    Ok(reply.granted.contains(AccessMask::WRITE) || reply.attr.flags.has(types::Flags::IMMUTABLE))
 }
 
 pub(crate) async fn directory(server: &Server, fs: FsId) -> SmbResult<FileId> {

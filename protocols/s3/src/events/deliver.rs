@@ -13,7 +13,7 @@ use s3s::S3Result;
 use serve::Shutdown;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use types::{Cred, FileId, FsError, Name};
+use types::{AccessMask, Cred, FileId, FsError, Name};
 
 /// Events that are looked at together.
 const PAGE: u32 = 100;
@@ -74,6 +74,13 @@ async fn pass(head: &Head, courier: &Courier<'_>, counted: &mut bool) -> S3Resul
     let root = head.files(Cred::root());
     let queue = head.events_dir(&root, &courier.target.webhook.name).await?;
     let dir = queue.file;
+    if queue.size > 0 {
+        // The events in a replica are its source's to deliver, and could not be removed here.
+        let access = root.vfs.access(&root.ctx, vfs::Access { file: dir, mask: AccessMask::WRITE }).await;
+        if access.is_ok_and(|reply| !reply.granted.contains(AccessMask::WRITE)) {
+            return Ok(false);
+        }
+    }
     if head.is_clustered() {
         courier.target.waiting.store(queue.size, Ordering::Relaxed);
     } else if !std::mem::replace(counted, true) {

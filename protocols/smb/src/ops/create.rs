@@ -244,8 +244,16 @@ async fn open_existing(
         _ => (access, CreateAction::Opened),
     };
     let for_execution = access & access::ANY_READ == access::EXECUTE;
-    let target = HandleTarget::Existing { file: attr.file, entry: entry.clone(), for_execution };
-    let core = open_handle(call, request, opening, target, attr.kind).await?;
+    let target = || HandleTarget::Existing { file: attr.file, entry: entry.clone(), for_execution };
+    let (core, access) = match open_handle(call, request, opening, target(), attr.kind).await {
+        // Only the core knows that the filesystem is a replica, where the most that is allowed is to read.
+        Err(Status::MEDIA_WRITE_PROTECTED) if !request.disposition.truncates() => {
+            let access = grant(request, access & attrs::READ_ONLY_ACCESS)
+                .map_err(|_| Status::MEDIA_WRITE_PROTECTED)?;
+            (Box::pin(open_handle(call, request, access, target(), attr.kind)).await?, access)
+        }
+        opened => (opened?, access),
+    };
     Ok(Opened { core, entry, access, action })
 }
 

@@ -274,7 +274,8 @@ async fn register(
     let is_persistent = wishes.durable_v2.is_some_and(|durable| durable.persistent)
         && persistent::is_available(call)
         && open.extra.base.is_none()
-        && open.file.fs.is_live();
+        && open.file.fs.is_live()
+        && persistent::can_record(call.server, open.file.fs).await?;
     let survival = if is_persistent {
         Some(Survival::Persistent(persistent::directory(call.server, open.file.fs).await?))
     } else {
