@@ -13,6 +13,7 @@ use env::{Clock, Random};
 use map::{Machine, MapError, MemoryMap, OrderedMap, OrderedMapMut, Overlay, Visit, WriteSet};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::ShardId;
@@ -27,6 +28,7 @@ struct Inner {
     machine: Arc<dyn Machine>,
     state: Mutex<(Host, Arc<MemoryMap>)>,
     board: Arc<Board>,
+    reads: Arc<AtomicU64>,
 }
 
 impl MemoryShard {
@@ -56,13 +58,19 @@ impl MemoryShard {
         let board = Arc::new(Board::default());
         board.show(host.pending());
         let state = Mutex::new((host, stored));
-        Ok(MemoryShard(Arc::new(Inner { id, slots, machine, state, board })))
+        Ok(MemoryShard(Arc::new(Inner { id, slots, machine, state, board, reads: Arc::default() })))
     }
 
     /// The map as it is stored, with the host's own keys.
     #[must_use]
     pub fn stored(&self) -> Arc<MemoryMap> {
         self.0.state.lock().1.clone()
+    }
+
+    /// The records that its views have read. A lookup that finds nothing counts as one.
+    #[must_use]
+    pub fn reads(&self) -> u64 {
+        self.0.reads.load(Ordering::Relaxed)
     }
 
     /// As after a crash: what is not in the map is forgotten.
@@ -149,9 +157,14 @@ pub struct MemoryView {
     map: Arc<MemoryMap>,
     pending: Arc<Pending>,
     own: Option<TxId>,
+    reads: Arc<AtomicU64>,
 }
 
 impl MemoryView {
+    fn count(&self) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn read<T>(&self, ask: impl FnOnce(&dyn OrderedMap) -> Result<T, MapError>) -> Result<T, MapError> {
         let below = &OfMachine(&*self.map);
         ask(&Unlocked { below, pending: &self.pending, shard: self.shard, own: self.own })
@@ -160,15 +173,26 @@ impl MemoryView {
 
 impl OrderedMap for MemoryView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
+        self.count();
         self.read(|map| map.get(key))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.read(|map| map.scan(from, to, visit))
+        self.read(|map| {
+            map.scan(from, to, &mut |key, value| {
+                self.count();
+                visit(key, value)
+            })
+        })
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.read(|map| map.scan_back(from, to, visit))
+        self.read(|map| {
+            map.scan_back(from, to, &mut |key, value| {
+                self.count();
+                visit(key, value)
+            })
+        })
     }
 }
 
@@ -192,7 +216,7 @@ impl Member for MemoryShard {
             Locking::AllOthers(own) => (self.0.board.now(), own),
             Locking::Nobody => (Arc::default(), None),
         };
-        Ok(MemoryView { shard: self.0.id, map: self.stored(), pending, own })
+        Ok(MemoryView { shard: self.0.id, map: self.stored(), pending, own, reads: self.0.reads.clone() })
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {

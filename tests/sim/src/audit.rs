@@ -90,9 +90,15 @@ impl Audit {
         let removals = namespace::queries::removal::removals(map);
         let removals = removals.map_err(|error| MapError::Broken(error.to_string()))?;
         audit.going.filesystems = removals.into_iter().map(|(fs, _)| fs).collect();
-        // Clones and retired filesystems store no whole tree. Here they are only counted; `fsck` checks the rest.
+        // Clones, retired filesystems and replicas in a transfer store no whole tree. Here they are only counted;
+        // `fsck` checks the rest.
         let all = namespace::queries::inode::filesystems(map).unwrap_or_default().into_iter();
-        audit.going.filesystems.extend(all.filter(|it| it.id.is_clone() || it.is_retired()).map(|it| it.id));
+        let is_staging = |fs| {
+            namespace::snapshots::queries::catalog(map, fs).is_ok_and(|it| it.state.replication.is_staging())
+        };
+        audit.going.filesystems.extend(
+            all.filter(|it| it.id.is_clone() || it.is_retired() || is_staging(it.id)).map(|it| it.id),
+        );
         map.scan(&[], &[0xff; 64], &mut |key, value| {
             if audit.take(key, value).is_none() {
                 audit.findings.push(format!("the record at {} cannot be understood", key.escape_ascii()));

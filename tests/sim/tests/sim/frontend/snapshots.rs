@@ -7,6 +7,7 @@ mod model;
 mod nonces;
 mod owners;
 mod random;
+mod replication;
 mod tier;
 
 use crate::frontend::rig::{

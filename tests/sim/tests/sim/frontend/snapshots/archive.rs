@@ -78,7 +78,10 @@ async fn every_archived_snapshot_restores_as_the_model_and_no_object_is_left() {
             }
             fault.store(false, Ordering::Relaxed);
             finish(&node, top.fs).await;
-            node.real.snapshots().delete_snapshot(top.fs, &name).await.unwrap();
+            // The next upload uses the diff only if this snapshot stays.
+            if round % 3 == 1 {
+                node.real.snapshots().delete_snapshot(top.fs, &name).await.unwrap();
+            }
             archived.push((name, live.clone()));
             if random.below(3) == 0 {
                 let (name, _) = archived.remove(random.below(archived.len() as u64) as usize);

@@ -128,7 +128,12 @@ async fn run(seed: u64, steps: usize) {
             }
             21 | 22 if !taken.is_empty() => {
                 let (name, _, old) = &taken[any];
-                let diff = real.snapshots().diff_snapshots(top.fs, name, None).await.unwrap();
+                let diff = real
+                    .snapshots()
+                    .diff_snapshots(top.fs, name, None, &frontend::DiffWindow::ALL)
+                    .await
+                    .unwrap()
+                    .0;
                 old.check_diff(live, &diff, &old.inodes().collect());
             }
             23 => real

@@ -23,33 +23,33 @@ struct Member {
     taken: Vec<(String, FileId, Tree)>,
 }
 
-struct Site {
-    rig: Rig,
+pub(super) struct Site {
+    pub(super) rig: Rig,
     owners: u16,
-    store: Store,
+    pub(super) store: Store,
     key: Key,
 }
 
 impl Site {
-    fn new(rig: Rig, owners: u16) -> Site {
+    pub(super) fn new(rig: Rig, owners: u16) -> Site {
         Site { rig, owners, store: Store::in_memory(Arc::default()), key: Key::from_bytes(&[7; 32]).unwrap() }
     }
 
-    async fn start(&mut self) -> Tenure {
+    pub(super) async fn start(&mut self) -> Tenure {
         let tenure = self.rig.start_owners(self.owners).await;
         self.configure(&tenure);
         tenure
     }
 
     /// Only the first owner gets the key.
-    fn configure(&self, tenure: &Tenure) {
+    pub(super) fn configure(&self, tenure: &Tenure) {
         for files in &tenure.files {
             files.tier().object_stores().replace([("cold".to_owned(), self.store.clone())].into());
         }
         tenure.files[0].encodings().unlock(self.key.clone());
     }
 
-    async fn encrypt(&self, tenure: &Tenure, top: FileId) {
+    pub(super) async fn encrypt(&self, tenure: &Tenure, top: FileId) {
         let key = WrappedKey { id: self.key.id(), server: String::new(), wrapped: "wrapped".into() };
         let encode = |settings: &mut Settings| {
             (settings.compression, settings.key, settings.is_converting) = (Codec::Lz4, Some(key), true);
@@ -78,7 +78,7 @@ async fn run_job(tenure: &Tenure, kind: TierJobKind, top: FileId) -> frontend::T
     }
 }
 
-fn policy(age_seconds: Option<u64>) -> Option<TierPolicy> {
+pub(super) fn policy(age_seconds: Option<u64>) -> Option<TierPolicy> {
     Some(TierPolicy { store: "cold".into(), age_seconds, full_percent: 80, capacity: 1 << 40 })
 }
 
@@ -154,7 +154,11 @@ async fn run(seed: u64, steps: usize) {
             }
             18 if !taken.is_empty() => {
                 let (name, _, old) = &taken[any];
-                let diff = tenure.shared[0].diff_snapshots(top.fs, name, None).await.unwrap();
+                let diff = tenure.shared[0]
+                    .diff_snapshots(top.fs, name, None, &frontend::DiffWindow::ALL)
+                    .await
+                    .unwrap()
+                    .0;
                 old.check_diff(live, &diff, &old.inodes().collect());
             }
             19 => assert_eq!(run_job(&tenure, TierJobKind::Fetch, top).await.result, Some(Ok(()))),

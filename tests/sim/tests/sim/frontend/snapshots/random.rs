@@ -4,6 +4,7 @@ use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, clear};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
+use frontend::{DiffWindow, PathChange};
 use map::{Machine, MapError, OrderedMapMut};
 use namespace::snapshots::SnapshotAction;
 use namespace::{Action, Command, Namespace};
@@ -117,11 +118,16 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
             }
             15..18 if !taken.is_empty() => {
                 let (old, new) = (&taken[any], taken.get(any + random.below(3) as usize));
-                let diff = real
-                    .snapshots()
-                    .diff_snapshots(top.fs, &old.name, new.map(|new| &new.name[..]))
-                    .await
-                    .unwrap();
+                let (to, mut diff, mut more) = (new.map(|new| &new.name[..]), Vec::<PathChange>::new(), true);
+                while more {
+                    let after = diff.last().map(|last| last.path.clone()).unwrap_or_default();
+                    let window = DiffWindow { after, bytes: step * 2 };
+                    let page;
+                    (page, more) =
+                        real.snapshots().diff_snapshots(top.fs, &old.name, to, &window).await.unwrap();
+                    diff.extend(page);
+                }
+                assert!(diff.is_sorted_by(|one, next| one < next));
                 old.tree.check_diff(new.map_or(&live, |new| &new.tree), &diff, &old.touched);
             }
             _ => touched = live.change(&real, top, &random).await,
