@@ -225,6 +225,46 @@ crate::declare::operations! {
         archive_verifications() -> ArchiveVerifications, GET "/v1/archives/verifications", ReadOnly, CLUSTER;
     }
 
+    /// Replication to and from other clusters, on the frontend.
+    group Replication: ReplicationHandler {
+        /// The filesystems that are sent to another cluster or received from one.
+        replications() -> Replications,
+            GET "/v1/replications", ReadOnly, shared(&[], &["/replications/*/filesystem"]);
+        /// Starts replicating a filesystem, once the receiver has accepted the token.
+        replication_create(path name: String, body request: SetReplication) -> (),
+            POST "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved();
+        /// Changes how a filesystem is sent.
+        replication_set(path name: String, body request: SetReplication) -> (),
+            PATCH "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved();
+        /// Stops sending a filesystem, or forgets that a promoted one was a replica. No data are deleted.
+        replication_delete(path name: String) -> (),
+            DELETE "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved();
+        /// Takes a snapshot now, and sends it in the background.
+        replication_sync(path name: String) -> PendingSnapshot,
+            POST "/v1/replications/{name}/sync", Operator, shared(&["/name"], &[]).reserved();
+        /// Makes a source read-only, and sends its last snapshot in the background.
+        replication_switch(path name: String) -> PendingSnapshot,
+            POST "/v1/replications/{name}/switch", Admin, shared(&["/name"], &[]).reserved();
+        /// Makes a filesystem a replica, and returns its token. An earlier token ends.
+        replica_accept(path name: String, body request: AcceptReplica) -> AcceptedReplica,
+            POST "/v1/replicas/{name}", Admin, shared(&["/name"], &[]).reserved();
+        /// Changes a replica's retention or alert.
+        replica_set(path name: String, body request: ReplicaPolicy) -> (),
+            PATCH "/v1/replicas/{name}", Admin, shared(&["/name"], &[]).reserved();
+        /// Revokes a replica's token. It stays read-only, and its snapshots no longer expire.
+        replica_revoke(path name: String) -> (),
+            DELETE "/v1/replicas/{name}/token", Admin, shared(&["/name"], &[]).reserved();
+        /// Makes a replica writable, and revokes its token. That needs `force` unless its source has switched.
+        replica_promote(path name: String, query force: bool) -> (),
+            POST "/v1/replicas/{name}/promote", Admin, shared(&["/name"], &[]).reserved();
+        /// The shares, exports, quotas, users and groups that have come with a replica.
+        replica_settings(path name: String) -> CarriedSettings,
+            GET "/v1/replicas/{name}/settings", Admin, shared(&["/name"], &[]).reserved();
+        /// Switches those on in the replica's tenant. Nothing that exists is changed.
+        replica_activate(path name: String) -> CarriedSettings,
+            POST "/v1/replicas/{name}/settings", Admin, shared(&["/name"], &[]).reserved();
+    }
+
     /// Quotas, on the frontend.
     group Quotas: QuotaHandler {
         /// The quotas of all tenants and filesystems, with their usage.

@@ -45,6 +45,7 @@ mod ready;
 mod recycle_bin;
 #[cfg(test)]
 mod reference_tests;
+mod replication;
 mod report;
 mod routes;
 mod s3_roles;
@@ -98,6 +99,7 @@ pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightRepor
 pub use quotas::*;
 pub use ready::ready_route;
 pub use recycle_bin::*;
+pub use replication::*;
 pub use report::*;
 pub use s3_roles::*;
 pub use server::{AdminError, AdminListeners};

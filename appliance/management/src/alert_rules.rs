@@ -45,6 +45,7 @@ pub(super) const KINDS: &[&str] = &[
     "not_responding",
     "object_store_failing",
     "quota",
+    "replication_lag",
     "setting_not_applied",
     "sink_failing",
     "snapshot_failed",

@@ -32,6 +32,12 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.archives()).await.ok().and_then(Result::ok),
         None => None,
     };
+    let replications = match storage {
+        Some(_) => {
+            tokio::time::timeout(STORAGE_TIMEOUT, daemon.replications()).await.ok().and_then(Result::ok)
+        }
+        None => None,
+    };
     telemetry::render_metrics(|scrape| {
         for (result, tickets) in [("accepted", &kerberos::ACCEPTED), ("refused", &kerberos::REFUSED)] {
             let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
@@ -76,6 +82,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         for drive in &drives.drives {
             of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
         }
+        replications.iter().for_each(|all| storage_gauges::of_replications(scrape, all));
         archives.iter().for_each(|archives| storage_gauges::of_archives(scrape, archives));
         for filesystem in &filesystems.filesystems {
             let labels = [("filesystem", filesystem.name.as_str())];

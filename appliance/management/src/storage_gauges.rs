@@ -1,4 +1,4 @@
-//! The metrics of the data's protection, of the object tier and of archives. Reference: docs/reference/metrics.md.
+//! The metrics of the data's protection, the object tier, archives and replication. Reference: docs/reference/metrics.md.
 
 use admin::{Archives, LayoutStatus, TierStatus};
 use telemetry::Scrape;
@@ -41,6 +41,32 @@ pub(crate) fn of_tier(scrape: &Scrape, status: &TierStatus) {
         ("plexus_tier_damaged_objects", "Objects that are missing or damaged.", status.damaged.len() as u64),
     ] {
         scrape.add(name, help, &[], value as f64);
+    }
+}
+
+/// The metrics of sources and replicas.
+pub(crate) fn of_replications(scrape: &Scrape, all: &admin::Replications) {
+    for report in &all.replications {
+        let source = report.source.as_ref();
+        let labels = [
+            ("filesystem", report.filesystem.as_str()),
+            ("role", if source.is_some() { "source" } else { "replica" }),
+        ];
+        for (name, help, value) in [
+            ("plexus_replication_lag_seconds", "Age of the replica's newest snapshot.", report.lag_seconds),
+            (
+                "plexus_replication_sent_bytes_total",
+                "Bytes sent to the replica.",
+                source.map(|it| it.sent_bytes),
+            ),
+            (
+                "plexus_replication_failing",
+                "Whether the last attempt failed.",
+                source.map(|it| u64::from(it.error.is_some())),
+            ),
+        ] {
+            value.into_iter().for_each(|value| scrape.add(name, help, &labels, value as f64));
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Keeps a tenant's administrators from ending the protection that only a cluster administrator can give to a
-//! filesystem: schedules of locked snapshots, and archives.
+//! filesystem: schedules of locked snapshots, archives and replication.
 //!
 //! The router refuses the operations and fields that set such protection. The checks here depend on what is set.
 
@@ -13,6 +13,7 @@ const STAMP_BYTES: usize = 16;
 struct Protection {
     list: SnapshotList,
     archive: Option<ArchiveReport>,
+    is_replicated: bool,
 }
 
 /// Refuses a call of a tenant's administrator or an operator that would undo such protection, or get around it.
@@ -35,10 +36,14 @@ pub(super) async fn check(daemon: &dyn Control, call: &ControlCall) -> Result<()
         }
         ControlCall::snapshot_create { name, request } => {
             let protection = Protection::of(daemon, name).await?;
-            protection.of_name(&request.name).or_else(|| protection.of_count(1))
+            protection
+                .of_name(&request.name)
+                .or_else(|| protection.of_replication(&request.name))
+                .or_else(|| protection.of_count(1))
         }
         ControlCall::snapshot_delete { name, snapshot } => {
-            Protection::of(daemon, name).await?.of_snapshot(snapshot)
+            let protection = Protection::of(daemon, name).await?;
+            protection.of_snapshot(snapshot).or_else(|| protection.of_replication(snapshot))
         }
         _ => None,
     };
@@ -57,7 +62,9 @@ impl Protection {
     async fn of(daemon: &dyn Control, filesystem: &str) -> Result<Protection, ControlError> {
         let list = daemon.snapshots(filesystem.to_owned()).await?;
         let archive = daemon.archives().await?.archives.into_iter().find(|it| it.filesystem == filesystem);
-        Ok(Protection { list, archive })
+        let is_replicated =
+            daemon.replications().await?.replications.iter().any(|it| it.filesystem == filesystem);
+        Ok(Protection { list, archive, is_replicated })
     }
 
     fn is_archived(&self, schedule: &str) -> bool {
@@ -74,7 +81,14 @@ impl Protection {
     }
 
     fn of_any_schedule(&self) -> Option<String> {
-        self.list.schedules.iter().find_map(|schedule| self.of_schedule(&schedule.name))
+        let of_schedule = self.list.schedules.iter().find_map(|schedule| self.of_schedule(&schedule.name));
+        of_schedule.or_else(|| self.is_replicated.then(|| "the filesystem is replicated".to_owned()))
+    }
+
+    /// Replication knows its snapshots by their names.
+    fn of_replication(&self, name: &str) -> Option<String> {
+        let is_reserved = ["replication-", "switch-", "diverged-"].iter().any(|kind| name.starts_with(kind));
+        (self.is_replicated && is_reserved).then(|| format!("a snapshot named {name} belongs to replication"))
     }
 
     /// A new filesystem of the same name would have no protection.

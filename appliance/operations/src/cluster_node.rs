@@ -69,6 +69,9 @@ impl Control for ClusterMember {
         }
         match call.route() {
             Routed::Enrolment(call) if is_standalone => call.run(&*admin.parts.enrolment),
+            Routed::Replication(call) if admin.parts.node.cluster_version() < namespace::VERSION_10 => {
+                Box::pin(std::future::ready(crate::replication::before_upgrade(&ControlCall::from(call))))
+            }
             Routed::Storage(call) => call.run(admin),
             Routed::Node(call) => call.run(admin),
             Routed::Enrolment(call) => call.run(admin),
@@ -81,6 +84,7 @@ impl Control for ClusterMember {
             | Routed::Snapshots(_)
             | Routed::RecycleBins(_)
             | Routed::Archives(_)
+            | Routed::Replication(_)
             | Routed::Quotas(_)
             | Routed::Tier(_)
             | Routed::Imports(_)

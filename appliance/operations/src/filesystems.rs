@@ -29,6 +29,8 @@ pub struct CoreParts {
     pub shared: Arc<Coherent>,
     /// The table of object stores.
     pub object_stores: settings::object_stores::ObjectStoreTable,
+    /// The tables of replication.
+    pub replication: Arc<crate::ReplicationNode>,
     /// The progress of the repair task.
     pub rebuilt: Arc<repair::Progress>,
     /// For new filesystems and probes of object stores.
@@ -47,6 +49,7 @@ pub(crate) struct CoreAdmin {
     pub(crate) snapshots: crate::snapshots::SnapshotAdmin,
     pub(crate) recycle_bins: crate::recycle_bin::RecycleBinAdmin,
     pub(crate) archives: crate::archives::ArchiveAdmin,
+    pub(crate) replication: crate::replication::ReplicationAdmin,
     scans: crate::space::SpaceScans,
     random: Arc<dyn Random>,
     started: Instant,
@@ -86,15 +89,22 @@ pub fn follow(
 
 impl CoreAdmin {
     pub(crate) fn new(parts: CoreParts, storage: Arc<dyn Subject>) -> CoreAdmin {
-        let CoreParts { files, shared, object_stores, rebuilt, random } = parts;
+        let CoreParts { files, shared, object_stores, replication, rebuilt, random } = parts;
         env::spawn(crate::inconsistencies::watch(Arc::downgrade(&files)));
         crate::waits::answer(&files);
         let snapshots = crate::snapshots::SnapshotAdmin::start(&files, &shared);
+        let quotas = crate::quotas::QuotaAdmin::start(&files, &shared);
         CoreAdmin {
+            replication: crate::replication::ReplicationAdmin::start(
+                replication,
+                &files,
+                &shared,
+                quotas.clone(),
+            ),
             recycle_bins: crate::recycle_bin::RecycleBinAdmin::start(&files, &shared),
             archives: crate::archives::ArchiveAdmin::start(&files, &shared),
             encodings: crate::encryption::EncodingAdmin::start(files.clone()),
-            quotas: crate::quotas::QuotaAdmin::start(&files, &shared),
+            quotas,
             tier: crate::tier::TierAdmin::start(&files, object_stores, random.clone()),
             files,
             shared,
@@ -293,6 +303,7 @@ impl CoreAdmin {
         // Ends the cache leases on it.
         self.shared.end_cache_leases(fs).await;
         self.encodings.forget_deleted();
+        self.replication.forget_deleted(fs).await;
         let left = self.removing().await?.into_iter().find(|removal| removal.id == fs.0);
         Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0 }))
     }

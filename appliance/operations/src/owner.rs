@@ -60,6 +60,7 @@ impl Control for OwnerAdmin {
             Routed::Snapshots(call) => call.run(&self.core.snapshots),
             Routed::RecycleBins(call) => call.run(&self.core.recycle_bins),
             Routed::Archives(call) => call.run(&self.core.archives),
+            Routed::Replication(call) => call.run(&self.core),
             Routed::Quotas(call) => call.run(&self.core.quotas),
             Routed::Tier(call) => call.run(&self.core.tier),
             Routed::Imports(call) => call.run(&*self.importer),

@@ -25,6 +25,7 @@ const ALERT_PERIOD: Duration = Duration::from_secs(5);
 /// The quotas that an alert names.
 const ALERT_QUOTAS: usize = 3;
 
+#[derive(Clone)]
 pub(crate) struct QuotaAdmin {
     files: Arc<Frontend>,
     shared: Arc<Coherent>,

@@ -178,6 +178,9 @@ pub(crate) enum Command {
     /// Keep snapshots in an object store, and restore them from there
     #[command(subcommand)]
     Archive(crate::archive::ArchiveCommand),
+    /// Keep a read-only copy of a filesystem at another site, and fail over to it
+    #[command(subcommand)]
+    Replication(crate::replication::ReplicationCommand),
     /// Take, compare and restore snapshots
     #[command(subcommand)]
     Snapshot(crate::snapshot::SnapshotCommand),

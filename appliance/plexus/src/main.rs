@@ -43,6 +43,7 @@ mod reachability;
 mod recycle_bin;
 mod reference;
 mod remote;
+mod replication;
 mod run;
 mod s3_role;
 mod selftest;

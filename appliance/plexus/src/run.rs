@@ -68,6 +68,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             }
         }
         Command::Archive(command) => crate::archive::run(command, &client, &out).await?,
+        Command::Replication(command) => crate::replication::run(command, &client, &out).await?,
         Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
         Command::RecycleBin(command) => crate::recycle_bin::run(command, &client, &out).await?,
         Command::Quota(command) => crate::quota::run(command, &client, &out).await?,

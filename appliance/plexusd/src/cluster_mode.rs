@@ -20,7 +20,7 @@ use enrol::{Enroller, Outcome};
 use env::{Random, SystemRandom};
 use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::{ClusterNode, Standalone};
-use operations::{ClusterMember, MountTokenStore, NodeParts};
+use operations::{ClusterMember, MountTokenStore, NodeParts, ReplicationNode};
 use settings::tenants::Tenants;
 use std::error::Error;
 use std::sync::Arc;
@@ -60,6 +60,7 @@ struct Context {
     clients: Arc<heads::clients::ClientDirectory>,
     random: Arc<dyn Random>,
     mount_tokens: Arc<MountTokenStore>,
+    replication: Arc<ReplicationNode>,
     object_stores: settings::object_stores::ObjectStoreTable,
     /// `None` until the cluster has had an owner.
     heads: watch::Sender<Option<Arc<Heads>>>,
@@ -70,12 +71,16 @@ struct Context {
 }
 
 impl Context {
-    /// Opens a standalone node's port if it has mount tokens. Its other clients are served even if that fails.
+    fn has_tokens(&self) -> bool {
+        !self.mount_tokens.is_empty() || self.replication.has_tokens()
+    }
+
+    /// Opens a standalone node's port if it has issued tokens. Its other clients are served even if that fails.
     async fn resume_token_port(&self) {
-        if let Some(standalone) = self.standalone.as_ref().filter(|_| !self.mount_tokens.is_empty())
+        if let Some(standalone) = self.standalone.as_ref().filter(|_| self.has_tokens())
             && let Err(error) = standalone.resume_port().await
         {
-            tracing::error!(%error, "mounts with tokens cannot connect until plexusd restarts");
+            tracing::error!(%error, "replication and mounts with tokens cannot connect until plexusd restarts");
         }
     }
 
@@ -136,6 +141,7 @@ pub(crate) async fn run(
     let (clients, _client_service) = heads::clients::ClientDirectory::for_cluster(&node);
     let tenant_heads = watch::Sender::new(None);
     let context = Arc::new(Context {
+        replication: ReplicationNode::open(node.clone(), standalone.clone(), tenant_heads.subscribe())?,
         clients,
         addresses,
         config,

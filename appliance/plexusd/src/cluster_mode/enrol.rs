@@ -121,8 +121,8 @@ impl Enroller<'_> {
         let owners = owners.map(|count| (COUNT_DOCUMENT, control::snapshot::encode(&count)));
         let applicant = self.applicant(request.address, request.domain, ELSEWHERE)?;
         let (shape, tables) = ((request.nodes.unwrap_or(DEFAULT_NODES), scheme), self.settings()?);
-        // Mount tokens name the authority and the filesystems, which formatting would replace.
-        if self.check_empty().await.is_err() || self.has_resized() || !self.0.mount_tokens.is_empty() {
+        // Tokens name the authority and the filesystems, which formatting would replace.
+        if self.check_empty().await.is_err() || self.has_resized() || self.0.has_tokens() {
             operations::require_upgrade(self.0.node.cluster_version())?;
             let (files, documents) = (self.table_names(), owners.into_iter().collect());
             let founding = Founding { applicant: applicant.clone(), shape, files, documents };

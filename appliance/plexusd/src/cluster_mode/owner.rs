@@ -308,6 +308,7 @@ fn start_cluster_work(
         files: files.clone(),
         shared: shared.clone(),
         object_stores: context.object_stores.clone(),
+        replication: context.replication.clone(),
         rebuilt,
         random: random.clone(),
     };

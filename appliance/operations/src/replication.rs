@@ -1,0 +1,131 @@
+//! Replication to another cluster, above the engine in `archive`. The manual is docs/guide/replication.md.
+//!
+//! Every node has the tables and admits senders (`tables`, `transport`). The first owner sends (`source`), receives
+//! (`replica`), reports and prunes (`monitor`, `history`), and answers administrators (`handlers`). `carried` has the
+//! settings that come along.
+
+mod carried;
+mod handlers;
+mod history;
+mod monitor;
+mod replica;
+mod source;
+mod tables;
+mod transport;
+
+pub use tables::ReplicationNode;
+
+use crate::quotas::QuotaAdmin;
+use admin::errors::{conflict, failed};
+use admin::{ControlCall, ControlError, ErrorKind};
+use archive::Replicator;
+use env::{Clock, SpawnIn};
+use frontend::{Frontend, SnapshotInfo};
+use server::Coherent;
+use std::sync::Arc;
+use tokio::sync::{Mutex, RwLock};
+use tokio::task::JoinSet;
+use types::FsId;
+
+/// The first owner's part. Its work ends when it is dropped.
+pub(crate) struct ReplicationAdmin {
+    site: Arc<Site>,
+    /// Held during an administrator's change.
+    changing: Mutex<()>,
+    _service: fabric::Registration,
+    _tasks: JoinSet<()>,
+}
+
+/// What the handlers, the receiver and the background tasks share.
+struct Site {
+    local: Arc<ReplicationNode>,
+    files: Arc<Frontend>,
+    shared: Arc<Coherent>,
+    engine: Replicator,
+    quotas: QuotaAdmin,
+    rounds: source::Rounds,
+    /// Read-locked by each request of a sender, from before its token is checked.
+    receiving: RwLock<()>,
+}
+
+impl ReplicationAdmin {
+    pub(crate) fn start(
+        local: Arc<ReplicationNode>,
+        files: &Arc<Frontend>,
+        shared: &Arc<Coherent>,
+        quotas: QuotaAdmin,
+    ) -> ReplicationAdmin {
+        let site = Arc::new(Site {
+            local,
+            files: files.clone(),
+            shared: shared.clone(),
+            engine: Replicator::new(files, shared),
+            quotas,
+            rounds: source::Rounds::default(),
+            receiving: RwLock::new(()),
+        });
+        let mut tasks = JoinSet::new();
+        tasks.spawn_boxed(source::run(site.clone()));
+        tasks.spawn_boxed(monitor::run(site.clone()));
+        ReplicationAdmin { _service: replica::serve(&site), site, changing: Mutex::new(()), _tasks: tasks }
+    }
+
+    /// Removes the token and the settings of a deleted filesystem.
+    pub(crate) async fn forget_deleted(&self, fs: FsId) {
+        let (_one, local) = (self.changing.lock().await, &self.site.local);
+        let removed = local.remove_source(fs).await;
+        self.site.rounds.restart(fs);
+        if let Err(error) = removed.and(local.remove_replica(fs).await) {
+            tracing::warn!(%error, "the replication settings of a deleted filesystem stay stored");
+        }
+    }
+}
+
+impl Site {
+    fn now(&self) -> i64 {
+        self.local.node.clock().now().seconds
+    }
+
+    fn is_read_only(&self, fs: FsId) -> bool {
+        self.files.snapshots().is_replica(fs)
+    }
+
+    /// Oldest first.
+    fn snapshots(&self, fs: FsId) -> Vec<SnapshotInfo> {
+        self.files.snapshots().list(fs).snapshots
+    }
+
+    async fn is_encrypted(&self, fs: FsId) -> Result<bool, ControlError> {
+        self.files.encodings().is_encrypted(fs).await.map_err(|error| failed("the filesystem", error))
+    }
+
+    async fn filesystems(&self) -> Result<Vec<(String, FsId)>, ControlError> {
+        self.files.filesystems().await.map_err(|error| failed("filesystems", error))
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<FsId>, ControlError> {
+        Ok(self.filesystems().await?.into_iter().find(|(other, _)| other == name).map(|(_, fs)| fs))
+    }
+
+    async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
+        self.find(name).await?.ok_or_else(|| not_found(format!("there is no filesystem {name}")))
+    }
+}
+
+/// The answer while the first owner may run a release without replication.
+pub(crate) fn before_upgrade(call: &ControlCall) -> Result<serde_json::Value, ControlError> {
+    match call {
+        ControlCall::replications {} => {
+            serde_json::to_value(admin::Replications::default()).map_err(internal)
+        }
+        _ => Err(conflict("replication needs cluster version 10: run `plexus upgrade finish` first")),
+    }
+}
+
+fn not_found(why: String) -> ControlError {
+    ControlError::new(ErrorKind::NotFound, why)
+}
+
+fn internal(error: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Failed, error.to_string())
+}

@@ -1,0 +1,229 @@
+//! The shares, exports, quotas, users and groups that come with a replica.
+//!
+//! The receiver only stores them. When its administrator switches them on, each passes the checks of the command that
+//! would create it, is bound to the replica whatever filesystem it names, and replaces nothing.
+
+use super::tables::SourceRow;
+use super::{Site, internal};
+use admin::errors::{conflict, invalid};
+use admin::{
+    CarriedSetting, ControlError, CreateGroup, HeadsHandler, QuotaHandler, QuotaKind, QuotaLimits,
+    QuotaReport, SetExport, SetQuota, SetShare,
+};
+use bytes::Bytes;
+use control::documents::DOCUMENT_BYTES_MAX;
+use env::SpawnOn;
+use heads::Heads;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use settings::table_file;
+use settings::users::CarriedUser;
+use types::FsId;
+
+const FORMAT: &str = "replica-settings";
+
+/// Format: docs/formats/replication-settings.md.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Setting {
+    Group(CreateGroup),
+    User(CarriedUser),
+    Share(Box<SetShare>),
+    Export(Box<SetExport>),
+    Quota(SetQuota),
+}
+
+/// The settings of a source, as they are sent and stored.
+pub(super) async fn collect(site: &Site, row: &SourceRow) -> Result<Bytes, ControlError> {
+    let (heads, name) = (site.local.heads_of(&row.filesystem).await?, vfs::tenant::local(&row.filesystem));
+    let (handler, mut all): (&dyn HeadsHandler, Vec<Setting>) = (&*heads, Vec::new());
+    if row.users {
+        for group in handler.groups().await?.groups {
+            all.push(Setting::Group(CreateGroup { name: group.name, gid: Some(group.gid) }));
+        }
+        all.extend(heads.carried_users().into_iter().map(Setting::User));
+    }
+    for share in handler.shares().await?.shares {
+        if share.filesystem == name {
+            all.push(Setting::Share(serde_json::from_value(json!(share)).map_err(internal)?));
+        }
+    }
+    for export in handler.exports().await?.exports {
+        if export.filesystem.split('/').next() == Some(name) {
+            all.push(Setting::Export(Box::new(export_request(export))));
+        }
+    }
+    for quota in site.quotas.quotas(row.filesystem.clone()).await?.quotas {
+        all.push(Setting::Quota(quota_request(&quota)));
+    }
+    let text = table_file::encode_as(FORMAT, 1, &all)?;
+    check_size(text.len())?;
+    Ok(text.into())
+}
+
+fn export_request(export: admin::ExportReport) -> SetExport {
+    let admin::ExportReport {
+        path,
+        filesystem,
+        clients,
+        squash,
+        anonymous,
+        access,
+        ports,
+        security,
+        source: _,
+    } = export;
+    let [filesystem, squash, anonymous, access, ports] =
+        [filesystem, squash, anonymous, access, ports].map(Some);
+    SetExport {
+        path,
+        filesystem,
+        clients: Some(clients),
+        squash,
+        anonymous,
+        access,
+        ports,
+        security: Some(security),
+    }
+}
+
+fn quota_request(QuotaReport { kind, name, bytes, files, grace_seconds, .. }: &QuotaReport) -> SetQuota {
+    let id = |of: QuotaKind| name.parse::<u32>().ok().filter(|_| *kind == of);
+    SetQuota {
+        directory: (*kind == QuotaKind::Directory).then(|| name.clone()),
+        uid: id(QuotaKind::User),
+        gid: id(QuotaKind::Group),
+        limits: QuotaLimits {
+            bytes: bytes.hard,
+            soft_bytes: bytes.soft,
+            files: files.hard,
+            soft_files: files.soft,
+            grace_seconds: bytes.soft.or(files.soft).map(|_| *grace_seconds),
+        },
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), ControlError> {
+    if bytes > DOCUMENT_BYTES_MAX {
+        return Err(conflict(format!("they exceed {} KiB", DOCUMENT_BYTES_MAX >> 10)));
+    }
+    Ok(())
+}
+
+pub(super) fn decode(stored: &[u8]) -> Result<Vec<Setting>, ControlError> {
+    check_size(stored.len())?;
+    if stored.is_empty() {
+        return Ok(Vec::new());
+    }
+    table_file::decode_up_to(FORMAT, 1, &String::from_utf8_lossy(stored))
+        .map_err(|_| invalid("the replica's settings are damaged, or from a newer release"))
+}
+
+fn quota_name(quota: &SetQuota) -> String {
+    match (quota.directory.as_deref().unwrap_or_default().trim_matches('/'), quota.uid, quota.gid) {
+        (_, Some(uid), _) => format!("user {uid}"),
+        (_, _, Some(gid)) => format!("group {gid}"),
+        (directory, ..) => format!("/{directory}"),
+    }
+}
+
+impl Setting {
+    pub(super) fn report(&self) -> CarriedSetting {
+        let (kind, name, fields) = match self {
+            Setting::Group(group) => ("group", group.name.clone(), json!(group)),
+            Setting::User(user) => (
+                "user",
+                user.name.clone(),
+                json!({ "uid": user.uid, "gid": user.gid, "groups": user.groups }),
+            ),
+            Setting::Share(share) => ("share", share.name.clone(), json!(share)),
+            Setting::Export(export) => ("export", export.path.clone(), json!(export)),
+            Setting::Quota(quota) => ("quota", quota_name(quota), json!(quota.limits)),
+        };
+        let unset = [Value::Null, json!(false), json!([])];
+        let set = fields
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(key, value)| *key != "name" && !unset.contains(value));
+        let details = set.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ");
+        CarriedSetting { kind: kind.to_owned(), name, details, skipped: None }
+    }
+}
+
+/// Switches on the settings that came with the replica `name`, and reports on each.
+pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<CarriedSetting>, ControlError> {
+    let (all, heads) = (decode(&site.local.carried(fs))?, site.local.heads_of(name).await?);
+    let foreign = foreign_groups(&*heads, &all).await?;
+    let quotas = site.quotas.quotas(name.to_owned()).await?.quotas;
+    let quotas: Vec<String> = quotas.iter().map(|it| quota_name(&quota_request(it))).collect();
+    let mut reports = Vec::new();
+    for setting in all {
+        let report = setting.report();
+        let outcome = match setting {
+            // A quota would also bind the snapshots that arrive.
+            Setting::Quota(_) if site.is_read_only(fs) => Err(conflict("it waits for the promotion")),
+            Setting::Quota(_) if quotas.contains(&report.name) => Err(exists()),
+            Setting::Quota(quota) => site.quotas.quota_set(name.to_owned(), quota).await.map(drop),
+            Setting::User(user)
+                if foreign.iter().any(|gid| user.gid == *gid || user.groups.contains(gid)) =>
+            {
+                Err(conflict("one of its group ids belongs to another group here"))
+            }
+            setting => {
+                // The connections of the protocol servers must not belong to this tenure's runtime.
+                let (heads, local) = (heads.clone(), vfs::tenant::local(name).to_owned());
+                let adding =
+                    site.local.node.runtime().spawn_boxed(async move { add(&heads, local, setting).await });
+                adding.await.map_err(internal)?
+            }
+        };
+        reports.push(CarriedSetting { skipped: outcome.err().map(|error| error.message), ..report });
+    }
+    Ok(reports)
+}
+
+/// The ids of the local groups that the source does not have under the same name.
+async fn foreign_groups(handler: &dyn HeadsHandler, all: &[Setting]) -> Result<Vec<u32>, ControlError> {
+    let mut groups = handler.groups().await?.groups;
+    for setting in all {
+        if let Setting::Group(carried) = setting {
+            groups.retain(|own| own.name != carried.name || Some(own.gid) != carried.gid);
+        }
+    }
+    Ok(groups.into_iter().map(|own| own.gid).collect())
+}
+
+fn exists() -> ControlError {
+    conflict("it exists here")
+}
+
+async fn add(heads: &Heads, filesystem: String, setting: Setting) -> Result<(), ControlError> {
+    let handler: &dyn HeadsHandler = heads;
+    match setting {
+        Setting::Group(group) => handler.group_create(group).await.map(drop),
+        Setting::User(user) => heads.adopt_user(user).await,
+        Setting::Share(share) => {
+            let (name, known) = (share.name.to_uppercase(), handler.shares().await?.shares);
+            if known.iter().any(|it| it.name.to_uppercase() == name) {
+                return Err(exists());
+            }
+            handler
+                .share_set(SetShare { filesystem: Some(filesystem), create_directory: None, ..*share })
+                .await
+                .map(drop)
+        }
+        Setting::Export(export) => {
+            let (path, known) = (serve::Export::normal_path(&export.path), handler.exports().await?.exports);
+            if known.iter().any(|it| it.path == path) {
+                return Err(exists());
+            }
+            let filesystem = match export.filesystem.as_deref().and_then(|it| it.split_once('/')) {
+                Some((_, directory)) => format!("{filesystem}/{directory}"),
+                None => filesystem,
+            };
+            handler.export_set(SetExport { filesystem: Some(filesystem), ..*export }).await
+        }
+        Setting::Quota(_) => Err(invalid("a quota is no setting of the protocol servers")),
+    }
+}
