@@ -36,6 +36,7 @@ import { Network } from "./pages/network";
 import { Nodes } from "./pages/nodes";
 import { Quotas } from "./pages/quotas";
 import { RecycleBin } from "./pages/recycle-bin";
+import { Replication } from "./pages/replication";
 import { Settings, SettingsTrial } from "./pages/settings";
 import { Shares } from "./pages/shares";
 import { changeOwnSecondFactor } from "./pages/second-factor";
@@ -65,6 +66,7 @@ const SECTIONS: [string, Entry[]][] = [
       ["space", "Space", icons.TrendingUp, Space],
       ["activity", "Activity", icons.Activity, Activity, "admin"],
       ["snapshots", "Snapshots", icons.Camera, Snapshots],
+      ["replication", "Replication", icons.ArrowRightLeft, Replication],
       ["recycle-bin", "Recycle bin", icons.Trash2, RecycleBin, "admin"],
       ["tier", "Object tier", icons.Cloud, Tier],
     ],
@@ -107,7 +109,7 @@ const SECTIONS: [string, Entry[]][] = [
 
 /** The pages that exist inside a tenant. */
 const OF_TENANTS =
-  "filesystems files snapshots recycle-bin quotas space activity shares exports buckets mount-tokens audit users directory kerberos administrators".split(
+  "filesystems files snapshots replication recycle-bin quotas space activity shares exports buckets mount-tokens audit users directory kerberos administrators".split(
     " ",
   );
 const TENANT_SECTIONS: typeof SECTIONS = [
