@@ -14,7 +14,7 @@ from seaweed import Seaweed
 # Generated input to these could reach other hosts, devices or directories of the machine.
 OUTSIDE = (
     "^/v1/(alert-sinks|audits|cluster(?!/owners)|disks|drives|setup|network|system|addresses|settings|certificates"
-    "|imports|object-stores$|key-servers$|directory/join|oidc$|s3/roles/[^/]*$)"
+    "|imports|replications/[^/]*$|object-stores$|key-servers$|directory/join|oidc$|s3/roles/[^/]*$)"
 )
 # What a cluster answers in another way than a single node.
 OF_CLUSTERS = ["owners", "tenant", "quota", "tier", "archive", "encryption", "encoding", "mount-tokens", "upgrade"]
