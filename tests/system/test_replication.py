@@ -156,7 +156,9 @@ class ReplicationCase(TreeCase):
             daemon.plexus("fsck")
         return final
 
-    def destroy_and_rebuild(self, home: list[Daemon], standby: list[Daemon], expected: dict[str, Any], *flags: str) -> None:
+    def destroy_and_rebuild(
+        self, home: list[Daemon], standby: list[Daemon], expected: dict[str, Any], *flags: str
+    ) -> None:
         """The source is destroyed during a transfer, and an empty node takes its place."""
         (self.fuse(home[0], "data") / "lost").write_bytes(os.urandom(24 * MIB))
         self.begin_slow_transfer(home[0])
@@ -220,7 +222,10 @@ def refusal_of(daemon: Daemon, service: str, certificate: Path | None) -> bytes:
     hello = bytes([len(service)]) + service.encode() + b"\0"
     header = struct.pack("<4sHBBQII", b"PLXF", 2, 1, 0, 0, len(hello), 0)
     frame = header + struct.pack("<I", crc32c(header)) + hello
-    with context.wrap_socket(socket.create_connection(("127.0.0.1", daemon.ports["cluster."]))) as tls, tls.makefile("rb") as records:
+    with (
+        context.wrap_socket(socket.create_connection(("127.0.0.1", daemon.ports["cluster."]))) as tls,
+        tls.makefile("rb") as records,
+    ):
         tls.sendall(struct.pack("<II", 0, len(frame)) + frame)
         while not (length := struct.unpack("<II", records.read(8))[1]):
             pass
@@ -235,7 +240,15 @@ class Guards(ReplicationCase):
         (self.top / "ledger").write_text("true")
         self.token = self.accept(self.target, "data")
         self.create = ["replication", "create", "data", "--to", hosts([self.target]), "--token-file", self.token]
-        for part in [self.bad_input, self.other_services, self.retention, self.rehearsal, self.revocation, self.settings, self.tenant]:
+        for part in [
+            self.bad_input,
+            self.other_services,
+            self.retention,
+            self.rehearsal,
+            self.revocation,
+            self.settings,
+            self.tenant,
+        ]:
             with self.subTest(part.__name__):
                 part()
 
@@ -261,7 +274,9 @@ class Guards(ReplicationCase):
         self.assertIn(b"needs a replication token", refusal_of(self.target, "replication/1", None))
         for service in ["admin/1", "replication-owner/1", "mount-nodes/1"]:
             self.assertIn(b"opens nothing else", refusal_of(self.target, service, certificate))
-        self.assertEqual(self.target.request("GET", "/v1/filesystems", headers=bearer(self.token.read_text().strip())).status, 401)
+        self.assertEqual(
+            self.target.request("GET", "/v1/filesystems", headers=bearer(self.token.read_text().strip())).status, 401
+        )
 
     def retention(self) -> None:
         source, target = self.source, self.target
@@ -291,7 +306,9 @@ class Guards(ReplicationCase):
         overwrite(drill / "ledger", 0, b"R")
         (self.top / "ledger").write_text("later")
         sync(self.source)
-        self.assertEqual([(it / "ledger").read_text() for it in [drill, self.fuse(self.target, "data")]], ["Ransom", "later"])
+        self.assertEqual(
+            [(it / "ledger").read_text() for it in [drill, self.fuse(self.target, "data")]], ["Ransom", "later"]
+        )
 
     def revocation(self) -> None:
         self.target.plexus("replication", "revoke", "data")
@@ -303,7 +320,12 @@ class Guards(ReplicationCase):
 
     def settings(self) -> None:
         source, target = self.source, self.target
-        for daemon, name, uid in [(source, "ann", 2000), (source, "toor", 0), (source, "twin", 2001), (target, "bob", 2001)]:
+        for daemon, name, uid in [
+            (source, "ann", 2000),
+            (source, "toor", 0),
+            (source, "twin", 2001),
+            (target, "bob", 2001),
+        ]:
             daemon.plexus("user", "create", name, "--uid", uid, "--gid", uid, "--password-stdin")
         (self.top / "team").mkdir()
         for share in ["team", "default"]:
@@ -328,11 +350,23 @@ class Guards(ReplicationCase):
         source.plexus("replication", "set", "data", "--token-file", self.accept(target, "copy", *acme))
         name, outside = sync(source), [target.get(path) for path in ["/v1/users", "/v1/shares"]]
         target.plexus("replication", "activate", "copy", *acme)
-        self.assertIn(("team", "copy"), [(it["name"], it["filesystem"]) for it in target.get("/v1/shares?tenant=acme")["shares"]])
+        self.assertIn(
+            ("team", "copy"), [(it["name"], it["filesystem"]) for it in target.get("/v1/shares?tenant=acme")["shares"]]
+        )
         self.assertEqual([target.get(path) for path in ["/v1/users", "/v1/shares"]], outside)
         login = bearer(target.plexus(*acme, "admin", "token", "create", "own", "--role", "admin").strip())
-        self.assertEqual([it["filesystem"] for it in target.request("GET", "/v1/replications", headers=login).json()["replications"]], ["copy"])
-        for path in ["/v1/filesystems/copy?force=true", f"/v1/filesystems/copy/snapshots/{name}", "/v1/replicas/copy/token"]:
+        self.assertEqual(
+            [
+                it["filesystem"]
+                for it in target.request("GET", "/v1/replications", headers=login).json()["replications"]
+            ],
+            ["copy"],
+        )
+        for path in [
+            "/v1/filesystems/copy?force=true",
+            f"/v1/filesystems/copy/snapshots/{name}",
+            "/v1/replicas/copy/token",
+        ]:
             self.assertEqual(target.request("DELETE", path, headers=login).status, 403, path)
         (self.top / "large").write_bytes(os.urandom(8 * MIB))
         self.assertIn("quota", source.plexus("replication", "sync", "data", status=1))
@@ -352,7 +386,12 @@ class Schedule(ReplicationCase):
             daemon.start()
             wait_for("the alert", lambda daemon=daemon: "replication_lag" in daemon.alerts())
             metrics = daemon.request("GET", "/metrics").body.decode()
-            self.assertGreater(float(metrics.split(f'plexus_replication_lag_seconds{{filesystem="data",role="{role}"}}')[1].split()[0]), 30)
+            self.assertGreater(
+                float(
+                    metrics.split(f'plexus_replication_lag_seconds{{filesystem="data",role="{role}"}}')[1].split()[0]
+                ),
+                30,
+            )
         # The token stays valid when its single node becomes a cluster.
         target.plexus("cluster", "create")
         source.plexus("replication", "resume", "data")
@@ -388,7 +427,9 @@ class Console(ReplicationCase):
         node = self.daemon()
         node.plexus("admin", "create", "admin", "--role", "admin", "--password-stdin")
         variables = {"PLEXUS_CONSOLE": f"http://127.0.0.1:{node.ports['admin.']}", "PLEXUS_RECEIVER": hosts([node])}
-        subprocess.run(["node", REPOSITORY / "appliance/console/test/replication.js"], env=os.environ | variables, check=True)
+        subprocess.run(
+            ["node", REPOSITORY / "appliance/console/test/replication.js"], env=os.environ | variables, check=True
+        )
         self.assertEqual([report(node, name)["state"] for name in ["default", "copy"]], ["switched", "promoted"])
 
 
