@@ -16,7 +16,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from harness import REPOSITORY, Daemon, bearer, form_cluster, long_run, wait_for, wait_for_cluster
+from harness import (
+    REPOSITORY,
+    Daemon,
+    bearer,
+    form_cluster,
+    long_run,
+    wait_for,
+    wait_for_cluster,
+)
 from seaweed import Seaweed
 from trees import TreeCase, describe, overwrite
 

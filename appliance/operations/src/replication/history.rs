@@ -15,7 +15,7 @@ pub(super) const REGULAR: &str = "replication-";
 pub(super) const SWITCH: &str = "switch-";
 /// What a writable filesystem held when it became a replica.
 pub(super) const DIVERGED: &str = "diverged-";
-const RECEIVED: &str = "received.";
+const RECEIVED: &str = "received-from-another-site-at-unix-time-";
 
 /// A name that neither side has used.
 pub(super) fn new_name(kind: &str, now: i64) -> String {
@@ -36,14 +36,14 @@ pub(super) fn is_own(snapshot: &SnapshotInfo, kind: &str) -> bool {
     snapshot.schedule.is_none() && is_named(&snapshot.name, kind)
 }
 
-/// The mark of a snapshot that arrives `now`. No schedule can have a name that ends in a dot.
+/// The mark of a snapshot that arrives `now`. It is a valid name, but too long for any schedule to claim it.
 pub(super) fn arrival_mark(now: i64) -> String {
-    format!("{RECEIVED}{now}.")
+    format!("{RECEIVED}{now:010}")
 }
 
 /// When a snapshot arrived; `None` if it was taken here.
 pub(super) fn arrival(snapshot: &SnapshotInfo) -> Option<i64> {
-    snapshot.schedule.as_deref()?.strip_prefix(RECEIVED)?.strip_suffix('.')?.parse().ok()
+    snapshot.schedule.as_deref()?.strip_prefix(RECEIVED).filter(|time| time.len() >= 10)?.parse().ok()
 }
 
 /// Whether the filesystem was read-only when this snapshot was made.
@@ -106,6 +106,13 @@ mod tests {
             locked_until: None,
             schedule: arrived.map(arrival_mark),
         }
+    }
+
+    #[test]
+    fn the_mark_can_be_stored_but_names_no_schedule() {
+        let rule = admin::SetSnapshotSchedule { every_seconds: 60, keep: 1, lock_seconds: None };
+        assert!(namespace::snapshots::is_name(&arrival_mark(0)));
+        assert!(settings::snapshots::check_schedule(&arrival_mark(0), &rule).is_err());
     }
 
     #[test]
