@@ -145,6 +145,8 @@ struct Inner {
     lost: Mutex<BTreeSet<StripeId>>,
     /// See [`StripeStore::narrow_stripes`].
     narrow_stripes: AtomicU64,
+    /// See [`StripeStore::take_abandoned`].
+    abandoned: Mutex<Vec<StripePlace>>,
 }
 
 impl StripeStore {
@@ -176,6 +178,7 @@ impl StripeStore {
             unreadable: Mutex::default(),
             lost: Mutex::default(),
             narrow_stripes: AtomicU64::new(0),
+            abandoned: Mutex::default(),
         };
         Ok(StripeStore { inner: Arc::new(inner) })
     }
@@ -267,6 +270,13 @@ impl StripeStore {
     #[must_use]
     pub fn narrow_stripes(&self) -> u64 {
         self.inner.narrow_stripes.load(Ordering::Relaxed)
+    }
+
+    /// The first 1,024 places at which writes have failed since the last call, and where a drive may have a chunk or
+    /// may yet store one. Only the metadata can tell whether those may be freed.
+    #[must_use]
+    pub fn take_abandoned(&self) -> Vec<StripePlace> {
+        std::mem::take(&mut *self.inner.abandoned.lock())
     }
 
     /// Whether every row is complete and takes stripes of full width, as far as is known.

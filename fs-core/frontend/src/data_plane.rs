@@ -275,6 +275,10 @@ impl Stripes for DataPlane {
         self.store.has_full_width().then(|| self.store.narrow_stripes())
     }
 
+    fn take_abandoned(&self) -> Vec<PlacedStripe> {
+        self.store.take_abandoned().into_iter().map(placed).collect()
+    }
+
     fn of_cluster(&self) -> Option<&DataPlane> {
         self.host.is_some().then_some(self)
     }

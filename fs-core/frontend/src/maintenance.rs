@@ -2,6 +2,7 @@
 //! collection, destaging, compaction, the usage audit and freeing orphan chunks, scrubbing, and filesystem
 //! removal.
 
+mod abandoned;
 mod compaction;
 mod destage;
 mod encrypt;
@@ -137,6 +138,7 @@ async fn upkeep(
         env::spawn(filesystem_removal::run(weak.clone()));
         env::spawn(crate::snapshots::run(weak.clone()));
     }
+    env::spawn(abandoned::run(weak.clone()));
     env::spawn(scrub::run(weak, options.scrub_period));
     // Nothing is ever sent.
     let _ = ended.await;

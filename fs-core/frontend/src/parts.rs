@@ -398,6 +398,11 @@ pub trait Stripes: Send + Sync + 'static {
         None
     }
 
+    /// The places at which writes have failed since the last call, and may have left chunks.
+    fn take_abandoned(&self) -> Vec<PlacedStripe> {
+        Vec::new()
+    }
+
     /// The data plane, if its drives are those of a cluster, which clients can reach.
     fn of_cluster(&self) -> Option<&crate::DataPlane> {
         None

@@ -20,6 +20,8 @@ use types::{DriveId, GroupId, StripeId};
 const ATTEMPTS: usize = 4;
 /// Groups drawn when one is picked.
 const DRAWS: usize = 2;
+/// Places of failed writes that are remembered.
+const ABANDONED_MAX: usize = 1024;
 
 /// A group of the current table that is none of `tried`, when there is one.
 pub(super) fn pick_group(inner: &Inner, stripe: StripeId, tried: &[GroupId]) -> GroupId {
@@ -283,7 +285,7 @@ async fn attempt(
         });
     }
     let mut failed: Option<DataError> = None;
-    let mut written = Vec::new();
+    let (mut written, mut may_leave_chunks) = (Vec::new(), false);
     while let Some(ended) = writes.join_next().await {
         let (index, drive, result) =
             ended.map_err(|error| DataError::Unavailable(format!("a write was stopped: {error}")))?;
@@ -292,6 +294,7 @@ async fn attempt(
             Err(error) => {
                 tracing::warn!(stripe = stripe.0, index, drive = drive.id.0, %error, "chunk not written");
                 let error = write_error(drive.id, error);
+                may_leave_chunks |= matches!(error, DataError::Unavailable(_));
                 failed = match (failed, error) {
                     (Some(first @ DataError::Fenced { .. }), _) => Some(first),
                     (_, error @ DataError::Fenced { .. }) => Some(error),
@@ -307,9 +310,21 @@ async fn attempt(
         let free = DriveRequest::Free { keys: vec![place.key(index)], writer: inner.writer };
         if let Err(error) = drive.call(free, WRITE_DEADLINE).await {
             tracing::warn!(stripe = stripe.0, index, drive = drive.id.0, %error, "cannot delete an orphan chunk");
+            may_leave_chunks = true;
         }
     }
+    // The next attempt at a re-encoding replaces its chunks.
+    if may_leave_chunks && !replace {
+        note_abandoned(inner, place);
+    }
     Err(error)
+}
+
+fn note_abandoned(inner: &Inner, place: StripePlace) {
+    let mut abandoned = inner.abandoned.lock();
+    if abandoned.len() < ABANDONED_MAX {
+        abandoned.push(place);
+    }
 }
 
 fn write_error(drive: DriveId, error: DriveError) -> DataError {

@@ -267,15 +267,15 @@ async fn compare(weak: &Weak<Core>, pause: Duration) -> Result<Option<OnDrives>,
 
 /// Chunks on the drives that should not be there.
 #[derive(Default)]
-struct Orphans {
+pub(super) struct Orphans {
     /// Stripes that have no metadata record.
-    unknown: Vec<PlacedStripe>,
+    pub(super) unknown: Vec<PlacedStripe>,
     /// Stripes recorded in another group. Within one group, chunks have the same names wherever they are.
-    elsewhere: Vec<PlacedStripe>,
+    pub(super) elsewhere: Vec<PlacedStripe>,
 }
 
 /// Rechecks a suspect stripe and returns what is still wrong. Adds it to `orphans` if it may be freed.
-async fn look_again(
+pub(super) async fn look_again(
     this: &Frontend,
     place: &PlacedStripe,
     orphans: &mut Orphans,

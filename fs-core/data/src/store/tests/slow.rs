@@ -90,3 +90,18 @@ async fn a_hung_drive_costs_writers_one_deadline_and_a_busy_machine_blames_none(
     write(&bench, 20..25).await;
     assert_eq!((bench.stripes.hung_drives().len(), bench.stripes.is_overloaded()), (0, true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_places_of_chunks_that_land_late_are_reported_once() {
+    let bench = seven_drives().await;
+    bench.disks[2].set_faults(|faults| faults.delay = Duration::from_secs(100));
+    let written = write(&bench, 1..10).await;
+    bench.disks[2].set_faults(|faults| faults.delay = USUAL);
+    sleep(Duration::from_secs(500)).await;
+    let listing = bench.stripes.list_stripes(crate::StripeCursor::START, 100).await.unwrap();
+    let late: Vec<StripePlace> =
+        listing.stripes.iter().map(|it| it.place).filter(|place| !written.contains(place)).collect();
+    assert!(!late.is_empty());
+    assert_eq!(bench.stripes.take_abandoned(), late);
+    assert!(bench.stripes.take_abandoned().is_empty());
+}
