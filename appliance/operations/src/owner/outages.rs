@@ -104,7 +104,7 @@ impl OwnerAdmin {
                 add(
                     "voter_behind",
                     format!(
-                        "has a voter that is behind; if that lasts, check its link to node {owner} and the MTU"
+                        "has a voter that is behind; if that lasts, check its disk, its link to node {owner} and the MTU"
                     ),
                 );
             }

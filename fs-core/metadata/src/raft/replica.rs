@@ -188,6 +188,14 @@ impl Replica {
         (matched.leader_id == last.leader_id).then(|| last.index.saturating_sub(matched.index))
     }
 
+    /// The index of the last entry that `peer` has stored, if this voter leads and has applied a later one.
+    pub(crate) fn trails_at(&self, peer: u64) -> Option<u64> {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let (matched, applied) = ((*metrics.replication.as_ref()?.get(&peer)?)?, metrics.last_applied?);
+        (matched.index < applied.index).then_some(matched.index)
+    }
+
     /// A number that identifies the write in flight, if there is one.
     pub(crate) fn write_in_flight(&self) -> Option<u64> {
         Some(self.writes.load(Ordering::Relaxed)).filter(|count| count % 2 == 1)

@@ -1,6 +1,7 @@
 //! A shard group as one voter runs it: shards that have one leader, one lease and one tenure at a time.
 
 use super::lease::{Lease, PROMISE, Promises};
+use super::stalls::FollowerWatch;
 use super::{ShardReplica, Voter, tenure};
 use crate::fence::EndFlag;
 use crate::raft::Replica;
@@ -31,6 +32,7 @@ pub(super) struct Group {
     pub(super) promises: Mutex<Promises>,
     /// The send time of the last ping that each peer answered.
     pub(super) answered: Mutex<BTreeMap<u64, Duration>>,
+    pub(super) followers: Mutex<FollowerWatch>,
     /// Wakes the supervisor.
     pub(super) changed: Notify,
     pub(super) leadership: watch::Sender<Option<Leadership>>,
@@ -60,6 +62,7 @@ impl Group {
             shards,
             promises: Mutex::new(promises),
             answered: Mutex::default(),
+            followers: Mutex::default(),
             changed: Notify::new(),
             leadership: watch::Sender::new(None),
             tenure: Mutex::new(None),

@@ -30,6 +30,7 @@ pub(super) fn current_nodes(group: &Group) -> Voters {
     for replica in group.replicas() {
         nodes.retain(|peer| replica.lag(*peer).is_some_and(|lag| lag <= LAG_MAX));
     }
+    nodes.retain(|peer| !group.followers.lock().is_stalled(*peer));
     nodes.insert(group.voter.id);
     nodes
 }

@@ -1,4 +1,4 @@
-//! Notices that a leader completes no write, although its pings get through.
+//! Notices that a leader completes no write, or that a follower stores no entry, although pings get through.
 //!
 //! Time is counted in checks, one with each ping, so a process that was not running blames no disk.
 
@@ -6,6 +6,7 @@ use super::{Group, gather};
 use crate::raft::Replica;
 use crate::raft::wire::{Position, ShardState};
 use env::SpawnIn;
+use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
 /// The limit for a write that only waits for this voter's disk: 5 s. Where all disks are slow, it is not reached.
@@ -16,6 +17,9 @@ const SURVEY_CHECKS: u32 = 20;
 
 /// The limit for any write: 30 s.
 const STALLED_CHECKS: u32 = 120;
+
+/// The limit for a follower to store any of the entries that a majority has: 10 s.
+const FOLLOWER_CHECKS: u32 = 40;
 
 /// Why a leader should resign.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,4 +92,61 @@ fn undelivered(replica: &Replica, states: &[(u64, ShardState)]) -> Option<Stall>
         return Some(Stall::Blocked);
     }
     majority_ends_before(own).then_some(Stall::Undelivered)
+}
+
+/// A follower that lacks committed entries of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Trailing {
+    peer: u64,
+    /// The shard's position in its group.
+    position: usize,
+    /// The index of the follower's last entry.
+    index: u64,
+}
+
+/// For how many checks each follower has made no progress. With few writes, its lag would not show a stalled disk.
+#[derive(Default)]
+pub(super) struct FollowerWatch(BTreeMap<Trailing, u32>);
+
+impl FollowerWatch {
+    pub(super) fn check(group: &Group) {
+        let mut trailing = Vec::new();
+        for peer in group.live_peers() {
+            for (position, replica) in group.replicas().enumerate() {
+                if let Some(index) = replica.trails_at(peer) {
+                    trailing.push(Trailing { peer, position, index });
+                }
+            }
+        }
+        group.followers.lock().count(&trailing);
+    }
+
+    fn count(&mut self, trailing: &[Trailing]) {
+        let before = std::mem::take(&mut self.0);
+        for it in trailing {
+            self.0.insert(*it, before.get(it).map_or(1, |checks| checks.saturating_add(1)));
+        }
+    }
+
+    pub(super) fn is_stalled(&self, peer: u64) -> bool {
+        self.0.iter().any(|(it, checks)| it.peer == peer && *checks >= FOLLOWER_CHECKS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_is_stalled_only_while_it_makes_no_progress() {
+        let mut watch = FollowerWatch::default();
+        let at = |peer: u64, index: u64| Trailing { peer, position: 0, index };
+        for check in 0..FOLLOWER_CHECKS {
+            assert!(!watch.is_stalled(2));
+            watch.count(&[at(2, 7), at(3, u64::from(check))]);
+        }
+        assert!(watch.is_stalled(2) && !watch.is_stalled(3));
+        watch.count(&[at(2, 8)]);
+        assert!(!watch.is_stalled(2));
+    }
 }

@@ -1,7 +1,7 @@
 //! A group's timers: renews the lease, ends tenures and hands over the anchor. It never waits for a disk.
 
 use super::lease::{LEASE, Lease};
-use super::stalls::{Stall, WriteWatch};
+use super::stalls::{FollowerWatch, Stall, WriteWatch};
 use super::{Group, Leadership, election, gather};
 use crate::raft::wire::{Reply, Request};
 use crate::sim::ReplicationBug;
@@ -106,6 +106,7 @@ impl Supervisor {
                 if let Some(error) = group.shards.iter().find_map(|it| it.shard.failure()) {
                     return group.voter.stop(error);
                 }
+                FollowerWatch::check(&group);
                 self.check_health();
                 self.ping();
             }
