@@ -20,7 +20,12 @@ with open("source", "wb") as source, open("share/copy", "wb", buffering=0) as co
     while not os.path.exists("/job/stop"):
         block = os.urandom(32768)
         source.write(block)
-        assert copy.write(block) == len(block)
+        try:
+            written = copy.write(block)
+        except ConnectionAbortedError:
+            # Linux reports a send on a socket that has just been reset, and only then reconnects.
+            written = copy.write(block)
+        assert written == len(block)
         blocks += 1
         with open("/job/next", "w") as progress:
             progress.write(str(blocks))
