@@ -265,23 +265,22 @@ impl Topology {
             }
             let others = layout.voters.iter().filter(|other| other.id != voter.id);
             let taken: Vec<_> = others.map(|other| self.domain(node_of_voter(other.id))).collect();
-            // A retiring voter that is back takes the place of a successor that failed before it had caught up.
-            let is_back = |old: &&mut Voter| {
-                observed.current_voters.contains(&old.id)
-                    && self.can_stay(**old, observed)
-                    && !taken.contains(&self.domain(node_of_voter(old.id)))
+            // A retiring voter that is back stays, even if some shard groups have dropped it. A new voter on its node
+            // would erase it, and the other groups may need its vote.
+            let is_back = |old: &Voter| {
+                let node = node_of_voter(old.id);
+                observed.up.contains(&node)
+                    && self.voter_of(node) == Some(*old)
+                    && self.can_stay(*old, observed)
+                    && !taken.contains(&self.domain(node))
             };
-            if let Some(old) = layout.retiring.iter_mut().find(is_back) {
-                std::mem::swap(old, &mut layout.voters[at]);
+            if let Some(old) = layout.retiring.iter().position(is_back) {
+                layout.voters[at] = layout.retiring.remove(old);
+                // A node runs the last of its retiring voters, and has erased the others.
+                layout.retiring.push(voter);
                 continue;
             }
-            // A new voter would end its node's retiring one, which the shards may still need.
-            let is_retiring = |node: u32| {
-                let mut retiring = layout.retiring.iter();
-                retiring.any(|old| node_of_voter(old.id) == node && observed.current_voters.contains(&old.id))
-            };
-            let free =
-                self.members().filter(|node| !taken.contains(&self.domain(node.id)) && !is_retiring(node.id));
+            let free = self.members().filter(|node| !taken.contains(&self.domain(node.id)));
             let mut drives = free.flat_map(|node| node.drives.iter().copied());
             let Some(drive) = drives.find(|drive| {
                 observed.voter_drives.contains(drive)

@@ -109,8 +109,23 @@ fn a_retiring_voter_stays_if_it_returns_and_its_successor_fails() {
     let founders = layout(&topology).voters.clone();
     topology.repair(&observe(&topology, &[2]));
     assert_eq!(voter_nodes(&topology), [1, 4, 3]);
-    topology.repair(&Observed { current_voters: [1, 2, 3].into(), ..observe(&topology, &[4]) });
+    // It is not current, because one of the shard groups has dropped it.
+    topology.repair(&Observed { current_voters: [1, 3].into(), ..observe(&topology, &[4]) });
     assert_eq!(layout(&topology).voters, founders);
+}
+
+#[test]
+fn a_voter_that_its_node_has_erased_never_runs_again() {
+    let mut topology = formed(3, 1);
+    topology.repair(&observe(&topology, &[2]));
+    let erased = topology.voter_of(4).unwrap();
+    topology.repair(&Observed { failed_voters: [erased.id].into(), ..observe(&topology, &[2]) });
+    let successor = topology.voter_of(4).unwrap();
+    assert_ne!(successor, erased);
+    topology.repair(&observe(&topology, &[4]));
+    assert_eq!((voter_nodes(&topology), topology.voter_of(4)), (vec![1, 2, 3], Some(successor)));
+    topology.repair(&observe(&topology, &[3]));
+    assert_eq!((voter_nodes(&topology), topology.voter_of(4)), (vec![1, 2, 4], Some(successor)));
 }
 
 #[test]
