@@ -5,7 +5,7 @@
 use super::{ClusterNode, groups};
 use cluster::DriveState;
 use control::owners::GroupTable;
-use control::topology::node_of_voter;
+use control::topology::{node_of_drive, node_of_voter};
 use frontend::Room;
 use metadata::Tenure;
 use parking_lot::Mutex;
@@ -106,9 +106,27 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
     // Of two owners that cannot reach each other, the one with the higher group moves.
     let owners: Vec<u64> =
         node.group_table()?.groups.iter().take(tenure.group()).map(|it| it.voter).collect();
-    let connected = connected_to(node, &owners, current);
-    (!connected.is_empty() && !connected.contains(&tenure.voter()))
-        .then_some((connected, "this node and another owner cannot reach each other"))
+    let readers = reaching_all_stripes(node, current);
+    let why = match readers.contains(&tenure.voter()) {
+        true => "this node and another owner cannot reach each other",
+        false => "this node reaches too few drives to read all stripes",
+    };
+    let connected = connected_to(node, &owners, readers);
+    (!connected.is_empty() && !connected.contains(&tenure.voter())).then_some((connected, why))
+}
+
+/// Those of `voters` that reach enough nodes to read every stripe, or all of them if none does.
+fn reaching_all_stripes(node: &ClusterNode, voters: Vec<u64>) -> Vec<u64> {
+    let (reports, topology) = (node.reports(), node.topology());
+    let Some(layout) = &topology.layout else { return voters };
+    let reaches = |voter: &u64| {
+        reports.get(&node_of_voter(*voter)).is_some_and(|report| {
+            report.unreached.is_empty()
+                || layout.map.margin(|drive| !report.unreached.contains(&node_of_drive(drive))) >= 0
+        })
+    };
+    let readers: Vec<u64> = voters.iter().copied().filter(reaches).collect();
+    if readers.is_empty() { voters } else { readers }
 }
 
 /// Those of `voters` that exchange heartbeats with all `owners`, in both directions.
@@ -134,7 +152,7 @@ fn better_owner(node: &ClusterNode, tenure: &Tenure) -> Option<u64> {
         return None;
     }
     let owners: Vec<u64> = table.groups.iter().map(|group| group.voter).collect();
-    let mut fit = connected_to(node, &owners, tenure.current_voters());
+    let mut fit = connected_to(node, &owners, reaching_all_stripes(node, tenure.current_voters()));
     fit.retain(|voter| {
         let id = node_of_voter(*voter);
         stays(*voter) && node.room_of(id) >= node.room_of(node.id) && !node.tenures.exclusions.has(id)

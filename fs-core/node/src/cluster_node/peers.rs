@@ -283,7 +283,7 @@ impl ClusterNode {
             room: ROOMS.iter().take_while(|room| **room != space.room).count() as u8,
             metadata_left: space.left,
             serving: self.serving_epochs(),
-            unreached: voter_nodes(self).into_iter().filter(is_missing).collect(),
+            unreached: polled_nodes(self).into_iter().filter(is_missing).collect(),
         }
     }
 

@@ -179,6 +179,28 @@ pub(crate) fn cut_a_client_from_one_of_four(seed: u64) {
     }
 }
 
+/// The first of three owners loses its links to the two nodes that have no voter, which is more than parity covers.
+pub(crate) fn cut_an_owner_from_drives(seed: u64) {
+    let (scheme, owners) = (Scheme::new(2, 1).unwrap(), OwnerCount::Limited(3));
+    let settings = repair::Settings { rate: None, replace_after: 10 * LIMIT };
+    let mut site =
+        Site::new(Shape { nodes: 5, shards: 3, scheme, owners }, settings, &SeededRandom::new(seed));
+    let nodes = |site: &Site| Vec::from_iter((0..3).filter_map(|group| site.node_of(group)));
+    assert!(site.until(LIMIT, |site| is_protected(site) && nodes(site).len() == 3));
+    let sick = site.node_of(0).unwrap();
+    site.network
+        .cut
+        .extend([4, 5].into_iter().flat_map(|other| [(sick.into(), other), (other, sick.into())]));
+    let is_owner = |site: &Site| nodes(site).contains(&sick);
+    assert!(
+        site.until(2 * FAIL_OVER, |site| !is_owner(site) && nodes(site).len() == 3),
+        "it keeps its group"
+    );
+    assert!(!site.until(4 * FAIL_OVER, is_owner), "it gets a group back while it is cut");
+    site.network.cut.clear();
+    assert!(site.until(LIMIT, is_owner), "it gets no group back");
+}
+
 /// A mount with a lock in group 1 dies, and group 2 gets a new owner. Only that one waits for it, and without a
 /// grace period, which would last 15 s.
 pub(crate) fn lose_a_mount(seed: u64) {
