@@ -285,7 +285,17 @@ impl Gate {
                 return Some((refusal, Bytes::new()));
             }
         };
+        let listed = match &call {
+            Call::Request { ctx, request: Request::ReadDir(listing), .. } => Some((ctx.clone(), listing.dir)),
+            _ => None,
+        };
         let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
+        if let (Some((ctx, dir)), Answer::Done(Ok(Reply::ReadDir(listing)), _)) = (listed, &mut answer)
+            && let Err(error) = Box::pin(session.hide_unsearchable(&*self.vfs, &ctx, dir, listing)).await
+        {
+            answer = Answer::Done(Err(error), None);
+            self.inner.lease_held().await;
+        }
         let read = match &answer {
             Answer::Done(Ok(Reply::ReadLayout(vfs::ReadLayoutReply::Layout(layout))), _) => {
                 layout.length.into()

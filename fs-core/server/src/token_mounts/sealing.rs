@@ -26,6 +26,8 @@ pub(super) enum Kind {
     Delegation = 2,
     Lease = 3,
     Callback = 4,
+    /// An inode that the mount may see in a listing but not use. It is never decrypted.
+    Listed = 5,
 }
 
 /// The permutations of one mount.
@@ -70,7 +72,7 @@ impl Sealer {
 
     fn round(&self, kind: Kind, round: u8, half: u32) -> u32 {
         let hasher = match kind {
-            Kind::Inode => &self.of_token,
+            Kind::Inode | Kind::Listed => &self.of_token,
             Kind::Open => &self.of_opens,
             _ => &self.of_run,
         };

@@ -60,6 +60,26 @@ async fn nothing_is_served_without_a_token_and_nothing_of_the_nodes_with_one() {
 }
 
 #[tokio::test]
+async fn a_listing_opens_no_file_without_search_permission() {
+    let cluster = Cluster::start().await;
+    let dir = cluster.directory(cluster.root, "dir").await;
+    cluster.file(dir, "file", (0, 0), 0o644).await;
+    for token_user in [SquashRoot, Fixed { uid: 5, gid: 5 }] {
+        let raw = cluster.raw(cluster.token(cluster.root, token_user, false)).await;
+        for (mode, may_search) in [(0o755, true), (0o744, false)] {
+            let chmod = setting(dir, SetAttr { mode: Some(Mode(mode)), ..SetAttr::default() });
+            cluster.files().setattr(&Ctx::new(Cred::root()), chmod).await.unwrap();
+            let dir = raw.lookup(raw.root, "dir").await.unwrap().file;
+            let list = ReadDir { dir, after: types::Cookie::START, limit: 9, attrs: true };
+            let Ok(Reply::ReadDir(listing)) = raw.ask(user(5), list).await else { panic!("no listing") };
+            let entry = &listing.entries[0];
+            assert_eq!((&entry.name, entry.attr.is_some()), (&name("file"), may_search));
+            assert_eq!(raw.open(user(5), opening(entry.file, READ_ONLY)).await.is_ok(), may_search);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_token_opens_one_filesystem() {
     let cluster = Cluster::start().await;
     let other = cluster.files().make_filesystem("other", &SeededRandom::new(9)).await.unwrap();
