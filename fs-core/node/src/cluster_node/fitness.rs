@@ -98,15 +98,15 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
     if let Some(unheard) = majority_with(None) {
         return Some((unheard, "the other voters answer only small messages; check this node's MTU"));
     }
-    if node.room_of(node.id) != Some(Room::Ample)
-        && let Some(roomy) = majority_with(Some(Room::Ample))
-    {
+    let readers = reaching_all_stripes(node, current.clone());
+    let mut roomy = majority_with(Some(Room::Ample)).unwrap_or_default();
+    roomy.retain(|voter| readers.contains(voter));
+    if node.room_of(node.id) != Some(Room::Ample) && !roomy.is_empty() {
         return Some((roomy, "the disk under this node's metadata is full"));
     }
     // Of two owners that cannot reach each other, the one with the higher group moves.
     let owners: Vec<u64> =
-        node.group_table()?.groups.iter().take(tenure.group()).map(|it| it.voter).collect();
-    let readers = reaching_all_stripes(node, current);
+        groups::table(node).groups.iter().take(tenure.group()).map(|it| it.voter).collect();
     let why = match readers.contains(&tenure.voter()) {
         true => "this node and another owner cannot reach each other",
         false => "this node reaches too few drives to read all stripes",
@@ -118,7 +118,8 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
 /// Those of `voters` that reach enough nodes to read every stripe, or all of them if none does.
 fn reaching_all_stripes(node: &ClusterNode, voters: Vec<u64>) -> Vec<u64> {
     let (reports, topology) = (node.reports(), node.topology());
-    let Some(layout) = &topology.layout else { return voters };
+    let has_reports = node.cluster_version() >= namespace::VERSION_9;
+    let Some(layout) = topology.layout.as_ref().filter(|_| has_reports) else { return voters };
     let reaches = |voter: &u64| {
         reports.get(&node_of_voter(*voter)).is_some_and(|report| {
             report.unreached.is_empty()

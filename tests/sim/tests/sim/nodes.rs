@@ -59,7 +59,7 @@ fn a_client_that_is_cut_from_one_owner_goes_on_at_the_others() {
 
 #[test]
 fn an_owner_that_reaches_too_few_drives_hands_its_shards_on() {
-    replay::check(0..1, isolation::cut_an_owner_from_drives);
+    replay::check(0..2, isolation::cut_an_owner_from_drives);
 }
 
 #[test]

@@ -179,26 +179,28 @@ pub(crate) fn cut_a_client_from_one_of_four(seed: u64) {
     }
 }
 
-/// The first of three owners loses its links to the two nodes that have no voter, which is more than parity covers.
+/// The first owner loses its links to the two nodes that have no voter, which is more than parity covers. Even seeds
+/// have three owners, and odd ones one.
 pub(crate) fn cut_an_owner_from_drives(seed: u64) {
-    let (scheme, owners) = (Scheme::new(2, 1).unwrap(), OwnerCount::Limited(3));
+    let groups = if seed.is_multiple_of(2) { 3 } else { 1 };
+    let (scheme, owners) = (Scheme::new(2, 1).unwrap(), OwnerCount::Limited(groups as _));
     let settings = repair::Settings { rate: None, replace_after: 10 * LIMIT };
     let mut site =
         Site::new(Shape { nodes: 5, shards: 3, scheme, owners }, settings, &SeededRandom::new(seed));
-    let nodes = |site: &Site| Vec::from_iter((0..3).filter_map(|group| site.node_of(group)));
-    assert!(site.until(LIMIT, |site| is_protected(site) && nodes(site).len() == 3));
+    let nodes = |site: &Site| Vec::from_iter((0..groups).filter_map(|group| site.node_of(group)));
+    assert!(site.until(LIMIT, |site| is_protected(site) && nodes(site).len() == groups));
     let sick = site.node_of(0).unwrap();
     site.network
         .cut
         .extend([4, 5].into_iter().flat_map(|other| [(sick.into(), other), (other, sick.into())]));
     let is_owner = |site: &Site| nodes(site).contains(&sick);
     assert!(
-        site.until(2 * FAIL_OVER, |site| !is_owner(site) && nodes(site).len() == 3),
+        site.until(2 * FAIL_OVER, |site| !is_owner(site) && nodes(site).len() == groups),
         "it keeps its group"
     );
     assert!(!site.until(4 * FAIL_OVER, is_owner), "it gets a group back while it is cut");
     site.network.cut.clear();
-    assert!(site.until(LIMIT, is_owner), "it gets no group back");
+    assert!(groups == 1 || site.until(LIMIT, is_owner), "it gets no group back");
 }
 
 /// A mount with a lock in group 1 dies, and group 2 gets a new owner. Only that one waits for it, and without a
