@@ -8,7 +8,7 @@ use super::documents::ControlStore;
 use super::owner_links::{Links, Phase, Service};
 use super::tenure_start::{self, Started};
 use super::wire::{DriveReport, NodeReport};
-use super::{ClusterNode, NodeError, fitness, groups, owner_count};
+use super::{ClusterNode, NodeError, fitness, groups, owner_count, witness};
 use crate::drives::DriveManager;
 use crate::shards::Shards;
 use bytes::Bytes;
@@ -422,7 +422,12 @@ impl Ownership {
         if !self.owners.is_first() || layout_of(&self.node.topology())?.retiring.is_empty() {
             return Ok(());
         }
-        while !self.tenure.has_voters(wanted) {
+        loop {
+            // If another group had dropped this voter, its replica of that group may still show earlier voters.
+            let is_current = self.owners.is_alone() || witness::catches_up_with(&self.node, wanted).await;
+            if is_current && self.tenure.has_voters(wanted) {
+                break;
+            }
             tokio::time::sleep(REPAIR_INTERVAL / 10).await;
         }
         let retire = |now: &mut Topology, _: &Observed| {

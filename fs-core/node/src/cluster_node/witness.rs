@@ -97,6 +97,25 @@ pub(super) async fn ask(node: &ClusterNode, other: u32) -> Result<Testimony, Fab
     Ok(testimony)
 }
 
+/// Whether this node's voter, which is one of `voters`, soon applies all that a majority of them has logged by now.
+pub(super) async fn catches_up_with(node: &ClusterNode, voters: &[u64]) -> bool {
+    let Some(replicas) = node.replicas.borrow().clone() else { return false };
+    let others =
+        voters.iter().map(|voter| node_of_voter(*voter)).filter(|id| *id != node.id && node.is_up(*id));
+    let replies = join_all(others.map(|id| ask(node, id))).await;
+    let others: Vec<_> = replies.into_iter().filter_map(|reply| reply.ok()?.voter).collect();
+    let is_reached = |(voter, progress): &&(u64, Vec<ShardProgress>)| {
+        voters.contains(voter)
+            && replicas.progress().iter().zip(progress).all(|(own, it)| own.applied >= it.last)
+    };
+    let caught_up = async {
+        while others.iter().filter(is_reached).count() < voters.len() / 2 {
+            tokio::time::sleep(POLL_INTERVAL / 10).await;
+        }
+    };
+    tokio::time::timeout(CALL_TIMEOUT, caught_up).await.is_ok()
+}
+
 /// Compares this node's voter with what `other` has `seen` of it. Returns its id and progress.
 async fn check_own_voter(node: &ClusterNode, other: u32, seen: &Seen) -> Option<(u64, Vec<ShardProgress>)> {
     let replicas = node.replicas.borrow().clone()?;
