@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::tree::TreeCall;
 use rpc::wire::{self, Answer, Call, RequestNote};
-use sealing::Sealer;
+use sealing::{Kind, Sealer};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -276,8 +276,8 @@ impl Gate {
             pause.await;
             self.check_token(&session).then_some(())?;
         }
-        let call = match self.admit_call(&session, call).await {
-            Ok(call) => call,
+        let (call, is_unsearchable) = match self.admit_call(&session, call).await {
+            Ok(admitted) => admitted,
             Err(refusal) => {
                 let refusal = (*refusal)?;
                 // It may rest on a failed read of a deposed owner.
@@ -285,16 +285,13 @@ impl Gate {
                 return Some((refusal, Bytes::new()));
             }
         };
-        let listed = match &call {
-            Call::Request { ctx, request: Request::ReadDir(listing), .. } => Some((ctx.clone(), listing.dir)),
-            _ => None,
-        };
         let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
-        if let (Some((ctx, dir)), Answer::Done(Ok(Reply::ReadDir(listing)), _)) = (listed, &mut answer)
-            && let Err(error) = Box::pin(session.hide_unsearchable(&*self.vfs, &ctx, dir, listing)).await
-        {
-            answer = Answer::Done(Err(error), None);
-            self.inner.lease_held().await;
+        if is_unsearchable && let Answer::Done(Ok(Reply::ReadDir(listing)), _) = &mut answer {
+            // A real inode number would open the file without a lookup.
+            listing
+                .entries
+                .iter_mut()
+                .for_each(|entry| session.sealer.seal(Kind::Listed, &mut entry.file.ino.0));
         }
         let read = match &answer {
             Answer::Done(Ok(Reply::ReadLayout(vfs::ReadLayoutReply::Layout(layout))), _) => {

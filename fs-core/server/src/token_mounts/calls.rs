@@ -1,9 +1,10 @@
 //! Checks and rewrites a mount's calls. Whatever client a call names, it acts for the session's own.
 
 use super::sealing::Kind;
-use super::{Gate, Session};
+use super::{Gate, MountUser, Session};
 use rpc::wire::{Answer, Call, LOCATE_FILES_MAX, RequestNote};
-use types::Leased;
+use types::{AccessMask, FileId, Leased};
+use vfs::{Access, AccessReply, Ctx, FsResult, Request, Vfs};
 
 /// The reply to a refused call. `None` closes the connection.
 type Refusal = Box<Option<Answer>>;
@@ -13,8 +14,13 @@ fn refuse<T>(answer: Answer) -> Result<T, Refusal> {
 }
 
 impl Gate {
-    /// Returns the call that the ordinary service is to handle.
-    pub(super) async fn admit_call(&self, session: &Session, mut call: Call) -> Result<Call, Refusal> {
+    /// Returns the call that the ordinary service is to handle, and whether it lists a directory that the token may
+    /// not search.
+    pub(super) async fn admit_call(
+        &self,
+        session: &Session,
+        mut call: Call,
+    ) -> Result<(Call, bool), Refusal> {
         let (own, sealer) = (session.client, &session.sealer);
         match &mut call {
             Call::Hello { client, mounted, .. } => (*client, *mounted) = (own, Some(session.grant.root.fs)),
@@ -24,6 +30,17 @@ impl Gate {
                 }
                 if let Err(error) = self.admit_request(session, ctx, request).await {
                     return refuse(Answer::Done(Err(error), None));
+                }
+                if let Request::ReadDir(listing) = request {
+                    match Box::pin(self.may_search(session.grant.user, ctx, listing.dir)).await {
+                        Ok(true) => {}
+                        Ok(false) => {
+                            // Attributes come with leases, whose callbacks would name the files.
+                            listing.attrs = false;
+                            return Ok((call, true));
+                        }
+                        Err(error) => return refuse(Answer::Done(Err(error), None)),
+                    }
                 }
             }
             Call::PollCallbacks { client } | Call::Heartbeat { client } | Call::CaughtUp { client, .. } => {
@@ -76,12 +93,23 @@ impl Gate {
             Call::Probe | Call::Join | Call::ProbeTrees => {}
             _ => return Err(Box::new(None)),
         }
-        Ok(call)
+        Ok((call, false))
+    }
+
+    /// Whether the caller or another user of the token may search `dir`. The kernel shows a cached listing to all.
+    async fn may_search(&self, user: MountUser, ctx: &Ctx, dir: FileId) -> FsResult<bool> {
+        if user == MountUser::Any {
+            return Ok(true);
+        }
+        let mask = AccessMask::EXECUTE;
+        let AccessReply { granted, attr } = self.vfs.access(ctx, Access { file: dir, mask }).await?;
+        Ok(granted.contains(mask)
+            || access::granted(&user.for_recovery(&attr), &(&attr).into()).contains(mask))
     }
 }
 
 /// The file that a lease is on.
-pub(super) fn leased_file(leased: &mut Leased) -> &mut types::FileId {
+pub(super) fn leased_file(leased: &mut Leased) -> &mut FileId {
     let (Leased::Attributes(file) | Leased::Names(file) | Leased::Missing(file, _)) = leased;
     file
 }

@@ -1,45 +1,17 @@
 //! Rewrites replies and callbacks for a mount: encrypts the numbers in them, and hides other clients.
 
+use super::Session;
 use super::calls::leased_file;
 use super::sealing::Kind;
-use super::{MountUser, Session};
 use rpc::callback::Callback;
 use rpc::wire::{Answer, Piggyback};
-use std::time::Duration;
-use types::{AccessMask, FileId, FsError};
+use types::FsError;
 use vfs::*;
 
 /// Stands in for the owner of another client's lock.
 const OTHER_OWNER: LockOwner = LockOwner { client: ClientId(u128::MAX), owner: 0 };
 
 impl Session {
-    /// Leaves only names and types in the listing of a directory that the token may read but not search. A real
-    /// inode number would open the file without a lookup.
-    pub(super) async fn hide_unsearchable(
-        &self,
-        vfs: &dyn Vfs,
-        ctx: &Ctx,
-        dir: FileId,
-        listing: &mut ReadDirReply,
-    ) -> FsResult<()> {
-        let (user, mask) = (self.grant.user, AccessMask::EXECUTE);
-        if user == MountUser::Any || listing.entries.is_empty() {
-            return Ok(());
-        }
-        let AccessReply { granted, attr } = vfs.access(ctx, Access { file: dir, mask }).await?;
-        // The kernel shows a cached listing to the mount's other users too.
-        if granted.contains(mask)
-            || access::granted(&user.for_recovery(&attr), &(&attr).into()).contains(mask)
-        {
-            return Ok(());
-        }
-        for entry in &mut listing.entries {
-            self.sealer.seal(Kind::Listed, &mut entry.file.ino.0);
-            (entry.attr, entry.trust) = (None, Duration::ZERO);
-        }
-        Ok(())
-    }
-
     pub(super) fn seal_answer(&self, mut answer: Answer) -> Answer {
         match &mut answer {
             Answer::Done(outcome, piggyback) => {
