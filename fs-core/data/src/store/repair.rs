@@ -54,7 +54,7 @@ pub(super) async fn repair(inner: &Arc<Inner>, place: &StripePlace) -> Result<Re
     let view = inner.view();
     let cells = place.cells(&view.map)?;
     let mut report = RepairReport::default();
-    let mut bad = Vec::new();
+    let (mut bad, mut has_damaged) = (Vec::new(), false);
     let mut checks = JoinSet::new();
     for (index, cell) in cells.iter().enumerate() {
         let Some(drive) = view.drive_of(cell).cloned() else {
@@ -73,13 +73,16 @@ pub(super) async fn repair(inner: &Arc<Inner>, place: &StripePlace) -> Result<Re
                 report.away.push(index as u8);
                 report.unread += 1;
             }
-            _ => {
-                if cells[index].state == CellState::Serving {
-                    count(&inner.counters.found);
-                }
+            other => {
+                has_damaged |= !matches!(other, Err(DriveError::NotFound));
                 bad.push(index);
             }
         }
+    }
+    // A stripe without any chunk has most likely been freed. If it has not, the caller reports it as lost.
+    if has_damaged || report.whole > 0 {
+        let expected = bad.iter().filter(|index| cells[**index].state == CellState::Serving);
+        expected.for_each(|_| count(&inner.counters.found));
     }
     bad.sort_unstable();
     for &index in &bad {

@@ -299,3 +299,12 @@ async fn a_drive_that_takes_nothing_keeps_no_other_from_being_filled() {
     let report = bench.stripes.repair(&place).await;
     assert_eq!(report, Ok(RepairReport { repaired: vec![1], away: vec![0], unread: 1, whole: 4 }));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stripe_that_is_freed_before_its_repair_is_no_damage() {
+    let bench = Bench::new(1, 6, "4+2", 16 << 20).await;
+    let place = bench.write(1, 200_000).await;
+    bench.stripes.free(&place).await.unwrap();
+    assert!(matches!(bench.stripes.repair(&place).await, Err(DataError::Lost(_))));
+    assert_eq!(bench.stripes.counters().found, 0);
+}
