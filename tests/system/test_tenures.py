@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import signal
+import subprocess
 import threading
 from pathlib import Path
 
@@ -185,6 +186,14 @@ class Tenures(Case):
                 drive["node"] != 2 for drive in nodes[1].get("/v1/drives")["drives"]
             ),
         )
+        left_behind = self.fuse(nodes[2])
+        nodes[1].plexus("node", "remove", 2)
+
+        def is_refused():
+            done = subprocess.run(["stat", "-f", left_behind], capture_output=True, timeout=30, check=False)
+            return b"Permission denied" in done.stderr
+
+        wait_for("an error from the mount on the removed node", is_refused)
         load.goes_on()
         load.check(self.fuse(nodes[4]))
         nodes[1].plexus("fsck")

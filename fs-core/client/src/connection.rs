@@ -100,6 +100,9 @@ pub enum ConnectError {
     /// The cluster does not know the mount token.
     #[error("the cluster refuses the mount token: it is unknown or has been revoked")]
     TokenRefused,
+    /// The node whose key the session uses is no longer a member.
+    #[error("node {0} has been removed from its cluster")]
+    NodeRemoved(u32),
 }
 
 /// A connection that has completed the handshake.

@@ -106,6 +106,12 @@ impl Finder {
                     Ok(_) => (true, None),
                     Err(error @ ConnectError::TokenRefused) => return Err(error),
                     Err(ConnectError::Unreachable(error)) => {
+                        if let (FabricError::Refused(reason), Some(fabric::Address::Node { identity, .. })) =
+                            (&error, nodes.first())
+                            && *reason == fabric::not_a_member(identity.node())
+                        {
+                            return Err(ConnectError::NodeRemoved(identity.node()));
+                        }
                         (matches!(error, FabricError::Refused(_)), Some(error.to_string()))
                     }
                     Err(error) => (false, Some(error.to_string())),

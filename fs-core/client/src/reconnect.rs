@@ -65,7 +65,6 @@ impl Keeper {
                     break;
                 }
             }
-            tracing::error!("the mount token has been revoked: all requests fail from now on; unmount");
             self.shared.known.clear();
             self.shared.links.end(FsError::AccessDenied);
         })
@@ -87,7 +86,7 @@ impl Keeper {
         }
     }
 
-    /// Lets requests go to the owner again. Returns `None` if the mount's token has been revoked.
+    /// Lets requests go to the owner again. Returns `None` if the mount's token has been revoked, or its node removed.
     async fn reconnect(&mut self) -> Option<Connection> {
         let (shared, owner) = (self.shared.clone(), self.link.owner);
         let recalling = async {
@@ -146,7 +145,17 @@ impl Keeper {
                         }
                     }
                 }
-                Err(ConnectError::TokenRefused) => return None,
+                Err(ConnectError::TokenRefused) => {
+                    tracing::error!(
+                        "the mount token has been revoked: all requests fail from now on; unmount"
+                    );
+                    return None;
+                }
+                // A daemon exits by itself, and its clients may go on at another node.
+                Err(error @ ConnectError::NodeRemoved(_)) if self.shared.head.is_none() => {
+                    tracing::error!("{error}: all requests fail from now on; unmount");
+                    return None;
+                }
                 // The search has taken its time, and a new owner waits only briefly.
                 Err(error @ ConnectError::NoOwner(_)) => {
                     tracing::warn!(%error, group = self.link.owner.0, "requests keep waiting");
