@@ -147,8 +147,7 @@ pub(super) fn node(id: u32, silence: Duration) -> Option<Alert> {
 }
 
 pub(super) fn owner(absence: Duration) -> Option<Alert> {
-    let message =
-        "this node reaches no owner and serves no files; a majority of the voters must be up and connected";
+    let message = "this node reaches no first owner, so its clients wait unless another node relays; check its links, and that a majority of the voters is up";
     (absence >= OUTAGE_MIN).then(|| alert("no_owner", "cluster", true, message))
 }
 

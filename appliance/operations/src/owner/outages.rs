@@ -120,7 +120,7 @@ impl OwnerAdmin {
 fn replacement(topology: &Topology, node: u32, observed: &Observed) -> String {
     let drives = topology.drives_of(node).unwrap_or_default();
     let has_cells = topology.layout.iter().any(|layout| drives.iter().any(|id| layout.map.has_cells(*id)));
-    if !has_cells && !drives.is_empty() {
+    if !has_cells && !drives.is_empty() && !topology.awaits_spreading() {
         return "; other nodes have taken its place, and it may return at any time".to_owned();
     }
     let obstacle = observed.overdue.contains(&node).then(|| topology.without_nodes(&[node], observed).err());
