@@ -5,7 +5,7 @@
 use super::{ClusterNode, groups};
 use cluster::DriveState;
 use control::owners::GroupTable;
-use control::topology::node_of_voter;
+use control::topology::{node_of_drive, node_of_voter};
 use frontend::Room;
 use metadata::Tenure;
 use parking_lot::Mutex;
@@ -98,17 +98,36 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
     if let Some(unheard) = majority_with(None) {
         return Some((unheard, "the other voters answer only small messages; check this node's MTU"));
     }
-    if node.room_of(node.id) != Some(Room::Ample)
-        && let Some(roomy) = majority_with(Some(Room::Ample))
-    {
+    let readers = reaching_all_stripes(node, current.clone());
+    let mut roomy = majority_with(Some(Room::Ample)).unwrap_or_default();
+    roomy.retain(|voter| readers.contains(voter));
+    if node.room_of(node.id) != Some(Room::Ample) && !roomy.is_empty() {
         return Some((roomy, "the disk under this node's metadata is full"));
     }
     // Of two owners that cannot reach each other, the one with the higher group moves.
     let owners: Vec<u64> =
-        node.group_table()?.groups.iter().take(tenure.group()).map(|it| it.voter).collect();
-    let connected = connected_to(node, &owners, current);
-    (!connected.is_empty() && !connected.contains(&tenure.voter()))
-        .then_some((connected, "this node and another owner cannot reach each other"))
+        groups::table(node).groups.iter().take(tenure.group()).map(|it| it.voter).collect();
+    let why = match readers.contains(&tenure.voter()) {
+        true => "this node and another owner cannot reach each other",
+        false => "this node reaches too few drives to read all stripes",
+    };
+    let connected = connected_to(node, &owners, readers);
+    (!connected.is_empty() && !connected.contains(&tenure.voter())).then_some((connected, why))
+}
+
+/// Those of `voters` that reach enough nodes to read every stripe, or all of them if none does.
+fn reaching_all_stripes(node: &ClusterNode, voters: Vec<u64>) -> Vec<u64> {
+    let (reports, topology) = (node.reports(), node.topology());
+    let has_reports = node.cluster_version() >= namespace::VERSION_9;
+    let Some(layout) = topology.layout.as_ref().filter(|_| has_reports) else { return voters };
+    let reaches = |voter: &u64| {
+        reports.get(&node_of_voter(*voter)).is_some_and(|report| {
+            report.unreached.is_empty()
+                || layout.map.margin(|drive| !report.unreached.contains(&node_of_drive(drive))) >= 0
+        })
+    };
+    let readers: Vec<u64> = voters.iter().copied().filter(reaches).collect();
+    if readers.is_empty() { voters } else { readers }
 }
 
 /// Those of `voters` that exchange heartbeats with all `owners`, in both directions.
@@ -134,7 +153,7 @@ fn better_owner(node: &ClusterNode, tenure: &Tenure) -> Option<u64> {
         return None;
     }
     let owners: Vec<u64> = table.groups.iter().map(|group| group.voter).collect();
-    let mut fit = connected_to(node, &owners, tenure.current_voters());
+    let mut fit = connected_to(node, &owners, reaching_all_stripes(node, tenure.current_voters()));
     fit.retain(|voter| {
         let id = node_of_voter(*voter);
         stays(*voter) && node.room_of(id) >= node.room_of(node.id) && !node.tenures.exclusions.has(id)
