@@ -60,7 +60,7 @@ pub(super) async fn denied_by_open(this: &Coherent, request: &Open) -> FsResult<
         _ if !request.deny.read => None,
         OpenTarget::File(file) => Some(*file),
         OpenTarget::Entry { dir, name } => {
-            Box::pin(this.found(*dir, name.clone())).await?.map(|attr| attr.file)
+            Box::pin(this.found(*dir, name.clone())).await?.map(|(file, _)| file)
         }
     })
 }
