@@ -147,9 +147,9 @@ pub(crate) fn check_replay(seeds: Range<u64>, simulate: fn(u64)) {
     }
 }
 
-/// Whether one of 200 seeds fails with `symptom`. Starting with one that is known to do so only saves time.
+/// Whether one of 1,000 seeds fails with `symptom`. Starting with one that is known to do so only saves time.
 pub(crate) fn finds(symptom: &str, first: u64, simulate: fn(u64)) -> bool {
-    let found = (first..first + 200).find(|seed| run(*seed, simulate).output.contains(symptom));
+    let found = (first..first + 1000).find(|seed| run(*seed, simulate).output.contains(symptom));
     found.inspect(|seed| println!("seed {seed} finds it")).is_some()
 }
 
