@@ -5,7 +5,7 @@ use super::tables::{ReplicaRow, SourceRow, check_room};
 use super::{ReplicationAdmin, Site, carried, internal, monitor, not_found, replica, source};
 use crate::archives::refused;
 use crate::filesystems::CoreAdmin;
-use admin::errors::conflict;
+use admin::errors::{conflict, failed};
 use admin::{
     AcceptReplica, AcceptedReplica, CarriedSettings, ControlError, CreateFilesystem, FilesystemHandler,
     Password, PendingSnapshot, ReplicaPolicy, ReplicationHandler, Replications, SetReplication,
@@ -158,7 +158,7 @@ impl ReplicationHandler for CoreAdmin {
         // Clients keep writing if the receiver is away.
         source::connect(site, &row).await?;
         site.engine.make_copy(fs, Some(last.as_str())).await.map_err(refused)?;
-        site.rounds.hurry(fs);
+        site.rounds.restart(fs);
         let snapshot = history::pending(&site.snapshots(fs), None, true).pop();
         let gone =
             || conflict(format!("the last snapshot of {name} is gone: promote it here, and switch again"));
@@ -219,8 +219,11 @@ impl ReplicationHandler for CoreAdmin {
         if !site.is_read_only(fs) {
             return Err(conflict(format!("{name} is writable already")));
         }
-        let has_switched = history::newest_received(&site.snapshots(fs))
-            .is_some_and(|it| history::is_named(&it.name, SWITCH));
+        // A source that has called its switch off sends again.
+        let state = site.files.snapshots().replica_state(fs).await.map_err(|error| failed(&name, error))?;
+        let has_switched = state.is_some_and(|it| it.incoming.is_none())
+            && history::newest_received(&site.snapshots(fs))
+                .is_some_and(|it| history::is_named(&it.name, SWITCH));
         if !force && !has_switched {
             return Err(conflict(format!(
                 "the other site may have changes that {name} lacks: run `plexus replication switch` there, or use --force"

@@ -60,8 +60,9 @@ pub(super) fn newest_received(all: &[SnapshotInfo]) -> Option<&SnapshotInfo> {
 pub(super) fn pending(all: &[SnapshotInfo], confirmed: Option<&str>, is_read_only: bool) -> Vec<String> {
     let is_confirmed = |it: &SnapshotInfo| Some(it.name.as_str()) == confirmed;
     if is_read_only {
-        let last =
-            all.iter().rfind(|it| is_of_replica(it)).filter(|it| is_own(it, SWITCH) && !is_confirmed(it));
+        // A source is read-only before it takes its last snapshot. That of an earlier switch must not pass for it.
+        let last = all.iter().rfind(|it| is_of_replica(it) || is_own(it, REGULAR));
+        let last = last.filter(|it| is_own(it, SWITCH) && !is_confirmed(it));
         return last.map(|it| it.name.clone()).into_iter().collect();
     }
     let first = all.iter().rposition(|it| is_confirmed(it) || is_of_replica(it)).map_or(0, |at| at + 1);
@@ -126,6 +127,14 @@ mod tests {
         assert_eq!(gone(101 * day), [Some(10)]);
         assert_eq!(gone(130 * day - 1), [Some(100 * day), Some(10)]);
         assert_eq!(gone(900 * day), [Some(100 * day), Some(20), Some(10)]);
+    }
+
+    #[test]
+    fn a_switch_that_was_called_off_is_not_sent_during_the_next() {
+        let all = [snapshot(SWITCH, None), snapshot(REGULAR, None), snapshot(SWITCH, None)];
+        let confirmed = Some(all[1].name.as_str());
+        assert!(pending(&all[..2], confirmed, true).is_empty());
+        assert_eq!(pending(&all, confirmed, true), [all[2].name.as_str()]);
     }
 
     #[test]
