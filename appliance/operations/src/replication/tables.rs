@@ -13,7 +13,7 @@ use settings::snapshots::LOCK_SECONDS_MAX;
 use settings::table::{Table, TableError};
 use settings::table_file;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use types::FsId;
 
 pub(super) const DAY: u64 = 86_400;
@@ -22,6 +22,8 @@ const ROWS_MAX: usize = 64;
 const HOSTS_MAX: usize = 8;
 const HOST_BYTES_MAX: usize = 260;
 const BANDWIDTH_MIN: u64 = 64 << 10;
+/// The settings of all replicas together. A joining node gets all documents in one message of at most 8 MiB.
+const CARRIED_BYTES_MAX: usize = 2 << 20;
 
 /// A filesystem that is sent.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -158,6 +160,8 @@ pub struct ReplicationNode {
     pub(super) replicas: Arc<Table<ReplicaRow>>,
     standalone: Option<Arc<Standalone>>,
     heads: watch::Receiver<Option<Arc<TenantHeads>>>,
+    /// Held while the settings of a replica are stored.
+    storing: Mutex<()>,
     _service: fabric::Registration,
 }
 
@@ -182,7 +186,15 @@ impl ReplicationNode {
             }
         }
         let _service = transport::admit_senders(&node, replicas.clone());
-        Ok(Arc::new(ReplicationNode { node, sources, replicas, standalone, heads, _service }))
+        Ok(Arc::new(ReplicationNode {
+            node,
+            sources,
+            replicas,
+            standalone,
+            heads,
+            storing: Mutex::new(()),
+            _service,
+        }))
     }
 
     /// Whether any sender may connect.
@@ -265,7 +277,19 @@ impl ReplicationNode {
         if self.carried(fs) == content {
             return Ok(());
         }
-        let (documents, name): (&dyn Documents, String) = (&*self.node, carried_document(fs));
+        let _one = self.storing.lock().await;
+        let others: usize = self
+            .replicas
+            .rows()
+            .iter()
+            .filter(|row| row.fs() != fs)
+            .map(|row| self.carried(row.fs()).len())
+            .sum();
+        if content.len() > CARRIED_BYTES_MAX.saturating_sub(others) {
+            return Err(conflict(format!("those of all replicas exceed {} MiB", CARRIED_BYTES_MAX >> 20)));
+        }
+        let documents: &dyn Documents = &*self.node;
+        let name = carried_document(fs);
         documents.load(&name).map_err(internal)?;
         let version = documents.get(&name).map_or(0, |it| it.version);
         documents.put(&name, version, content).await.map_err(internal)
