@@ -72,16 +72,32 @@ impl ReplicationAdmin {
 
     /// Removes the token and the settings of a deleted filesystem.
     pub(crate) async fn forget_deleted(&self, fs: FsId) {
-        let (_one, local) = (self.changing.lock().await, &self.site.local);
-        let removed = local.remove_source(fs).await;
-        self.site.rounds.restart(fs);
-        if let Err(error) = removed.and(local.remove_replica(fs).await) {
-            tracing::warn!(%error, "the replication settings of a deleted filesystem stay stored");
-        }
+        let _one = self.changing.lock().await;
+        self.site.remove_rows(fs).await;
     }
 }
 
 impl Site {
+    async fn remove_rows(&self, fs: FsId) {
+        let removed = self.local.remove_source(fs).await;
+        self.rounds.restart(fs);
+        if let Err(error) = removed.and(self.local.remove_replica(fs).await) {
+            tracing::warn!(%error, "the replication settings of a deleted filesystem stay stored");
+        }
+    }
+
+    /// Removes the rows that an earlier owner has left while it deleted their filesystems.
+    async fn remove_orphans(&self) {
+        // The rows are read first, since a filesystem exists before its row.
+        let mut listed: Vec<FsId> = self.local.sources.rows().iter().map(tables::SourceRow::fs).collect();
+        listed.extend(self.local.replicas.rows().iter().map(tables::ReplicaRow::fs));
+        for fs in listed {
+            if self.filesystems().await.is_ok_and(|all| all.iter().all(|(_, other)| *other != fs)) {
+                self.remove_rows(fs).await;
+            }
+        }
+    }
+
     fn now(&self) -> i64 {
         self.local.node.clock().now().seconds
     }

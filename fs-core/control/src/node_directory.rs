@@ -139,7 +139,10 @@ fn convert(path: &Path) -> Result<(), DataDirectoryError> {
     if std::fs::read_to_string(&file).is_ok_and(|text| text == CLUSTER_FILE) {
         return Ok(());
     }
-    for obsolete in SINGLE_NODE_FILES.map(|name| path.join(name)) {
+    let of_replicas = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let of_replicas =
+        of_replicas.filter(|it| it.file_name().to_string_lossy().starts_with("replica-settings-"));
+    for obsolete in of_replicas.map(|it| it.path()).chain(SINGLE_NODE_FILES.map(|name| path.join(name))) {
         match std::fs::remove_file(&obsolete) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(DataDirectoryError::Io { path: obsolete, error });

@@ -102,8 +102,9 @@ impl Drop for Raised {
 
 pub(super) async fn run(site: Arc<Site>) {
     let mut raised = Raised::default();
+    tokio::time::sleep(PERIOD).await;
+    site.remove_orphans().await;
     loop {
-        tokio::time::sleep(PERIOD).await;
         if site.local.sources.rows().is_empty() && !site.local.has_tokens() {
             raised.set(&[]);
         } else if let Ok(all) = reports(&site).await {
@@ -114,6 +115,7 @@ pub(super) async fn run(site: Arc<Site>) {
                 tracing::debug!(%error, snapshot = %name, "cannot delete an expired snapshot; will retry");
             }
         }
+        tokio::time::sleep(PERIOD).await;
     }
 }
 
