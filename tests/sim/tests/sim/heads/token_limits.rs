@@ -6,6 +6,7 @@ use crate::heads::tokens::*;
 use bytes::Bytes;
 use env::SeededRandom;
 use fabric::FabricError;
+use rpc::reads::{PAYLOAD_BYTES_MAX, REQUESTS_MAX, ReadRequest};
 use rpc::wire::{self, Answer, Call};
 use server::MountUser::{Any, Fixed, SquashRoot};
 use std::sync::Arc;
@@ -75,7 +76,37 @@ async fn a_listing_opens_no_file_without_search_permission() {
             let entry = &listing.entries[0];
             assert_eq!((&entry.name, entry.attr.is_some()), (&name("file"), may_search));
             assert_eq!(raw.open(user(5), opening(entry.file, READ_ONLY)).await.is_ok(), may_search);
+            let batch =
+                vec![batched_read(entry.file, 1), ReadRequest::Lookup(Lookup { dir, name: name("file") })];
+            let Ok(Answer::Reads(outcomes)) = raw.call(Call::Reads(user(5), batch)).await else {
+                panic!("no batch")
+            };
+            assert_eq!([outcomes[0].0.is_ok(), outcomes[1].0.is_ok()], [may_search; 2]);
         }
+    }
+}
+
+fn batched_read(file: FileId, length: u32) -> ReadRequest {
+    ReadRequest::Read(Read { file, open: None, offset: 0, length })
+}
+
+#[tokio::test]
+async fn a_batch_of_reads_needs_a_token_and_is_bounded() {
+    let cluster = Cluster::start().await;
+    let secret = cluster.token(cluster.root, Any, true);
+    let stranger = Raw { client: cluster.guest().await, root: cluster.root };
+    let answer = stranger.call(Call::Reads(user(0), vec![batched_read(cluster.root, 1)])).await;
+    assert!(matches!(answer, Err(FabricError::Closed)));
+    let share = PAYLOAD_BYTES_MAX / REQUESTS_MAX as u32;
+    for (count, length, fits) in [
+        (REQUESTS_MAX, share, true),
+        (REQUESTS_MAX, share + 1, false),
+        (REQUESTS_MAX + 1, 1, false),
+        (0, 1, false),
+    ] {
+        let raw = cluster.raw(secret).await;
+        let answer = raw.call(Call::Reads(user(0), vec![batched_read(raw.root, length); count])).await;
+        assert_eq!(matches!(answer, Ok(Answer::Reads(_))), fits, "{count} reads of {length} bytes");
     }
 }
 
