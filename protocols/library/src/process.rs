@@ -10,7 +10,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
-use std::{io, thread};
+use std::{io, mem, ptr, thread};
+use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
 /// The session of one client, once it has started.
@@ -43,7 +44,21 @@ pub(crate) fn block_on<T>(call: impl Future<Output = io::Result<T>>) -> io::Resu
         return Err(io::Error::from_raw_os_error(errno));
     }
     let _call = CALLS.read().unwrap_or_else(PoisonError::into_inner);
-    fabric::runtime()?.block_on(call)
+    runtime()?.block_on(call)
+}
+
+/// Starts the runtime, if necessary, with all signals blocked in its threads. They do all I/O, and a write to a dead
+/// node raises `SIGPIPE`, which would end a C program.
+fn runtime() -> io::Result<Handle> {
+    // SAFETY: zeros are a valid signal set, and both sets outlive the calls.
+    unsafe {
+        let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = mem::zeroed();
+        libc::sigfillset(&raw mut all);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const all, &raw mut before);
+        let runtime = fabric::runtime();
+        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
+        runtime
+    }
 }
 
 fn slots() -> MutexGuard<'static, BTreeMap<u64, Slot>> {
@@ -65,7 +80,7 @@ pub(crate) fn end_session(client: u64) {
 
 fn end(slots: Vec<Slot>) {
     if !slots.is_empty()
-        && let Ok(runtime) = fabric::runtime()
+        && let Ok(runtime) = runtime()
     {
         runtime.block_on(async move {
             join_all(slots.iter().filter_map(|slot| slot.get()).map(Session::end)).await;

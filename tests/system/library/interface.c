@@ -1,9 +1,26 @@
 /* Calls every function of plexus.h as a C program does. Arguments: the cluster and the token. */
+#define _GNU_SOURCE
 #include <assert.h>
+#include <dirent.h>
 #include <errno.h>
 #include <plexus.h>
+#include <signal.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <unistd.h>
+
+/* The kernel does this to a thread that writes to a dead node. Returns the number of threads. */
+static int raise_sigpipe_in_other_threads(void) {
+    int count = 0;
+    DIR *threads = opendir("/proc/self/task");
+    for (struct dirent *entry; (entry = readdir(threads));) {
+        int thread = atoi(entry->d_name);
+        count += thread && thread != getpid() && tgkill(getpid(), thread, SIGPIPE) == 0;
+    }
+    closedir(threads);
+    return count;
+}
 
 int main(int argc, char **argv) {
     plexus_client *client;
@@ -11,6 +28,7 @@ int main(int argc, char **argv) {
     assert(plexus_connect(argv[1], "junk", 60000, &client) == -EINVAL && !client);
     assert(strstr(plexus_last_error(), "not a mount token"));
     assert(plexus_connect(argv[1], argv[2], 60000, &client) == 0);
+    assert(raise_sigpipe_in_other_threads() > 0);
 
     plexus_id file;
     umask(027);
