@@ -175,6 +175,18 @@ impl Head {
         Err(from_fs(FsError::Delay))
     }
 
+    /// Decodes a bucket's record. Account ids depend on the cluster, so the owner of a bucket that has come from another
+    /// one is the account of the same name.
+    pub(crate) fn bucket_record(&self, stored: &[u8]) -> Option<BucketRecord> {
+        let mut record: BucketRecord = decode(stored)?;
+        if self.0.accounts.account(&record.owner).is_none()
+            && let Some(namesake) = self.0.accounts.only(|account| account.name == record.owner_name)
+        {
+            record.owner.clone_from(&namesake.canonical_id);
+        }
+        Some(record)
+    }
+
     /// What is kept with a directory, if it makes it a bucket.
     pub(crate) async fn bucket_at(&self, name: &str, dir: FileId) -> S3Result<Option<Bucket>> {
         let kept = match self.files(Cred::root()).kept(dir).await {
@@ -182,7 +194,7 @@ impl Head {
             Err(FsError::Stale) => return Ok(None),
             Err(error) => return Err(from_fs(error)),
         };
-        let record = find(&kept.values, of_bucket::RECORD).and_then(|value| decode(&value.value));
+        let record = find(&kept.values, of_bucket::RECORD).and_then(|value| self.bucket_record(&value.value));
         Ok(record.map(|record| Bucket {
             name: name.to_owned(),
             dir,

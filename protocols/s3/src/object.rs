@@ -139,7 +139,9 @@ impl Object {
 
     /// The canonical id of who owns it: what another head has made is the bucket's owner's.
     pub(crate) fn owner_id<'a>(&'a self, bucket: &'a Bucket) -> &'a str {
-        let own = self.record.as_ref().map(|record| record.owner.as_str()).filter(|own| !own.is_empty());
+        // A delete marker names the bucket's owner, whose id differs in another cluster.
+        let record = self.record.as_ref().filter(|record| !record.marker);
+        let own = record.map(|record| record.owner.as_str()).filter(|own| !own.is_empty());
         let owned_in = find(&self.values, of_object::OWNED_IN).and_then(|value| decode::<u64>(&value.value));
         let counts = crate::acl::counts(&bucket.record) && owned_in.is_none_or(|ino| ino == bucket.dir.ino.0);
         own.filter(|_| counts).unwrap_or(&bucket.record.owner)

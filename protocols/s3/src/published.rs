@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::{Cred, FileId, FileKind, FsError, Name};
+use types::{AccessMask, Cred, FileId, FileKind, FsError, Name};
 
 /// Where a bucket's directory is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -201,9 +201,18 @@ impl Head {
             });
         };
         let (owner, owner_name) = (account.canonical_id.clone(), account.display_name.clone());
+        let stored = there.as_ref().and_then(|there| decode::<BucketRecord>(there.value(of_bucket::RECORD)?));
+        let access = self.0.vfs.access(&root.ctx, vfs::Access { file: dir, mask: AccessMask::WRITE }).await;
+        let is_read_only = access.is_ok_and(|reply| !reply.granted.contains(AccessMask::WRITE));
         match there {
             _ if location.snapshot.is_some() => {}
-            Some(there) if there.record.owner == owner => {}
+            _ if stored.as_ref().is_some_and(|stored| stored.owner == owner) => {}
+            Some(there) if is_read_only && there.record.owner == owner => {}
+            _ if is_read_only => {
+                return refuse(
+                    "the directory is read-only: a replica has only its source's buckets and owners".into(),
+                );
+            }
             Some(there) => {
                 // The old owner's grants must not let others act as the new owner's user.
                 for grants in [of_bucket::POLICY, of_bucket::ACL] {

@@ -8,7 +8,7 @@ use crate::incoming::{Grants, grants_of};
 use crate::object::timestamp;
 use crate::ops::{Request, parts, reply};
 use crate::permit::Act;
-use crate::records::{BucketRecord, Ownership, Versioning, decode, encode, name, of_bucket};
+use crate::records::{BucketRecord, Ownership, Versioning, encode, name, of_bucket};
 use crate::tags;
 use crate::walk::Walk;
 use s3s::dto::{
@@ -245,7 +245,7 @@ pub(crate) async fn list_buckets(
             if !found.path.starts_with(prefix.as_bytes()) || owned.len() > most {
                 break;
             }
-            let record = found.entry.value.and_then(|value| decode::<BucketRecord>(&value.value));
+            let record = found.entry.value.and_then(|value| head.bucket_record(&value.value));
             if let Some(record) = record.filter(|record| record.owner == caller.canonical_id) {
                 owned.insert(found.path, record.created);
             }
