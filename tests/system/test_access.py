@@ -24,6 +24,7 @@ OF_OPERATORS = {
     "drive_replace",
     "node_maintenance",
     "node_maintenance_end",
+    "replication_sync",
     "s3_role_revoke",
     "snapshot_create",
 }

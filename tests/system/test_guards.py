@@ -25,7 +25,7 @@ SETTINGS += ["alert-sinks", "object-stores", "tier", "archives", "audits", "addr
 # These act on the machine's own disks and network, so only tests in a virtual machine call them.
 OF_THE_MACHINE = re.compile("/v1/(disks|setup|network|system)")
 # Their bodies name a host or a path on the server.
-OUTWARD = re.compile("/v1/(alert-sinks|audits|cluster|nodes|drives|addresses|object-stores|key-servers|directory)")
+OUTWARD = re.compile("/v1/(alert-sinks|audits|cluster|nodes|drives|addresses|object-stores|key-servers|directory|replications)")
 
 
 def settings(daemon):

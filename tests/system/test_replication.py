@@ -5,8 +5,11 @@ import contextlib
 import errno
 import json
 import os
+import re
+import select
 import shutil
 import socket
+import socketserver
 import ssl
 import struct
 import subprocess
@@ -16,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from botocore.exceptions import ClientError
 from harness import (
     REPOSITORY,
     Daemon,
@@ -25,11 +29,13 @@ from harness import (
     wait_for,
     wait_for_cluster,
 )
+from nfs_gss import Client, Failed, xdr
 from seaweed import Seaweed
 from trees import TreeCase, describe, overwrite
 
 MIB = 1 << 20
 MARK = b"marked-and-secret"
+GETATTR_OF_ACL = xdr(9, 1, 1 << 12)
 
 
 def report(daemon: Daemon, name: str = "data") -> dict[str, Any]:
@@ -199,6 +205,119 @@ class ReplicationCase(TreeCase):
 class FailOver(ReplicationCase):
     def test_nothing_that_has_arrived_is_lost(self) -> None:
         self.fail_over_and_back([self.daemon(name="home")], [self.daemon(name="standby")])
+
+
+class Protocols(ReplicationCase):
+    def test_every_protocol_shows_the_source_and_refuses_changes(self) -> None:
+        self.sites = home, standby = self.daemon(name="home"), self.daemon(name="standby")
+        home.plexus("filesystem", "create", "data")
+        home.plexus("user", "create", "ann", "--uid", 1234, "--gid", 5678, "--password-stdin")
+        home.plexus("share", "set", "data", "--filesystem", "data")
+        home.plexus("export", "set", "/data", "--filesystem", "data", "--client", "127.0.0.1", "--ports", "any")
+        self.s3 = {site: site.s3(site.s3_key()) for site in self.sites}
+        self.tops = {home: self.fuse(home, "data")}
+        self.prepare(home)
+        self.connect([home], [standby])
+        home.plexus("replication", "set", "data", "--users")
+        self.write(home, "first")
+        standby.plexus("replication", "activate", "data")
+        publish = ["bucket", "set", "objects", "--filesystem", "data", "--path"]
+        self.assertIn("read-only", standby.plexus(*publish, "/", status=1))
+        standby.plexus(*publish, "/objects", "--owner", "main")
+        self.tops[standby] = self.fuse(standby, "data")
+        self.compare(standby, "first")
+        self.write(home, "second")
+        self.compare(standby, "second")
+        self.assert_refuses_changes(standby)
+
+        home.plexus("replication", "switch", "data")
+        standby.plexus("replication", "promote", "data")
+        locked = self.s3[standby].head_object(Bucket="objects", Key="first")["VersionId"]
+        with self.assertRaisesRegex(ClientError, "AccessDenied"):
+            self.s3[standby].delete_object(Bucket="objects", Key="first", VersionId=locked)
+        self.connect([standby], [home])
+        self.write(standby, "third")
+        self.compare(home, "third")
+        self.assert_refuses_changes(home)
+        for site in self.sites:
+            site.plexus("fsck")
+
+    def prepare(self, site: Daemon) -> None:
+        top, s3 = self.tops[site], self.s3[site]
+        top.chmod(0o777)
+        (top / "objects").mkdir()
+        (top / "private").write_text("private")
+        subprocess.run(["setfacl", "-m", "u:9:r,o::-", top / "private"], check=True)
+        site.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/objects", "--owner", "main")
+        s3.put_bucket_versioning(Bucket="objects", VersioningConfiguration={"Status": "Enabled"})
+        s3.put_object_lock_configuration(Bucket="objects", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+        self.smb(site, "put smb.conf windows")
+        self.samba("smbcacls", site, "data", "windows", "--numeric", "-a", "ACL:S-1-5-32-546:1/0/0x00000002")
+
+    def write(self, site: Daemon, text: str) -> None:
+        (self.scratch / "local").write_text(text * 9000)
+        self.smb(site, f"put local windows; put local windows:stream; hardlink windows {text}")
+        s3, lock = self.s3[site], {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": "2200-01-01T00:00:00Z"}
+        s3.put_object(Bucket="objects", Key=text, Body=text, ObjectLockLegalHoldStatus="ON", **lock)
+        s3.put_object(Bucket="objects", Key="deleted", Body=text * 9000, Metadata={"round": text})
+        s3.delete_object(Bucket="objects", Key="deleted")
+        sync(site)
+
+    def smb(self, site: Daemon, commands: str) -> str:
+        return str(self.samba("smbclient", site, "data", "-c", commands))
+
+    def nfs(self, site: Daemon, uid: int) -> Client:
+        client: Client = self.enterContext(contextlib.closing(Client(site.ports["nfs."])))
+        client.sys = xdr(0, "test", uid, uid, 0)
+        return client
+
+    def compare(self, replica: Daemon, text: str) -> None:
+        [source] = set(self.sites) - {replica}
+        for view in [self.over_fuse, self.over_nfs, self.over_smb, self.over_s3]:
+            with self.subTest(view.__name__, text=text):
+                self.assertEqual(view(replica, text), view(source, text))
+
+    def over_fuse(self, site: Daemon, text: str) -> object:
+        self.assertEqual((self.tops[site] / text).read_text(), text * 9000)
+        return describe(self.tops[site])
+
+    def over_nfs(self, site: Daemon, text: str) -> object:
+        url = f"nfs://127.0.0.1/data/windows?version=4&nfsport={site.ports['nfs.']}&uid=1234&gid=5678"
+        self.assertEqual(subprocess.check_output(["nfs-cat", url], text=True), text * 9000)
+        self.assertEqual(self.nfs(site, 9).read("data/private"), b"private")
+        client = self.nfs(site, 1234)
+        self.assertRaisesRegex(Failed, str(errno.EACCES), client.read, "data/private")
+        return client.owners("data/windows"), client.at("data/windows", GETATTR_OF_ACL).data
+
+    def over_smb(self, site: Daemon, text: str) -> object:
+        info = self.smb(site, "get windows:stream stream; allinfo windows").splitlines()
+        self.assertEqual((self.scratch / "stream").read_text(), text * 9000)
+        acl = self.samba("smbcacls", site, "data", "windows", "--numeric")
+        self.assertIn("ACL:S-1-5-32-546:1/", acl)
+        lines = [line for line in info if line.startswith(("create_time", "write_time", "attributes", "stream"))]
+        # Previous versions follow, and each cluster has its own domain SID.
+        return lines[:5], re.sub(r"S-1-5-21(-\d+){3}", "DOMAIN", acl)
+
+    def over_s3(self, site: Daemon, text: str) -> object:
+        s3, found = self.s3[site], []
+        self.assertEqual(s3.head_object(Bucket="objects", Key=text)["ObjectLockMode"], "COMPLIANCE")
+        self.assertRaisesRegex(ClientError, "NoSuchKey", s3.get_object, Bucket="objects", Key="deleted")
+        listing = s3.list_object_versions(Bucket="objects")
+        for version in listing["Versions"]:
+            reply = s3.get_object(Bucket="objects", Key=version["Key"], VersionId=version["VersionId"])
+            found.append(reply | {"Body": reply["Body"].read(), "ResponseMetadata": None})
+        self.assertEqual(found[0]["Metadata"], {"round": text})
+        return found, [it["VersionId"] for it in listing["DeleteMarkers"]]
+
+    def assert_refuses_changes(self, site: Daemon) -> None:
+        with self.subTest("changes", site=site.directory.name):
+            self.assert_read_only(self.tops[site])
+            write = xdr(38, bytearray(16), 0, 0, 2, b"refused")
+            self.assertRaisesRegex(Failed, str(errno.EROFS), self.nfs(site, 1234).at, "data/windows", write)
+            for command in ["put local windows", "put local windows:stream", "del windows"]:
+                self.assertRaisesRegex(AssertionError, "WRITE_PROTECTED|ACCESS_DENIED", self.smb, site, command)
+            for change in [self.s3[site].put_object, self.s3[site].delete_object]:
+                self.assertRaisesRegex(ClientError, "AccessDenied", change, Bucket="objects", Key="first")
 
 
 def crc32c(data: bytes) -> int:
@@ -378,6 +497,60 @@ class Guards(ReplicationCase):
             self.assertEqual(target.request("DELETE", path, headers=login).status, 403, path)
         (self.top / "large").write_bytes(os.urandom(8 * MIB))
         self.assertIn("quota", source.plexus("replication", "sync", "data", status=1))
+
+
+@long_run("replication")
+class Damage(ReplicationCase):
+    def test_a_damaged_stream_is_refused_and_the_transfer_resumes(self) -> None:
+        source, target, passed = self.daemon(name="source", size="256M"), self.daemon(name="target", size="256M"), 0
+
+        class Line(socketserver.BaseRequestHandler):
+            """Flips one bit after 40 MiB."""
+
+            def handle(self) -> None:
+                nonlocal passed
+                with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", target.ports["cluster."])) as far:
+                    while data := bytearray((ready := select.select([far, self.request], [], [])[0][0]).recv(MIB)):
+                        if ready is not far:
+                            data[len(data) // 2] ^= passed <= 40 * MIB < passed + len(data)
+                            passed += len(data)
+                        (self.request if ready is far else far).sendall(data)
+
+        source.plexus("filesystem", "create", "data")
+        self.connect([source], [target])
+        sync(source)
+        source.plexus("replication", "set", "data", "--to", f"127.0.0.1:{self.serve(Line)[0]}")
+        top, copy = self.fuse(source, "data"), self.fuse(target, "data")
+        (top / "large").write_bytes(os.urandom(48 * MIB))
+        self.assertIn("keeps trying", source.plexus("replication", "sync", "data", status=1))
+        self.assertEqual(os.listdir(copy), [])
+        wait_for("the next attempt", lambda: not report(source)["source"]["pending"])
+        self.assertEqual(describe(copy), describe(top))
+        print(passed >> 20, "MiB have passed")
+        self.assertLess(passed, 80 * MIB)
+        target.plexus("fsck")
+
+
+@long_run("replication")
+class BeforeTheUpgrade(ReplicationCase):
+    def test_old_data_are_replicated_once_the_upgrade_is_finished(self) -> None:
+        old, new = Daemon(self.scratch / "old", "upgrade.automatic = false", "128M"), self.daemon()
+        archive = REPOSITORY / "tests/fixtures/format-8/office-killed.tar.xz"
+        subprocess.run(["tar", "-C", old.directory, "-xf", archive], check=True)
+        self.addCleanup(old.kill)
+        old.start()
+        create = ["create", "default", "--to", hosts([new]), "--token-file", self.accept(new, "default", "--replace")]
+        for command in [create, ["accept", "copy"]]:
+            self.assertIn("needs cluster version 10", old.plexus("replication", *command, status=1))
+        self.assertEqual((old.get("/v1/replications"), list(old.data.glob("replica*"))), ({"replications": []}, []))
+        old.plexus("upgrade", "finish")
+        old.plexus("replication", *create)
+        old.plexus("replication", "sync", "default")
+        self.assertEqual(describe(self.fuse(new)), describe(self.fuse(old)))
+        s3 = new.s3(new.request("POST", "/v1/s3/keys", {"name": "alice", "user": "0"}).json())
+        self.assertIn("early-versions", [it["Name"] for it in s3.list_buckets()["Buckets"]])
+        self.assertEqual(s3.get_object(Bucket="early-versions", Key="doc")["Body"].read(), b"newest")
+        new.plexus("fsck")
 
 
 @long_run("replication")

@@ -288,6 +288,7 @@ class UpgradeCase(Nodes):
         old = Path(os.environ["PLEXUS_OLD_PROGRAMS"])
         nodes = self.form(4, options, *flags, programs=old)
         mounts = [self.fuse(nodes[0])]
+        has_groups = nodes[0].get("/v1/upgrade")["version"] >= 9
 
         def add_new_mount():
             nodes[1].programs = PROGRAMS
@@ -312,7 +313,7 @@ class UpgradeCase(Nodes):
                 settled(each)
 
         switch(nodes[0], PROGRAMS)
-        wait_for("one owner", lambda: owner_count(nodes[0]) == 1)
+        wait_for("the owners", lambda: owner_count(nodes[0]) == (owners if has_groups else 1))
         if flags:
             # It cannot use several owners of the old release.
             add_new_mount()
@@ -328,13 +329,14 @@ class UpgradeCase(Nodes):
         nodes[0].plexus("fsck")
         for node in reversed(nodes):
             switch(node, PROGRAMS)
-        self.assertEqual(owner_count(nodes[0]), 1)
-        if not options:
+        if not has_groups:
+            self.assertEqual(owner_count(nodes[0]), 1)
+        if not options and not has_groups:
             self.assertEqual(paths(nodes)["write direct"], 0)
         if owners == 1:
             nodes[0].plexus("cluster", "owners", 1)
         nodes[0].plexus("upgrade", "finish")
-        if owners > 1:
+        if owners > 1 and not has_groups:
             # The old mount goes on, and keeps the shards in one group.
             settled(nodes[0], lambda now: "older_mounts" in [it["kind"] for it in now["cluster"]["node_conditions"]])
             load.goes_on()
