@@ -64,7 +64,8 @@ class Ganesha(Server):
                 Attr_Expiration_Time = 0; FSAL {{ Name = VFS; }} }}
         """)
         self.log.write_text("")
-        command = ["env", f"LD_LIBRARY_PATH={libraries}:{GANESHA}/usr/lib/ganesha", GANESHA / "usr/bin/ganesha.nfsd"]
+        search = f"{libraries}:{libraries}/libnfsidmap:{GANESHA}/usr/lib/ganesha"
+        command = ["env", f"LD_LIBRARY_PATH={search}", GANESHA / "usr/bin/ganesha.nfsd"]
         self.launch([*command, "-F", "-f", conf, "-p", self.directory / "pid", "-L", self.log], [self.port])
         wait_for("Ganesha", lambda: "NFS SERVER INITIALIZED" in self.log.read_text())
 
