@@ -292,6 +292,9 @@ class Samba(ImportCase):
         self.assert_counts(self.run_import("repeat", 1, "--verify"), copied=1, updated=2)
         self.assertEqual(back_up(new, "new/tree"), back_up(old, "tree"))
         self.assert_same_files()
+        old.secure("tree/report", sd.SACL_PART | sd.LABEL_PART, sacl=[])
+        self.assert_counts(self.run_import("repeat", 1), updated=1)
+        self.assertFalse(back_up(new, "new/tree/report")[0].sacl)
         wait_for("the end of the alert", lambda: "import_incomplete" not in self.node.alerts())
 
     @long_run("import")

@@ -6,13 +6,14 @@ use crate::content::Content;
 use crate::pass::Pass;
 use crate::{Error, Inode, Result, Stream, Xattrs};
 use types::limits::XATTR_VALUE_BYTES_MAX;
-use types::{AclChange, Attr, FileId, FileKind, FsError, Name, SetAttr, SetTime, XattrName};
+use types::{Attr, FileId, FileKind, FsError, Name, SetAttr, SetTime, XattrName};
 use vfs::{CreateStream, GetXattr, ListStreams, ListXattr, RemoveIf, RemoveXattr, SetXattr, SetXattrHow};
 
 /// Reading moves the source's access time, so that is not compared.
 fn is_as_wanted(inode: &Inode, attr: &Attr) -> bool {
     let has_permissions = inode.permissions.as_ref().is_none_or(|it| {
-        let has_rights = attr.kind == FileKind::Symlink || (it.mode == attr.mode && it.acl == attr.acl);
+        let has_rights = attr.kind == FileKind::Symlink
+            || (it.mode == attr.mode && it.acl_after(attr.acl.as_deref()) == attr.acl);
         has_rights && (it.uid, it.gid) == (attr.uid, attr.gid)
     });
     has_permissions
@@ -20,14 +21,14 @@ fn is_as_wanted(inode: &Inode, attr: &Attr) -> bool {
         && inode.stat.btime.is_none_or(|time| time == attr.btime)
 }
 
-fn wanted(inode: &Inode) -> SetAttr {
+fn wanted(inode: &Inode, attr: &Attr) -> SetAttr {
     let (permissions, stat) = (inode.permissions.as_ref(), &inode.stat);
     let rights = permissions.filter(|_| stat.kind != FileKind::Symlink);
     SetAttr {
         uid: permissions.map(|it| it.uid),
         gid: permissions.map(|it| it.gid),
         mode: rights.map(|it| it.mode),
-        acl: rights.map(|it| AclChange { acl: it.acl.clone(), mode: it.mode }),
+        acl: rights.map(|it| it.acl_change(attr.acl.as_deref())),
         atime: stat.atime.map(SetTime::At),
         mtime: stat.mtime.map(SetTime::At),
         btime: stat.btime,
@@ -84,7 +85,7 @@ impl Pass {
         }
         if has_changed || !is_as_wanted(inode, attr) {
             let size = (is_new && attr.kind == FileKind::File).then_some(inode.stat.size);
-            self.target.set(attr.file, SetAttr { size, ..wanted(inode) }).await?;
+            self.target.set(attr.file, SetAttr { size, ..wanted(inode, attr) }).await?;
             has_changed = true;
         }
         if let Some(xattrs) = &inode.xattrs {

@@ -3,7 +3,7 @@
 use crate::{Error, Result};
 use access::{Object, PosixAcl, PosixKind};
 use std::sync::Arc;
-use types::{Ace, Acl, AclChange, FileKind, Flags, Mode, Who};
+use types::{Ace, Acl, AclChange, FileKind, Flags, Mode, Sacl, Who};
 
 /// The tag, id and `rwx` bits of an entry of a POSIX ACL. Linux and the NFSACL protocol have the same tags.
 pub type PosixEntry = (u8, u32, u16);
@@ -15,13 +15,15 @@ pub struct Permissions {
     pub(crate) gid: u32,
     pub(crate) mode: Mode,
     pub(crate) acl: Option<Arc<Acl>>,
+    /// Whether the source has shown its audit entries. Otherwise the target keeps its own.
+    pub shows_sacl: bool,
 }
 
 impl Permissions {
     /// Without an ACL. The file type in `mode` is ignored.
     #[must_use]
     pub fn plain(uid: u32, gid: u32, mode: u32) -> Permissions {
-        Permissions { uid, gid, mode: Mode((mode & 0o7777) as u16), acl: None }
+        Permissions { uid, gid, mode: Mode((mode & 0o7777) as u16), acl: None, shows_sacl: false }
     }
 
     fn object(&self, kind: FileKind) -> Object<'_> {
@@ -90,6 +92,22 @@ impl Permissions {
         let is_plain = entries.iter().all(is_of_mode);
         let new = self.clone().with(kind, access::set_entries(&self.object(kind), entries, 0));
         if is_plain && new.mode == self.mode { self } else { new }
+    }
+
+    /// The ACL that an inode should have in place of `old`.
+    pub(crate) fn acl_after(&self, old: Option<&Acl>) -> Option<Arc<Acl>> {
+        let audited = if self.shows_sacl { self.acl.as_deref() } else { old };
+        access::with_sacl(self.acl.as_deref(), audited.and_then(Acl::sacl))
+    }
+
+    /// The change that gives it that ACL. Only an empty system ACL removes the inode's.
+    pub(crate) fn acl_change(&self, old: Option<&Acl>) -> AclChange {
+        let (mut acl, has_sacl) = (self.acl.clone(), |acl: Option<&Acl>| acl.and_then(Acl::sacl).is_some());
+        if self.shows_sacl && has_sacl(old) && !has_sacl(acl.as_deref()) {
+            let acl = acl.get_or_insert_with(|| Arc::new(Acl { masked: true, ..Acl::default() }));
+            Arc::make_mut(acl).set_sacl(Some(&Sacl::default()));
+        }
+        AclChange { acl, mode: self.mode }
     }
 
     pub(crate) fn checked(self) -> Result<Permissions> {

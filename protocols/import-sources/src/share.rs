@@ -113,7 +113,9 @@ impl Share {
         let resolved = mapper.resolve_sids(sids(&descriptor)).await;
         resolved.map_err(|_| crate::no_directory())?;
         let set = imported_permissions(&mapper, descriptor, kind).map_err(unfit)?;
-        Ok(Permissions::plain(set.uid.unwrap_or(0), set.gid.unwrap_or(0), 0).with(kind, set.acl))
+        let mut permissions = Permissions::plain(set.uid.unwrap_or(0), set.gid.unwrap_or(0), 0);
+        permissions.shows_sacl = reads_sacl;
+        Ok(permissions.with(kind, set.acl))
     }
 
     async fn describe(&self, open: &mut Open<'_>, entry: &Entry, reads_sacl: bool) -> Result<Inode> {
