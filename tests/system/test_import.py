@@ -359,11 +359,12 @@ class Ganesha(ImportCase):
         old, new = self.old, self.copy()
         self.run_import(*self.arguments)
         (old / "slow").write_bytes(os.urandom(20 * MIB))
-        with self.stalled(self.relay, 18 * MIB, *self.arguments):
+        with self.stalled(self.relay, 18 * MIB, *self.arguments, "--delete"):
             self.assertIn("is running", self.node.plexus("import", self.arguments[0], "default", status=FAILED))
             overwrite(old / "slow", 0, b"changed while it is read")
             (old / "a/b/medium").rename(old / "moved")
-        self.assertIn("moved", self.ended()["listed"])
+        self.assertEqual(set(self.ended()["listed"]), {"moved", "a/b/medium"})
+        self.assertTrue((new / "a/b/medium").exists())
         self.assertEqual((new / "slow").read_bytes(), (old / "slow").read_bytes())
 
         with self.stalled(self.relay, MIB, *self.arguments, "--delete"):

@@ -2,10 +2,33 @@
 
 use crate::file::{has_same_content, is_temporary};
 use crate::pass::{Directory, Item, Pass, Task, Tasks, retried};
-use crate::{Error, Result};
-use std::collections::BTreeMap;
+use crate::{Error, Result, digest};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::{Attr, FileId, FileKind, Name, SetAttr, SetTime};
+
+const EXTRA_NAMES_MAX: usize = 4_000_000;
+
+/// The digests of the paths that only the target had in the first walk. Only those may be deleted: an entry that has
+/// left its directory since then may have moved into one that the second walk has passed.
+#[derive(Default)]
+pub(crate) struct ExtraNames(Mutex<BTreeSet<u128>>);
+
+impl ExtraNames {
+    pub(crate) fn add(&self, dir: &Directory, extra: BTreeMap<Name, Attr>) {
+        for name in extra.into_keys() {
+            let mut all = self.0.lock();
+            if all.len() < EXTRA_NAMES_MAX {
+                all.insert(digest(dir.path_of(name.as_bytes()).as_bytes()));
+            }
+        }
+    }
+
+    fn contains(&self, path: &str) -> bool {
+        self.0.lock().contains(&digest(path.as_bytes()))
+    }
+}
 
 impl Pass {
     pub(crate) async fn check_entries(self: &Arc<Self>, dir: Arc<Directory>) -> Result<()> {
@@ -64,11 +87,17 @@ impl Pass {
         let (mut tasks, mut has_removed) = (Tasks::default(), false);
         for (name, attr) in extra {
             let is_own = attr.kind != FileKind::Directory && is_temporary(&name);
+            let path = dir.path_of(name.as_bytes());
+            if !is_own && !self.extra_names.contains(&path) {
+                self.progress
+                    .add_problem(&path, "it left the source, or came to the target, during the import");
+                continue;
+            }
             if !is_own && !self.may_delete() {
                 self.progress.counts.lock().extra += 1;
                 continue;
             }
-            let (pass, path, parent) = (self.clone(), dir.path_of(name.as_bytes()), dir.attr.file);
+            let (pass, parent) = (self.clone(), dir.attr.file);
             let remove = async move {
                 let removed = if is_own {
                     retried!(pass, pass.target.remove(parent, &name, FileKind::File))

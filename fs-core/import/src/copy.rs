@@ -7,7 +7,8 @@ use types::{Attr, FileKind};
 
 impl Pass {
     pub(crate) async fn copy_entries(self: &Arc<Self>, dir: Arc<Directory>) -> Result<()> {
-        let (items, _) = self.pair(&dir).await?;
+        let (items, extra) = self.pair(&dir).await?;
+        self.extra_names.add(&dir, extra);
         self.progress.counts.lock().found += items.len() as u64;
         let mut tasks = Tasks::default();
         for item in items {

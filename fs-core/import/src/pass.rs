@@ -1,5 +1,6 @@
 //! One pass: what its two walks share, how they run in parallel, and what they do after an error.
 
+use crate::check::ExtraNames;
 use crate::file::HardLinks;
 use crate::{Entry, Error, Progress, Result, Source, Stat, Target};
 use env::SpawnIn;
@@ -51,6 +52,7 @@ pub(crate) struct Pass {
     pub(crate) options: Options,
     pub(crate) progress: Arc<Progress>,
     pub(crate) hard_links: HardLinks,
+    pub(crate) extra_names: ExtraNames,
     /// A permit for each block of data in memory.
     pub(crate) blocks: Semaphore,
     files: Arc<Semaphore>,
@@ -140,6 +142,7 @@ pub async fn run(
         options,
         progress,
         hard_links: HardLinks::default(),
+        extra_names: ExtraNames::default(),
         blocks: Semaphore::new(BLOCKS_AT_ONCE),
         files: Arc::new(Semaphore::new(FILES_AT_ONCE)),
         directories: Arc::new(Semaphore::new(DIRECTORIES_AT_ONCE)),
