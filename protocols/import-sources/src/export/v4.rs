@@ -294,8 +294,9 @@ impl Source for Client {
     async fn next_data(&self, entry: &Entry, offset: u64) -> Result<Option<u64>> {
         match self.send(Some(entry.handle.clone()), Op::Seek, at(offset, 0)).await? {
             (Status::Ok, mut reply) => {
-                let (is_end, found) = (take::<bool>(&mut reply)?, take::<u64>(&mut reply)?);
-                Ok((!is_end).then_some(found))
+                // The flag for the end of the file is ignored: a server that sets it for the last data would lose them.
+                take::<bool>(&mut reply)?;
+                Ok(Some(take::<u64>(&mut reply)?))
             }
             (Status::NxIo, _) => Ok(None),
             _ => Ok(Some(offset)),
