@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const CONNECTIONS: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,24 +18,39 @@ const RESERVED_PORTS: Range<u16> = 665..1024;
 pub(crate) struct Pool<C> {
     idle: Mutex<Vec<C>>,
     permits: Semaphore,
+    last_reply: Mutex<Instant>,
 }
 
 impl<C> Pool<C> {
     pub(crate) fn new() -> Pool<C> {
-        Pool { idle: Mutex::new(Vec::new()), permits: Semaphore::new(CONNECTIONS) }
+        Pool {
+            idle: Mutex::new(Vec::new()),
+            permits: Semaphore::new(CONNECTIONS),
+            last_reply: Mutex::new(Instant::now()),
+        }
     }
 
     /// Waits for the right to use a connection. If none is idle, the caller makes one.
-    pub(crate) async fn take(&self) -> (Option<SemaphorePermit<'_>>, Option<C>) {
+    ///
+    /// Fails after a long wait in which the server has served no caller, so that the queue shares one timeout.
+    pub(crate) async fn take(&self) -> Result<(Option<SemaphorePermit<'_>>, Option<C>)> {
+        let since = Instant::now();
         let permit = self.permits.acquire().await.ok();
-        (permit, self.idle.lock().pop())
+        let last_reply = *self.last_reply.lock();
+        if since.max(last_reply).elapsed() > CONNECT_TIMEOUT / 2 {
+            return Err(crate::unavailable("it does not answer"));
+        }
+        Ok((permit, self.idle.lock().pop()))
     }
 
     /// After one connection has broken, the idle ones are probably broken too.
     pub(crate) fn give_back(&self, connection: C, error: Option<&Error>) {
         match error {
             Some(Error::Unavailable(_) | Error::Fatal(_)) => self.idle.lock().clear(),
-            _ => self.idle.lock().push(connection),
+            _ => {
+                *self.last_reply.lock() = Instant::now();
+                self.idle.lock().push(connection);
+            }
         }
     }
 }

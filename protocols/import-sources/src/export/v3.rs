@@ -63,7 +63,7 @@ impl Client {
 
     #[env::boxed]
     async fn send(&self, procedure: [u32; 3], arguments: Encoder) -> Result<Option<Decoder>> {
-        let (_permit, idle) = self.pool.take().await;
+        let (_permit, idle) = self.pool.take().await?;
         let mut connection = match idle {
             Some(connection) => connection,
             None => Connection::open(&self.url.host, self.url.port.unwrap_or(NFS_PORT)).await?,

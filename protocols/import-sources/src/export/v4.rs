@@ -98,7 +98,7 @@ impl Client {
         if matches!(operation, Op::Lookup | Op::Openattr) {
             operations.push((Op::Getfh, Encoder::new()));
         }
-        let (_permit, idle) = self.pool.take().await;
+        let (_permit, idle) = self.pool.take().await?;
         let mut session = match idle {
             Some(session) => session,
             None => Session::open(&self.url).await?,

@@ -7,7 +7,9 @@ use smb::outbound::{CREDIT_BYTES, Outbound, OutboundError};
 use smb_wire::Status;
 use smb_wire::fields::{Fields, Writer, buffer};
 use smb_wire::flags::{access, attribute, command, info_type, option, sharing};
+use std::time::Duration;
 use tokio::sync::SemaphorePermit;
+use tokio::time::timeout;
 use types::FileKind;
 
 /// Information classes (MS-FSCC 2.4).
@@ -19,6 +21,8 @@ pub(super) mod class {
     pub(crate) const ID_BOTH_DIRECTORY: u8 = 37;
 }
 
+/// It includes the wait for the logons of other connections.
+const LOGON_TIMEOUT: Duration = Duration::from_secs(60);
 const IMPERSONATION: u32 = 2;
 const FILE_OPEN: u32 = 1;
 const IS_FSCTL: u32 = 1;
@@ -68,10 +72,12 @@ impl<'a> Open<'a> {
         let Ok(path_bytes) = u16::try_from(entry.handle.len()) else {
             return Err(Error::refused("its path is too long"));
         };
-        let (_permit, idle) = share.pool.take().await;
+        let (_permit, idle) = share.pool.take().await?;
         let connection = match idle {
             Some(connection) => connection,
-            None => share.log_on().await?,
+            None => timeout(LOGON_TIMEOUT, share.log_on())
+                .await
+                .map_err(|_| crate::unavailable("no logon within 60 s"))??,
         };
         let mut open =
             Open { share, _permit, connection, id: [0; 16], stat: Stat::of(FileKind::File), attributes: 0 };
