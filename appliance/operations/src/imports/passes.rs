@@ -13,6 +13,8 @@ use tokio::time::{sleep, timeout};
 
 const ALERT: &str = "import_incomplete";
 const PASSES_AT_ONCE: usize = 4;
+/// After a restart or a fail-over, the target's tenant or filesystem may not be served yet.
+const START_WAIT_SECONDS: usize = 30;
 /// A change whose caller has gone sends no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -78,7 +80,14 @@ impl Importer {
     async fn run_pass(self: Arc<Self>, row: Row) {
         let progress = Arc::new(Progress::default());
         self.progress.lock().insert(row.nonce, progress.clone());
-        let result = match self.prepare(&row.request).await {
+        let mut prepared = self.prepare(&row.request).await;
+        for _ in 0..START_WAIT_SECONDS {
+            if prepared.is_err() {
+                sleep(Duration::from_secs(1)).await;
+                prepared = self.prepare(&row.request).await;
+            }
+        }
+        let result = match prepared {
             Ok((_, target, _)) if target.root() != row.root => {
                 Err(Error::refused("its filesystem has been deleted"))
             }
