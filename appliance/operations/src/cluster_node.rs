@@ -72,6 +72,9 @@ impl Control for ClusterMember {
             Routed::Replication(call) if admin.parts.node.cluster_version() < namespace::VERSION_10 => {
                 Box::pin(std::future::ready(crate::replication::before_upgrade(&ControlCall::from(call))))
             }
+            Routed::Imports(call) if admin.parts.node.cluster_version() < namespace::VERSION_10 => {
+                Box::pin(std::future::ready(crate::imports::before_upgrade(&ControlCall::from(call))))
+            }
             Routed::Storage(call) => call.run(admin),
             Routed::Node(call) => call.run(admin),
             Routed::Enrolment(call) => call.run(admin),

@@ -7,8 +7,8 @@ mod passes;
 
 use admin::errors::{conflict, invalid};
 use admin::{
-    ControlError, ErrorKind, ImportCounts, ImportDetails, ImportHandler, ImportPass, ImportProblem,
-    ImportReport, ImportState, Imports, StartImport, unix_now,
+    ControlCall, ControlError, ErrorKind, ImportCounts, ImportDetails, ImportHandler, ImportPass,
+    ImportProblem, ImportReport, ImportState, Imports, StartImport, unix_now,
 };
 use async_trait::async_trait;
 use env::{Random, SystemRandom};
@@ -54,6 +54,14 @@ pub struct Importer {
     changed: Notify,
     /// Of the passes that have run here, by their nonces.
     progress: Mutex<BTreeMap<u64, Arc<Progress>>>,
+}
+
+/// The answer while the first owner may run a release without imports. Nothing is stored until then.
+pub(crate) fn before_upgrade(call: &ControlCall) -> Result<serde_json::Value, ControlError> {
+    match call {
+        ControlCall::imports {} => Ok(serde_json::json!({ "imports": [] })),
+        _ => Err(conflict("an import needs cluster version 10: run `plexus upgrade finish` first")),
+    }
 }
 
 fn counts_of(progress: &Progress) -> ImportCounts {
@@ -188,9 +196,6 @@ impl ImportHandler for Importer {
     }
 
     async fn import_start(&self, mut request: StartImport) -> Result<ImportReport, ControlError> {
-        if self.node.cluster_version() < namespace::VERSION_10 {
-            return Err(conflict("an import needs cluster version 10: run `plexus upgrade finish` first"));
-        }
         if json_bytes(&request) > REQUEST_BYTES_MAX {
             return Err(invalid("the settings of an import have at most 16 KiB"));
         }
