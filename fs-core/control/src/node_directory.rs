@@ -251,7 +251,9 @@ mod tests {
     fn the_file_shows_older_releases_that_they_must_not_start() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
-        for (version, first) in [(1u32, 1), (2, 2), (3, 2), (4, 4), (5, 5), (6, 6), (7, 7), (8, 8), (9, 9)] {
+        for (version, first) in
+            [(1u32, 1), (2, 2), (3, 2), (4, 4), (5, 5), (6, 6), (7, 7), (8, 8), (9, 9), (10, 10)]
+        {
             let mut state = state(2);
             state.snapshot.put(snapshot::VERSION_DOCUMENT, 0, snapshot::encode(&version)).unwrap();
             write(&file, &state).unwrap();
