@@ -18,7 +18,7 @@ import descriptors as sd
 import domain
 import old_nas
 import seaweed
-from harness import PASSWORD, PROGRAMS, Daemon, bearer, long_run, wait_for
+from harness import PASSWORD, PROGRAMS, REPOSITORY, Daemon, bearer, long_run, wait_for
 from test_monitoring import assert_documented, metrics
 from test_moving_in import back_up, restore, sample
 from trees import TreeCase, describe, overwrite
@@ -343,6 +343,36 @@ class Ganesha(ImportCase):
     def test_kills(self) -> None:
         self.import_with_kills(self.relay, *self.arguments)
         self.assertEqual(describe(self.copy()), describe(self.old))
+
+    def test_a_restart_continues_a_pass_into_a_tenant(self) -> None:
+        self.node.plexus("tenant", "create", "acme")
+        with self.stalled(self.relay, 2 * MIB, *self.arguments, "--tenant", "acme"):
+            self.node.process.terminate()
+            self.assertEqual(self.node.process.wait(60), 0)
+        self.node.start()
+        self.assertEqual((result := self.ended())["state"], "complete", result)
+        self.assertEqual(describe(self.fuse(self.node, "acme:default") / "new"), describe(self.old))
+
+    def test_the_console(self) -> None:
+        new = self.copy()
+        (new / "zero").mkdir(parents=True)
+        self.node.plexus("admin", "create", "admin", "--role", "admin", "--password-stdin")
+        console = f"http://127.0.0.1:{self.node.ports['admin.']}"
+        variables = {"PLEXUS_CONSOLE": console, "PLEXUS_SOURCE": self.arguments[0]}
+        domain.run("node", REPOSITORY / "appliance/console/test/imports.js", env=os.environ | variables)
+        self.assertEqual(describe(new), describe(self.old))
+
+    def test_a_damaged_listing_and_a_full_quota_are_listed(self) -> None:
+        self.run_import(*self.arguments)
+        (self.old / "a/b/second").unlink()
+        self.relay.replacements = {b"\0\0\0\6medium": b"\xff\xff\xff\xffmedium"}
+        result = self.run_import("repeat", 1, "--delete", status=INCOMPLETE)
+        self.assertEqual((result["listed"], result["deleted"]), ({"a/b": "the source's reply is malformed"}, 0))
+        self.relay.replacements = {}
+        self.node.plexus("quota", "set", "default", "--hard", "8M")
+        (self.old / "big").write_bytes(os.urandom(9 * MIB))
+        self.assertIn("quota", self.run_import("repeat", 1, status=INCOMPLETE)["listed"]["big"])
+        self.assertEqual(set(os.listdir(self.copy())), set(os.listdir(self.old)) - {"big"})
 
     def test_older_versions_and_long_listings(self) -> None:
         for number in range(450):
