@@ -128,10 +128,9 @@ fn checked(ino: InodeId, record: &[u8]) -> Step<Inode> {
         (FileKind::File | FileKind::Directory | FileKind::Symlink, _) => false,
         (_, body) => *body == Body::None && inode.size == 0,
     })?;
-    let optional = [inode.extension.windows_ctime, inode.split().and_then(|split| split.modified)];
-    let mut times = [inode.atime, inode.mtime, inode.ctime, inode.btime]
-        .into_iter()
-        .chain(optional.into_iter().flatten());
+    // A source stores any Windows change time, and what it stores must not stop its replication.
+    let modified = inode.split().and_then(|split| split.modified);
+    let mut times = [inode.atime, inode.mtime, inode.ctime, inode.btime].into_iter().chain(modified);
     require(times.all(|time| time.nanoseconds < 1_000_000_000))?;
     require(
         matches!(inode.kind, FileKind::CharDevice | FileKind::BlockDevice)
@@ -243,6 +242,7 @@ impl Receiver<'_, '_> {
         }
         if let Some(new) = &mut new {
             self.derive(ino, old.as_ref(), new)?;
+            self.follow_cut(ino, new)?;
         }
         let weights = [&old, &new].map(|inode| inode.as_ref().map(|inode| self.lane.of_inode(ino, inode)));
         self.lane.replace(weights[0], weights[1]);
@@ -258,6 +258,19 @@ impl Receiver<'_, '_> {
             self.work.put_counters(ino.slot(), &counters);
         }
         Ok(true)
+    }
+
+    /// A pending truncation begins at the inode's cut. The source's record of it holds only its progress, which two
+    /// different truncations can have in common.
+    fn follow_cut(&mut self, ino: InodeId, inode: &Inode) -> Step<()> {
+        if let Some(from) = inode.as_file().ok().and_then(|body| body.cut) {
+            let key = keys::intent(self.work.file(ino));
+            let intent: Option<Intent> = self.work.read().record(&key)?;
+            if matches!(intent, Some(Intent::Cut { .. })) {
+                self.work.put(&key, &Intent::Cut { from });
+            }
+        }
+        Ok(())
     }
 
     /// Replaces what a sender must not decide.
