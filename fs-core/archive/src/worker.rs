@@ -198,9 +198,11 @@ impl Worker {
         let (pages, highest) = (base.pages.len(), rank.map_or(0, |rank| rank.highest));
         base.pages.retain(|page| page.packs.iter().all(|(upload, _)| *upload > archive.damage.distrusted));
         let number = info.id.snapshot_number().unwrap_or_default();
+        // Owners of earlier releases cannot compare snapshots.
+        let has_diff = self.files.cluster_version() >= namespace::VERSION_10;
         let old = rank
             .map(|rank| rank.number)
-            .filter(|old| *old <= number && pages > 0 && pages == base.pages.len());
+            .filter(|old| has_diff && *old <= number && pages > 0 && pages == base.pages.len());
         let since = self.last_uploaded(&archive).filter(|(id, _)| id.snapshot_number() == old);
         let since = since.map(|(_, summary)| (Span { fs: self.fs, old, new: number }, summary));
         let snapshot = (info.id, summary, Rank { number, highest: highest.max(number) });

@@ -23,13 +23,10 @@ impl Snapshots<'_> {
     /// The slots in which the snapshots may differ. Call this before [`Self::changes`].
     ///
     /// # Errors
-    /// Any error from reading the metadata.
+    /// [`FsError::NotSupported`] before cluster version 10; any error from reading the metadata.
     #[env::boxed]
     pub async fn changed_slots(&self, span: Span) -> Result<Vec<Slot>, FsError> {
-        // An owner of an earlier release cannot search its slots, and one query cannot fetch them all.
-        if self.core.cluster_version() < namespace::VERSION_10 {
-            return self.snapshot_slots().await;
-        }
+        self.core.require_version(namespace::VERSION_10)?;
         if !self.core.shards.settled().await {
             return Err(FsError::Delay);
         }
@@ -60,10 +57,9 @@ impl Snapshots<'_> {
         self.core.removals().present(span.fs).await
     }
 
-    /// The other owner that works on a slot. Owners of earlier releases do not know the calls.
+    /// The other owner that works on a slot.
     pub(super) fn other_owner(self, fs: FsId, slot: Slot) -> Option<OwnerId> {
-        let owner = self.core.holds.foreign(FileId { fs, ino: InodeId::new(slot, 0) });
-        owner.filter(|_| self.core.cluster_version() >= namespace::VERSION_10)
+        self.core.holds.foreign(FileId { fs, ino: InodeId::new(slot, 0) })
     }
 
     /// The page of changes at a position.
