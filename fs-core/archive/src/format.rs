@@ -175,6 +175,12 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
+    /// The content number alone does not tell: a replica that gets another source has other files under the same numbers.
+    pub(crate) fn has_data_of(&self, other: &Stamp) -> bool {
+        let identity = |it: &Stamp| (it.kind, it.btime, it.size, it.content);
+        identity(self) == identity(other)
+    }
+
     pub(crate) fn of(attr: &Attr, extents: Digest) -> Stamp {
         let &Attr { kind, links, uid, gid, size, used, atime, mtime, btime, change, .. } = attr;
         Stamp {

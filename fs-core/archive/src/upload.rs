@@ -225,9 +225,7 @@ impl Upload<'_> {
             (FileKind::Directory, _) => {
                 node.entries = self.entries(file, old.map(|old| &old.entries)).await?
             }
-            (FileKind::File, Some(old))
-                if (old.stamp.content, old.stamp.size) == (node.stamp.content, node.stamp.size) =>
-            {
+            (FileKind::File, Some(old)) if old.stamp.has_data_of(&node.stamp) => {
                 node.blocks = old.blocks.clone();
             }
             (FileKind::File, _) => {
