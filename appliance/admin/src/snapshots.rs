@@ -163,6 +163,7 @@ pub struct SnapshotDiff {
     /// Sorted by path.
     pub changes: Vec<DiffEntry>,
     /// More changes follow: ask again, with `after` set to `next`, or else `skip` to the number received so far.
+    /// With both, `after` counts.
     pub more: bool,
     /// The position after these changes, if more follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -271,7 +271,7 @@ impl SnapshotHandler for SnapshotAdmin {
             |wanted: &String| self.files.snapshots().list(fs).snapshots.iter().any(|it| it.name == *wanted);
         let after = hex::decode(after.unwrap_or_default())
             .map_err(|_| invalid("`after` is not the `next` of a diff"))?;
-        let mut skip = skip.unwrap_or(0) as usize;
+        let mut skip = skip.filter(|_| after.is_empty()).unwrap_or(0) as usize;
         let mut window =
             frontend::DiffWindow { after, bytes: if skip > 0 { DIFF_SKIP_BYTES } else { DIFF_BYTES } };
         loop {

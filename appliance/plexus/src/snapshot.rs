@@ -207,8 +207,8 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
         SnapshotCommand::Diff { filesystem, from, to } => {
             let (mut all, mut count) = (SnapshotDiff { changes: Vec::new(), more: true, next: None }, 0usize);
             while all.more {
-                // Servers of earlier releases give no position.
-                let skip = u32::try_from(count).ok().filter(|_| all.next.is_none());
+                // Servers of earlier releases know only `skip`, and any page may come from one.
+                let skip = u32::try_from(count).ok();
                 let page = client
                     .snapshot_diff(&filesystem, &from, to.as_deref(), skip, all.next.as_deref())
                     .await?;
