@@ -1,6 +1,7 @@
 //! Replication between two simulated clusters: what a copy has, what it refuses, and failing over and back.
 
 mod cost;
+mod exact;
 mod faults;
 mod guards;
 
@@ -10,15 +11,15 @@ use crate::frontend::owners::Tenure;
 use crate::frontend::rig::{
     Rig, attr, commit, directory, file, name, open, read, refused, root, truncate, unlink, write,
 };
-use ::archive::{ArchiveError, Keep, Link, Replicator, Sent};
+use ::archive::{ArchiveError, Archiver, Keep, Link, Replicator, Sent};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-use types::{Ace, Acl, AclChange, Attr, FileId, FsError, Mode, Retention, SetAttr, Who};
+use types::{Ace, Acl, AclChange, Attr, FileId, FsError, FsId, Mode, Retention, SetAttr, Who};
 use vfs::Vfs;
 
 /// A cluster, and its filesystem that takes part.
@@ -87,9 +88,13 @@ impl Side {
         Tree::read(self.vfs(), self.top).await.unwrap()
     }
 
-    async fn snapshot(&self, name: &str) -> Tree {
+    fn root_of(&self, snapshot: &str) -> FileId {
         let all = self.tenure.files[0].snapshots().list(self.top.fs).snapshots;
-        Tree::read(self.vfs(), FileId::root(all.iter().find(|it| it.name == name).unwrap().id)).await.unwrap()
+        FileId::root(all.iter().find(|it| it.name == snapshot).unwrap().id)
+    }
+
+    async fn snapshot(&self, name: &str) -> Tree {
+        Tree::read(self.vfs(), self.root_of(name)).await.unwrap()
     }
 
     /// Unlike the rig's audit, this knows named streams.
@@ -99,6 +104,71 @@ impl Side {
         damage.retain(|it| it.kind != fsck::Kind::OrphanChunk);
         assert!(damage.is_empty(), "{damage:#?}");
     }
+}
+
+/// The archive of a side's filesystem.
+struct Archive<'a> {
+    side: &'a Side,
+    files: Arc<frontend::Frontend>,
+    archiver: Archiver,
+    locator: String,
+    key: String,
+}
+
+impl<'a> Archive<'a> {
+    async fn of(side: &'a Side) -> Archive<'a> {
+        let files = Arc::new(side.tenure.files[0].clone());
+        let archiver = Archiver::start(&files, &side.tenure.shared[0], files.tier().object_stores().clone());
+        let (locator, key) = archiver.set(side.top.fs, Some("cold".to_owned()), None).await.unwrap();
+        Archive { side, files, archiver, locator, key }
+    }
+
+    async fn finish(&self, fs: FsId) {
+        for _ in 0..120 {
+            sleep(Duration::from_millis(500)).await;
+            let status = self.archiver.status(fs).await.unwrap();
+            if status.is_none_or(|it| it.requested.is_empty() && it.restoring.is_none()) {
+                return;
+            }
+        }
+        panic!("{:?}", self.archiver.status(fs).await);
+    }
+
+    async fn upload(&self, name: &str) -> ::archive::Summary {
+        self.archiver.upload(self.side.top.fs, name).await.unwrap();
+        self.finish(self.side.top.fs).await;
+        self.archiver.find(&self.locator, &self.key, Some(name)).await.unwrap()
+    }
+
+    /// Returns the root of a new filesystem.
+    async fn restore(&self, summary: ::archive::Summary) -> FileId {
+        let fs = self.files.make_filesystem(&summary.name, &SeededRandom::new(3)).await.unwrap();
+        if summary.is_encrypted {
+            self.side.site.encrypt(&self.side.tenure, FileId::root(fs)).await;
+        }
+        self.archiver.restore(fs, &self.locator, &self.key, summary).await.unwrap();
+        self.finish(fs).await;
+        FileId::root(fs)
+    }
+}
+
+/// Runs each seed in a runtime of its own, which ends the tasks of its dead owners, and names all that fail.
+fn run_seeds(seeds: std::ops::Range<u64>, run: fn(u64) -> LocalBoxFuture<'static, ()>) {
+    let fails = |seed: &u64| {
+        println!("seed {seed}");
+        let runtime =
+            || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        std::panic::catch_unwind(|| runtime().unwrap().block_on(run(*seed))).is_err()
+    };
+    let failed: Vec<u64> = seeds.filter(fails).collect();
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+}
+
+/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
+fn chosen_seeds(count: u64) -> std::ops::Range<u64> {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = number("PLEXUS_SEED").unwrap_or(0);
+    first..first + number("PLEXUS_SEEDS").unwrap_or(count)
 }
 
 fn noise(length: usize, seed: u64) -> Vec<u8> {

@@ -1,29 +1,24 @@
 //! Replication and archives cost what has changed, in records read and in bytes.
 
-use super::{Side, noise};
-use crate::frontend::rig::{directory, file, name, read, root, truncate, write};
-use ::archive::Archiver;
-use env::{Random, SeededRandom};
-use std::sync::Arc;
+use super::{Archive, Side, noise};
+use crate::frontend::rig::{directory, file, name, read, root, write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-use types::{ByteRange, FileId, FsId, ShardId};
+use types::{FileId, ShardId};
 
 fn reads(side: &Side) -> u64 {
     (0..16).map(|shard| side.site.rig.shards.member(ShardId(shard)).unwrap().reads()).sum()
 }
 
-/// Fills the directory "tree", and returns a file of 2 MiB in it.
+/// Fills top-level directories, which take the most slots. Returns a file of 2 MiB in the directory "tree".
 async fn populate(side: &Side, directories: usize, files: usize) -> FileId {
     let (at, tree) = (side.vfs(), directory(side.vfs(), side.top, "tree").await);
-    let mut dir = tree;
     for number in 0..directories {
-        dir = directory(at, tree, &format!("d{number}")).await;
+        let dir = directory(at, side.top, &format!("d{number}")).await;
         for number in 0..files {
             file(at, dir, &format!("f{number}")).await;
         }
     }
-    let large = file(at, dir, "large").await;
+    let large = file(at, directory(at, tree, "below").await, "large").await;
     for part in 0..2 {
         write(at, large, part << 20, &noise(1 << 20, part)).await.unwrap();
     }
@@ -33,7 +28,7 @@ async fn populate(side: &Side, directories: usize, files: usize) -> FileId {
 async fn one_block_and_a_rename(owners: u16, directories: usize, files: usize) {
     let (source, copy) = Side::pair(owners, 1 << 20).await;
     let (at, top, large) = (source.vfs(), source.top, populate(&source, directories, files).await);
-    assert_eq!(source.replicate("one", &copy).await.inodes, (directories * (files + 1) + 3) as u64);
+    assert_eq!(source.replicate("one", &copy).await.inodes, (directories * (files + 1) + 4) as u64);
     write(at, large, 300 << 10, &noise(4096, 7)).await.unwrap();
     source.take("two").await;
     let before = (reads(&source), source.site.rig.stripes.read_bytes());
@@ -56,19 +51,19 @@ async fn one_block_and_a_rename(owners: u16, directories: usize, files: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn one_changed_block_is_all_that_is_sent_and_a_renamed_tree_sends_no_data() {
-    one_block_and_a_rename(1, 4, 400).await;
+    one_block_and_a_rename(1, 4, 300).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "run by the long run feature-seeds"]
 async fn one_changed_block_among_100_000_files() {
-    one_block_and_a_rename(1, 100, 1000).await;
+    one_block_and_a_rename(1, 1000, 100).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "run by the long run feature-seeds"]
 async fn one_changed_block_with_several_owners() {
-    one_block_and_a_rename(3, 100, 100).await;
+    one_block_and_a_rename(3, 1000, 0).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,60 +83,17 @@ async fn an_interrupted_transfer_resumes_where_it_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_reads_only_what_has_changed_and_restores_as_a_whole_one() {
-    let (random, (side, _)) = (SeededRandom::new(3), Side::pair(1, 1 << 20).await);
-    let (at, fs, first) = (side.vfs(), side.top.fs, Arc::new(side.tenure.files[0].clone()));
-    let large = populate(&side, 4, 400).await;
-    let archiver = Archiver::start(&first, &side.tenure.shared[0], first.tier().object_stores().clone());
-    let finish = async |fs: FsId| {
-        while archiver
-            .status(fs)
-            .await
-            .unwrap()
-            .is_some_and(|it| !it.requested.is_empty() || it.restoring.is_some())
-        {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let upload = async |fs: FsId, name: &str| {
-        first.snapshots().create_snapshot(fs, name, None, None).await.unwrap();
-        archiver.upload(fs, name).await.unwrap();
-        finish(fs).await;
-    };
-    let (locator, key) = archiver.set(fs, Some("cold".to_owned()), None).await.unwrap();
-    upload(fs, "one").await;
-    write(at, large, 300 << 10, &noise(4096, 7)).await.unwrap();
+async fn an_upload_reads_only_what_has_changed() {
+    let (side, _) = Side::pair(1, 1 << 20).await;
+    let (large, archive) = (populate(&side, 4, 300).await, Archive::of(&side).await);
+    side.take("one").await;
+    archive.upload("one").await;
+    write(side.vfs(), large, 300 << 10, &noise(4096, 7)).await.unwrap();
+    side.take("two").await;
     let before = (reads(&side), side.site.rig.stripes.read_bytes());
-    upload(fs, "two").await;
+    let summary = archive.upload("two").await;
     let (records, bytes) = (reads(&side) - before.0, side.site.rig.stripes.read_bytes() - before.1);
-    println!("an upload of one block: {records} records and {bytes} bytes read");
+    println!("an upload of one block: {records} records and {bytes} bytes read, {summary:?}");
     assert!(records < 1000 && bytes <= 1 << 20);
-    let summary = archiver.find(&locator, &key, Some("two")).await.unwrap();
-    assert_eq!((summary.files, summary.bytes), (1607, 2 << 20));
-
-    // A sparse file changes on both sides of the end of a page of blocks.
-    const FROM: u64 = (64 << 20) - (512 << 10);
-    let fs = first.make_filesystem("sparse", &random).await.unwrap();
-    let (locator, key) = archiver.set(fs, Some("cold".to_owned()), None).await.unwrap();
-    let sparse = file(at, FileId::root(fs), "f").await;
-    for round in 0..12 {
-        let (offset, label) = (FROM + random.below(900 << 10), format!("r{round}"));
-        let (range, how) = (ByteRange::new(offset, 300 << 10), vfs::AllocateHow::Zero);
-        match round % 6 {
-            3 => at.allocate(&root(), vfs::Allocate { file: sparse, open: None, range, how }).await.unwrap(),
-            4 => drop(truncate(at, sparse, offset).await.unwrap()),
-            _ => drop(write(at, sparse, offset, &noise(100_000, round)).await.unwrap()),
-        }
-        upload(fs, &label).await;
-        let restored = first.make_filesystem(&label, &random).await.unwrap();
-        let summary = archiver.find(&locator, &key, Some(label.as_str())).await.unwrap();
-        archiver.restore(restored, &locator, &key, summary).await.unwrap();
-        finish(restored).await;
-        let found =
-            at.lookup(&root(), vfs::Lookup { dir: FileId::root(restored), name: name("f") }).await.unwrap();
-        assert!(
-            read(at, found.attr.file, FROM, 1 << 20).await == read(at, sparse, FROM, 1 << 20).await,
-            "{round}"
-        );
-    }
+    assert_eq!((summary.files, summary.bytes), (1208, 2 << 20));
 }

@@ -1,6 +1,6 @@
 //! Kills and partitions on both sides during transfers, with a fail-over and a reversal in every seed.
 
-use super::{Side, Tree, policy};
+use super::{Side, Tree, chosen_seeds, policy, run_seeds};
 use crate::frontend::rig::Rig;
 use ::archive::{Keep, Link, Replicator};
 use bytes::Bytes;
@@ -40,7 +40,7 @@ impl Link for Failing {
     }
 }
 
-async fn side(random: &SeededRandom) -> Side {
+pub(super) async fn side(random: &SeededRandom) -> Side {
     let stripe_bytes = 8192 << random.below(4);
     let mut rig = Rig::for_owners(random.below(8), stripe_bytes, &Weather::delaying(random.next(), 30));
     if random.below(2) == 0 {
@@ -132,7 +132,6 @@ async fn complete(source: &Side, copy: &Side, name: &str) -> Option<String> {
 }
 
 async fn run(seed: u64) {
-    println!("seed {seed}");
     let random = &SeededRandom::new(seed);
     let (mut source, mut copy) = (side(random).await, side(random).await);
     copy.replicator().make_copy(copy.top.fs, None).await.unwrap();
@@ -183,23 +182,13 @@ async fn run(seed: u64) {
     }
 }
 
-/// Each seed has a runtime of its own, which ends the tasks of its dead owners.
-fn run_all(seeds: impl Iterator<Item = u64>) {
-    for seed in seeds {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-        runtime.unwrap().block_on(Box::pin(run(seed)));
-    }
-}
-
 #[test]
 fn the_copy_always_equals_a_snapshot_of_the_source() {
-    run_all(0..16);
+    run_seeds(0..4, |seed| Box::pin(run(seed)));
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn replication_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    run_all((number("PLEXUS_SEED", 16_u64)..).take(number("PLEXUS_SEEDS", 1000) as usize));
+    run_seeds(chosen_seeds(1000), |seed| Box::pin(run(seed)));
 }

@@ -7,7 +7,7 @@ use ::archive::message::Request;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use frontend::{Delivery, TENANT_QUOTAS};
-use namespace::records::{Inode, Record};
+use namespace::records::{Body, Inode, Record};
 use namespace::replica::Change;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::{ByteRange, FileKind, InodeId};
@@ -144,6 +144,35 @@ async fn random_forgeries_harm_no_kept_snapshot_and_no_other_filesystem() {
     assert!(copy.snapshot("kept").await == kept);
     assert!(Tree::read(copy.vfs(), copy.tenure.top).await.unwrap() == other);
     source.replicate("honest", &copy).await;
+    assert!(copy.tree().await == source.tree().await);
+    copy.site.rig.audit().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promoted_copy_truncates_at_the_latest_cut() {
+    let (source, copy) = Side::pair(1, 8192).await;
+    let (target, data) = (file(source.vfs(), source.top, "f").await, noise(30_000, 1));
+    // The source has a truncation pending in both snapshots, with the same record of its progress.
+    for (label, cut) in [("one", 0), ("two", 30_000)] {
+        write(source.vfs(), target, 0, &data).await.unwrap();
+        source.take(label).await;
+        let pending = forging(move |delivery| {
+            let mut intent = None;
+            for change in &mut delivery.records {
+                if let Change::Inode { ino, record: Some(record) } = change {
+                    let mut inode = Inode::decode(record).unwrap();
+                    let Body::File(body) = &mut inode.body else { continue };
+                    body.cut = Some(cut);
+                    *record = inode.encode();
+                    intent = (cut == 0).then_some(Change::Intent { ino: *ino, deletes: Some(false) });
+                }
+            }
+            delivery.records.extend(intent);
+        });
+        source.send_through(label, &copy, pending).await.unwrap();
+    }
+    copy.replicator().promote(copy.top.fs).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     assert!(copy.tree().await == source.tree().await);
     copy.site.rig.audit().await;
 }
