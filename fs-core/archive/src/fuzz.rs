@@ -28,9 +28,11 @@ fn read_all(plain: &[u8]) -> [bool; 7] {
     ]
 }
 
-/// Reads `bytes` as a blob, both compressed and plain.
+/// Reads `bytes` as a blob, both compressed and plain, and as the head of a message of replication.
 pub fn decode(bytes: &[u8]) {
     read_all(bytes);
+    read::<crate::message::Request>(bytes);
+    read::<crate::message::Response>(bytes);
     if let Some(plain) = decompress(bytes) {
         read_all(&plain);
     }

@@ -4,6 +4,7 @@ mod cost;
 mod exact;
 mod faults;
 mod guards;
+mod messages;
 
 use super::model::Tree;
 use super::owners::{Site, policy};
