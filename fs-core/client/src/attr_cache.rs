@@ -22,8 +22,6 @@ const FILES_MAX: usize = 1 << 16;
 const GROUPS: usize = 4096;
 /// The content of all files is dropped when this much has been added.
 const CONTENT_BYTES_MAX: usize = 64 << 20;
-/// A file is opened locally only while its lease leaves this much time to report the open.
-const REPORT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct AttrCache {
     state: Mutex<State>,
@@ -221,10 +219,9 @@ impl AttrCache {
 
     /// The attributes and the name of a file that `cred` may open for reading without a call.
     pub(crate) fn openable(&self, cred: &Cred, file: FileId) -> Option<(Attr, (FileId, Name))> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        state.used = Some(now);
-        let entry =
-            state.files.get(&file).filter(|it| it.content.is_some() && now + REPORT_TIME < it.until)?;
+        let mut state = self.state.lock();
+        state.used = Some(Instant::now());
+        let entry = state.files.get(&file).filter(|it| it.content.is_some())?;
         let (place, _) = entry.place.as_ref().filter(|(_, found_by)| found_by == cred)?;
         state.trust(entry).map(|_| (entry.attr.clone(), place.clone()))
     }

@@ -5,10 +5,10 @@ use crate::links::{Connected, Member};
 use crate::session::{Backoff, Shared};
 use bytes::Bytes;
 use env::SpawnIn;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use rpc::callback::Callback;
 use rpc::callback::FenceEpoch;
-use rpc::callback::Invalidation;
+use rpc::callback::{Invalidation, open_lease};
 use rpc::wire::{Answer, Call};
 use std::future::Future;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::Leased;
-use vfs::{FindReply, FsResult, GetAttrReply, LookupReply, ReadDirReply, Reply};
+use vfs::{BoxFuture, FindReply, FsResult, GetAttrReply, LookupReply, ReadDirReply, Reply};
 
 /// The interval between heartbeats: a fraction of the kernel's cache TTL.
 const HEARD_AGAIN: Duration = Duration::from_millis(250);
@@ -100,25 +100,19 @@ where
                     if let Some(head) = &shared.head {
                         head.paths.invalidate(change.what.file());
                     }
-                    let opens = shared.local_opens.of_file(change.what.file());
-                    let mut telling = Box::pin(told(change.what));
-                    // Usually the listener has nothing to do and completes at once.
-                    let is_told = telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-                    if is_told && opens.is_empty() {
+                    let file = change.what.file();
+                    let mut telling: BoxFuture<'static, ()> = if change.what == open_lease(file) {
+                        Box::pin(crate::local_opens::report_file(shared, file))
+                    } else {
+                        Box::pin(told(change.what))
+                    };
+                    // Usually there is nothing to do, and this completes at once.
+                    if telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
                         forgotten.push(change);
                         continue;
                     }
                     answering.spawn_boxed(async move {
-                        let mut reports = Vec::new();
-                        for open in opens {
-                            reports.push(crate::local_opens::report(&shared, open));
-                        }
-                        let telling = async move {
-                            if !is_told {
-                                telling.await;
-                            }
-                        };
-                        join(telling, join_all(reports)).await;
+                        telling.await;
                         say_forgotten(client, vec![change]).await;
                     });
                 }

@@ -1,7 +1,7 @@
 //! The opens that a mount has answered by itself under an open lease, and that the daemon does not know.
 //!
 //! Most are closed again within microseconds. The mount *reports* one, which makes it an ordinary open, before it
-//! acknowledges an invalidation of the file, before a request of its own that needs the open or could remove the file,
+//! returns the lease, before a request of its own that needs the open or could remove the file,
 //! in a recovery, and otherwise after [`REPORT_AGE`].
 
 use crate::links::To;
@@ -10,13 +10,14 @@ use crate::session::{Saying, Shared};
 use parking_lot::Mutex;
 use rpc::wire::RequestNote;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{FileId, Name};
 use vfs::{BoxFuture, Close, Ctx, Effects, Open, OpenId, OpenReply, Reply, Request, Target};
 
 const REPORT_AGE: Duration = Duration::from_millis(100);
-/// Further opens go to the daemon, so that all can be reported within a lease.
+/// Further opens go to the daemon, so that a recall is answered quickly.
 const OPENS_MAX: usize = 64;
 
 #[derive(Default)]
@@ -78,10 +79,6 @@ impl LocalOpens {
         self.matching(|_, _| true)
     }
 
-    pub(crate) fn of_file(&self, file: FileId) -> Vec<OpenId> {
-        self.matching(|_, open| open.file == file)
-    }
-
     /// The opens that must be reported before a request is sent.
     pub(crate) fn needed_by(&self, request: &Request, effects: &Effects) -> Vec<OpenId> {
         let used = match request {
@@ -130,6 +127,14 @@ pub(crate) fn open(shared: &Shared, ctx: &Ctx, file: FileId, request: &Open) -> 
         shared.behind.news.notify_one();
     }
     Some(OpenReply { open, attr, created: false, dir: None, trust: Duration::ZERO })
+}
+
+/// Reports the opens of a file whose open lease has been recalled.
+pub(crate) async fn report_file(shared: Arc<Shared>, file: FileId) {
+    let opens = shared.local_opens.matching(|_, open| open.file == file);
+    for open in opens {
+        report(&shared, open).await;
+    }
 }
 
 /// Returns when the open is not local any more.

@@ -10,8 +10,8 @@ pub const LEASE_TTL: Duration = Duration::from_secs(1);
 /// The longest that an extended lease lasts, counted from when the mount sent the request.
 pub const EXTENDED_LEASE_TTL: Duration = Duration::from_secs(30);
 
-/// The lease under which a mount opens a file for reading by itself. It reports those opens before it acknowledges any
-/// invalidation of the file. A regular file has no entries, so the key of a missing one is free for this.
+/// The lease under which a mount opens a file for reading by itself. It reports those opens before it acknowledges its
+/// invalidation. A regular file has no entries, so the key of a missing one is free for this.
 #[must_use]
 pub fn open_lease(file: FileId) -> Leased {
     Leased::Missing(file, 0)

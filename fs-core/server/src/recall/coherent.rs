@@ -85,6 +85,7 @@ pub struct Coherent {
     pub(crate) mount_list: mount_list::MountList,
     holds: Holds,
     trees: trees::Trees,
+    open_leases: open_leases::OpenLeases,
     /// Set on a standalone node.
     pub(crate) local: Option<standalone::LocalSession>,
 }
@@ -199,6 +200,7 @@ impl Coherent {
             mount_list: Default::default(),
             holds: Holds::default(),
             trees: Default::default(),
+            open_leases: Default::default(),
             local: None,
         }
     }
@@ -364,7 +366,6 @@ impl Coherent {
         match what {
             Leased::Attributes(file) => self.holds.foreign(file).is_none() && !self.contested.has(file),
             Leased::Names(_) => true,
-            Leased::Missing(file, _) if what == rpc::callback::open_lease(file) => !self.filling.has(file),
             Leased::Missing(dir, _) => !self.filling.has(dir) && self.failed_lookups.again(client, what),
         }
     }

@@ -168,8 +168,11 @@ impl Service {
             (request, Some(RequestNote::Late(id, _))) => {
                 return (Box::pin(self.vfs.run_buffered(ctx, request, id)).await, None);
             }
+            (Request::Open(open), Some(RequestNote::Opened)) => {
+                return (Box::pin(open_leases::reported(&self.vfs, ctx, open)).await.map(Reply::Open), None);
+            }
             (request, None)
-            | (request @ Request::Open(_), Some(RequestNote::Delegate | RequestNote::Opened))
+            | (request @ Request::Open(_), Some(RequestNote::Delegate))
             | (request @ Request::Find(_), Some(RequestNote::Content)) => request,
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };

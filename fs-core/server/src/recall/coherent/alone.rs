@@ -1,6 +1,6 @@
 //! Finds what a change touches, and recalls it from other clients.
 
-use super::{Changing, Coherent, Recall, smb_leases};
+use super::{Changing, Coherent, Recall, open_leases, smb_leases};
 use frontend::owners::holds::HeldNames;
 use futures_util::future::poll_immediate;
 use locking::Need;
@@ -86,7 +86,7 @@ impl Coherent {
         let uncached = self.break_all(ctx, &recall.cached).await?;
         let using = self.delegating.begin(holder, &recall.used).await?;
         let replacing = self.replace(ctx, &recall.used, recall.replaces).await?;
-        let mut changing = self.change(ctx.client, recall.leased, &recall.dirs).await;
+        let mut changing = open_leases::change(self, ctx.client, recall.leased, &recall.dirs).await?;
         (changing.using, changing.replacing, changing.uncached) = (Some(using), replacing, uncached);
         Ok(changing)
     }

@@ -74,7 +74,9 @@ impl Coherent {
             return Err(NotDelegated::NotSupported);
         }
         let is_exclusive = request.kind == types::Delegation::Write && !request.reclaim;
-        let _reported = super::open_leases::recall(self, ctx, is_exclusive.then_some(request.file)).await;
+        let _reported = super::open_leases::recall(self, ctx, is_exclusive.then_some(request.file))
+            .await
+            .map_err(|_| NotDelegated::Contended)?;
         let given = self.delegating.delegate(ctx, request, is_in_use).await?;
         let what = Leased::Attributes(request.file);
         if request.kind.is_alone() && self.leases.lock().lasts_for_others(self.now(), ctx.client, what) {

@@ -340,7 +340,7 @@ operations! {
             return Box::pin(self.open_by_name(ctx, request)).await;
         }
         let denied = open_leases::denied_by_open(self, &request).await?;
-        let _reported = open_leases::recall(self, ctx, denied).await;
+        let _reported = open_leases::recall(self, ctx, denied).await?;
         let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
         let _uncached = match known {
             Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
@@ -359,7 +359,7 @@ operations! {
     }
 
     async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {
-        let _reported = open_leases::recall(self, ctx, open_leases::denied_by_reopen(self, &request)).await;
+        let _reported = open_leases::recall(self, ctx, open_leases::denied_by_reopen(self, &request)).await?;
         self.inner.reopen(ctx, request).await
     }
 
@@ -380,7 +380,7 @@ operations! {
         }
         // A writer may cache its writes only if the file has no other open.
         let meets_readers = request.handle.mode.deny.read || request.handle.mode.access.write;
-        let _reported = open_leases::recall(self, ctx, meets_readers.then_some(file)).await;
+        let _reported = open_leases::recall(self, ctx, meets_readers.then_some(file)).await?;
         let _using = self.delegating.begin(ctx, &[(file, request.need())]).await?;
         if request.need() == Need::Look {
             self.delegating.see(ctx, file, Need::Look).await?;
@@ -395,6 +395,7 @@ operations! {
                 _ => Err(FsError::Io),
             };
         }
+        let _reported = open_leases::recall(self, ctx, Some(request.file)).await?;
         let delegations = self.delegating.of_file(request.file);
         Ok(ListHoldersReply { delegations, ..self.inner.list_holders(ctx, request).await? })
     }
@@ -444,6 +445,7 @@ operations! {
     async fn end_client(&self, ctx: &Ctx, request: EndClient) -> FsResult<()> {
         self.trees.between_batches(request.client, || self.delegating.end_client(request.client)).await;
         self.unsynced.end_client(request.client);
+        open_leases::end_client(self, request.client);
         self.listeners.forget(request.client);
         self.mount_list.ended(request.client);
         self.inner.end_client(ctx, request).await

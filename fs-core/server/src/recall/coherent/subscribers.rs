@@ -70,6 +70,7 @@ impl Subscribers<'_> {
         let mut leases = self.0.leases.lock();
         invalidations.iter().for_each(|one| leases.give_back(one.what, LeaseId(one.lease)));
         drop(leases);
+        invalidations.iter().for_each(|one| super::open_leases::returned(self.0, one));
         self.0.back.notify_waiters();
     }
 
