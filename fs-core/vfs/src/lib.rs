@@ -55,10 +55,18 @@ pub type FsResult<T> = Result<T, FsError>;
 
 macro_rules! contract {
     ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
-        /// The file system as heads see it. No method has a default, so no layer can leave one out.
+        /// The file system as heads see it. No operation has a default, so no layer can leave one out.
         #[async_trait]
         pub trait Vfs: Send + Sync + 'static {
             $($(#[$doc])* async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply>;)*
+
+            /// For `O_DIRECT`: like [`Vfs::read`], but never answered from a client's read cache.
+            ///
+            /// # Errors
+            /// Those of [`Read`].
+            async fn read_uncached(&self, ctx: &Ctx, request: Read) -> FsResult<ReadReply> {
+                self.read(ctx, request).await
+            }
 
             /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
             fn tenant(&self) -> &'static str;

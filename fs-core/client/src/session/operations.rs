@@ -312,10 +312,14 @@ operations! {
     }
 
     async fn read(&self, ctx: &Ctx, request: Read) -> FsResult<ReadReply> {
-        answer_locally!(self.shared.local_read(ctx, &request));
         if let Some(reply) = small_files::read(&self.shared, ctx, &request).await {
             return Ok(reply);
         }
+        self.read_uncached(ctx, request).await
+    }
+
+    async fn read_uncached(&self, ctx: &Ctx, request: Read) -> FsResult<ReadReply> {
+        answer_locally!(self.shared.local_read(ctx, &request));
         self.shared.read(ctx, request).await
     }
 

@@ -21,6 +21,7 @@ pub(crate) fn read(
     (ino, open): (NodeId, OpenId),
     offset: u64,
     length: u32,
+    flags: OFlags,
     reply: Reply,
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
@@ -33,14 +34,14 @@ pub(crate) fn read(
         reply,
         |vfs| {
             Ok(async move {
-                let data = match prefetch
-                    .take((&*vfs, &ctx), (file, Kind::Content), |size| end >= size as u64)
-                    .await
+                let data = if flags.contains(OFlags::DIRECT) {
+                    vfs.read_uncached(&ctx, wanted).await?.data
+                } else if let Some(all) =
+                    prefetch.take((&*vfs, &ctx), (file, Kind::Content), |size| end >= size as u64).await
                 {
-                    Some(all) => {
-                        all.slice(offset.min(all.len() as u64) as usize..end.min(all.len() as u64) as usize)
-                    }
-                    None => vfs.read(&ctx, wanted).await?.data,
+                    all.slice(offset.min(all.len() as u64) as usize..end.min(all.len() as u64) as usize)
+                } else {
+                    vfs.read(&ctx, wanted).await?.data
                 };
                 if sets_time {
                     Box::pin(crate::access_times::note_read(&*vfs, &ctx, file)).await;
