@@ -330,6 +330,11 @@ impl WriteBehind {
         self.table.lock().files.get(&file).is_some_and(FileBuffer::is_new)
     }
 
+    /// Whether writes are buffered under the delegation that came with the file's create, even if it is recalled.
+    pub(crate) fn has_unsent_new_data(&self, file: FileId) -> bool {
+        self.table.lock().files.get(&file).is_some_and(|of| of.creator.is_some() && of.bytes() > 0)
+    }
+
     /// A mark for [`Self::created`], to take before a create is sent.
     pub(crate) fn recalls(&self) -> u64 {
         self.table.lock().recalls

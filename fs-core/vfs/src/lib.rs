@@ -93,7 +93,8 @@ macro_rules! contract {
             ///
             /// # Errors
             /// Why a buffered write has failed. [`Vfs::take_loss`] reports it again, since programs ignore the
-            /// result of a close.
+            /// result of a close. [`FsError::Delay`] if the owner is away, and a process that has written must
+            /// call again until it is back.
             async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()>;
 
             /// For fsync(2), after the commit.

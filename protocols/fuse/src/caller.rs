@@ -1,4 +1,4 @@
-//! What procfs shows of a caller: its supplementary groups, and whether it has been killed.
+//! What procfs shows of a caller: its supplementary groups, its process, and whether it has been killed.
 
 use std::collections::HashMap;
 use std::fs;
@@ -72,6 +72,12 @@ fn groups_in(status: &str) -> Vec<u32> {
 pub(crate) fn is_killed(pid: u32) -> bool {
     const SIGKILL: u64 = 1 << 8;
     status_of(pid).and_then(|status| pending_in(&status)).is_some_and(|pending| pending & SIGKILL != 0)
+}
+
+/// Whether two threads are known to belong to different processes.
+pub(crate) fn are_of_different_processes(threads: [u32; 2]) -> bool {
+    let process = |thread| -> Option<u32> { field(&status_of(thread)?, "Tgid")?.parse().ok() };
+    matches!(threads.map(process), [Some(one), Some(other)] if one != other)
 }
 
 fn mask_in(status: &str, name: &str) -> Option<u64> {

@@ -37,6 +37,7 @@ mod status;
 mod translate;
 mod trusted;
 mod waiters;
+mod writers;
 
 mod ops {
     //! The requests of the kernel, by what they are about.

@@ -5,6 +5,7 @@
 //! attribute tells, which the kernel does not know.
 
 use crate::appends::Appends;
+use crate::writers::Writers;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -23,6 +24,7 @@ struct Known {
     /// Those of them that bypass the page cache.
     uncached: HashSet<OpenId>,
     appends: Appends,
+    writers: Writers,
     /// Nothing before a folder is listed.
     heard: Option<Heard>,
 }
@@ -91,6 +93,11 @@ impl Pages {
         let mut open = self.open();
         let known = open.get_mut(&file)?;
         Some(visit(&mut known.appends, known.heard.as_ref().map_or(0, |heard| heard.size)))
+    }
+
+    /// Calls `visit` with the writers of an open file.
+    pub(crate) fn with_writers<T>(&self, file: FileId, visit: impl FnOnce(&mut Writers) -> T) -> Option<T> {
+        self.open().get_mut(&file).map(|known| visit(&mut known.writers))
     }
 
     /// Call after a write(2) up to `end`. If it bypassed the page cache, drops the pages that other opens may have mapped.

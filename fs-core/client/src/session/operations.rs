@@ -412,13 +412,19 @@ operations! {
         }
         // While the daemon is down, the flush is left for later. A process that starts a program also closes
         // descriptors, and that program may be the daemon.
-        tokio::select! {
+        let is_done = tokio::select! {
             biased;
-            () = self.shared.links.lost(To::File(file)) => {}
-            () = self.shared.deliver(file) => {}
-        }
+            () = self.shared.links.lost(To::File(file)) => !self.shared.behind.has_unsent_new_data(file),
+            () = self.shared.deliver(file) => true,
+        };
         self.shared.opens.is_whole(open)?;
-        self.shared.behind.failure(file, open)
+        self.shared.behind.failure(file, open).map_err(|it| if it == FsError::Delay { FsError::Io } else { it })?;
+        if is_done {
+            return Ok(());
+        }
+        // A session that has ended will never send them.
+        self.shared.links.any().now_or_never().transpose()?;
+        Err(FsError::Delay)
     }
 
     fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {

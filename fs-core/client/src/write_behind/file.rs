@@ -102,7 +102,7 @@ enum Given {
 pub(super) struct FileBuffer {
     given: Given,
     /// The user who created the file, if the delegation came with the create.
-    creator: Option<Cred>,
+    pub(super) creator: Option<Cred>,
     /// The reply to the last change of a new file's attributes, with the marks that show later changes.
     pub(super) last_set: Option<Box<(Attr, Version, Asked)>>,
     /// Buffering has stopped, and the delegation is to be returned.

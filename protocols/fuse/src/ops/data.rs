@@ -87,6 +87,7 @@ pub(crate) fn write(
     };
     let wanted = Write { file, open: Some(open), offset, data, durability };
     let pages = head.pages.clone();
+    pages.with_writers(file, |writers| writers.add(request.pid));
     head.serve(
         request.pid,
         reply,

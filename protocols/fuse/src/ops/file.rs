@@ -186,13 +186,13 @@ pub(crate) fn tmpfile(
 pub(crate) fn flush(head: &Head, request: &Request, (ino, open): (NodeId, OpenId), owner: u64, reply: Reply) {
     let file = head.numbers.file(ino);
     let locks = head.lockers.closes(file, owner, open.0).then(|| (head.ctx(request), head.owner(owner)));
-    let lockers = head.lockers.clone();
+    let (lockers, pages, thread) = (head.lockers.clone(), head.pages.clone(), request.pid);
     head.serve(
         request.pid,
         reply,
         |vfs| {
             Ok(async move {
-                let written = vfs.settle(file, open).await;
+                let written = crate::writers::settle(&*vfs, &pages, (file, open), thread).await;
                 if let Some((ctx, owner)) = locks {
                     vfs.release_owner(&ctx, ReleaseOwner { file, owner }).await?;
                 }

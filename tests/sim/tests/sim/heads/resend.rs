@@ -29,6 +29,9 @@ async fn lose_replies(mut cluster: Cluster, is_mount: bool) {
     let node = if is_mount { cluster.registered_mount(7).await } else { cluster.node(100).await };
     for way in 0..4 {
         let source = open(&*node.vfs, 7, cluster.root, &format!("source-{way}"), NONE).await.unwrap();
+        // A mount would buffer the writes through the open that has created the file.
+        let created = open(&*node.vfs, 7, cluster.root, &format!("file-{way}"), NONE).await.unwrap();
+        created.close(&*node.vfs).await.unwrap();
         let file = open(&*node.vfs, 7, cluster.root, &format!("file-{way}"), NONE).await.unwrap();
         source.write(&*node.vfs, At(0), "ssss").await.unwrap();
         source.commit(&*node.vfs).await;
@@ -81,6 +84,7 @@ async fn a_replay_keeps_the_modification_time() {
         let attr = async |vfs: &dyn Vfs| vfs.getattr(&of(7), GetAttr { file: file.id }).await.unwrap().attr;
         file.write(&*mount.vfs, At(0), "aaaa").await.unwrap();
         file.write(&*mount.vfs, At(1), "bb").await.unwrap();
+        mount.vfs.settle(file.id, file.open).await.unwrap();
         let before = if is_durable {
             commit(cluster.files(), file.id).await.unwrap();
             attr(cluster.files()).await
