@@ -12,6 +12,7 @@ mod proxy;
 mod reconnect;
 pub(crate) mod requests;
 mod resend;
+mod small_files;
 mod standalone;
 mod token_limits;
 mod token_mounts;
