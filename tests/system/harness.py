@@ -259,6 +259,7 @@ class Case(unittest.TestCase):
         self.addCleanup(subprocess.run, ["umount", "-f", "-l", path], capture_output=True, check=False)
         self.addCleanup(mount.kill)
         self.assertIn("mounted", mount.stdout.readline())
+        self.last_mount = mount
         return path
 
     def serve(self, handler):

@@ -1,6 +1,7 @@
 """The calls that a default mount makes for each small file, and what its caches must not disturb. Needs root."""
 
 import collections
+import contextlib
 import errno
 import fcntl
 import io
@@ -8,9 +9,12 @@ import json
 import os
 import random
 import re
+import signal
 import subprocess
 import tarfile
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import descriptors as sd
@@ -18,6 +22,7 @@ from harness import PASSWORD, Case, Daemon, form_cluster, long_run, wait_for
 from test_owner_sessions import READ_WRITE, SHARE_ALL, Smb
 
 FILES = {f"d{it // 100}/f{it}": random.Random(it).randbytes([100, 3000, 6000, 15_000][it % 4]) for it in range(400)}
+LEASE_SECONDS = 36
 MTIME = 1_000_000_000
 DELETE, DELETE_ON_CLOSE = 0x10000, 0x1000
 SHARING_VIOLATION = "0xc0000043"
@@ -86,16 +91,20 @@ class MountCase(Case):
         wait_for("an open without a call", is_cached)
         return path
 
-    def check_coherence(self, *options: str) -> None:
+    def prepare(self, *options: str) -> None:
         self.node = self.nodes[0]
-        self.top, self.other = self.fuse(self.node, "default", *options) / "set", self.fuse(self.nodes[-1]) / "set"
+        self.other, self.top = self.fuse(self.nodes[-1]) / "set", self.fuse(self.node, "default", *options) / "set"
+        self.mount = self.last_mount
         self.scratch.chmod(0o755)
         self.top.mkdir()
         self.top.chmod(0o777)
         self.node.plexus("user", "create", "ann", "--uid", 1234, "--gid", 5678, "--password-stdin")
         self.smb = Smb(self, self.nodes[-1])
+
+    def check_coherence(self, *options: str) -> None:
+        self.prepare(*options)
         checks = [self.changes, self.removals, self.share_modes, self.new_files, self.missing_names]
-        for check in [*checks, self.restart, self.restore, self.audit]:
+        for check in [*checks, self.direct_reads, self.stall, self.restart, self.restore, self.audit]:
             with self.subTest(check.__name__):
                 check()
 
@@ -171,13 +180,52 @@ class MountCase(Case):
             (where / directory.name / "second").symlink_to("first")
             self.assertTrue((directory / "second").exists())
 
+    def direct_reads(self) -> None:
+        self.directory("direct")
+        with open(os.open(self.cached("direct/file"), os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file:
+            before = self.counts()
+            self.assertEqual([os.pread(file.fileno(), 6, 0) for _ in range(3)], [b"direct"] * 3)
+            self.assertEqual((self.counts() - before)["read"], 3)
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        self.mount.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.mount.send_signal(signal.SIGCONT)
+
+    def stall(self, seconds: int = 0) -> None:
+        self.directory("stall")
+
+        def survives_unreported() -> bool:
+            path, before = self.cached("stall/file"), self.counts()
+            with path.open() as file:
+                with self.stopped():
+                    time.sleep(seconds)
+                    is_unreported = "open" not in self.counts() - before
+                    self.assertRaisesRegex(AssertionError, SHARING_VIOLATION, self.exclusive, path)
+                    (self.other / "stall/file").unlink()
+                self.assertEqual((file.read(), os.fstat(file.fileno()).st_nlink), ("stall/file", 0))
+            return is_unreported
+
+        wait_for("a stall before the mount reports its open", survives_unreported)
+
     def restart(self) -> None:
-        self.directory("restart")
-        with self.cached("restart/file").open() as file:
+        new = (self.directory("restart") / "new").open("wb", buffering=0)
+        with new, self.cached("restart/file").open() as file, ThreadPoolExecutor() as pool:
             for node in self.nodes:
                 node.kill()
+            new.write(b"first")
+            closing = pool.submit(os.close, os.dup(new.fileno()))
+            time.sleep(0.5)
+            has_waited = not closing.done()
+            # Each child closes the new file too, and must not wait.
             for node in self.nodes:
                 node.spawn()
+            closing.result()
+            self.assertTrue(has_waited, "close succeeded while only the mount had the data")
+            self.assertEqual((self.other / "restart/new").read_bytes(), b"first")
             (self.other / "restart/file").unlink()
             self.assertEqual(file.read(), "restart/file")
         self.assertEqual({it.read_text() for it in (self.other / "series").iterdir()}, {"new"})
@@ -223,6 +271,18 @@ class Coherence(MountCase):
     def test_cached_files_disturb_nothing(self) -> None:
         self.nodes = [self.daemon(size="512M")]
         self.check_coherence()
+
+
+@long_run("owners")
+class LongStall(MountCase):
+    def test_old_leases_are_returned_unless_the_mount_stalls(self) -> None:
+        self.nodes = [self.daemon(size="512M")]
+        self.prepare()
+        old = self.cached("old")
+        time.sleep(LEASE_SECONDS)
+        with self.stopped():
+            self.exclusive(old)
+        self.stall(LEASE_SECONDS)
 
 
 @long_run("owners")
