@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+pub mod chart;
 pub mod client;
 pub mod counts;
 pub mod disk;
@@ -21,6 +22,7 @@ pub mod rows;
 pub mod s3_client;
 pub mod session;
 pub mod stop;
+pub mod summary;
 pub mod systems;
 pub mod table;
 pub mod tree;

@@ -9,7 +9,7 @@ use bench::session::{self, Listener, Run};
 use bench::systems::{Kind, Programs};
 use bench::table::{self, Head};
 use bench::tree::Tree;
-use bench::{BenchError, processes, stop};
+use bench::{BenchError, chart, processes, stop, summary};
 use clap::Parser;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -30,13 +30,13 @@ struct Arguments {
     /// Only these [default: all]
     #[arg(long, value_delimiter = ',')]
     systems: Vec<Kind>,
-    /// Also writes the table to this file
+    /// Also writes the tables to this file, and a chart beside it with the extension svg
     #[arg(long)]
     out: Option<PathBuf>,
     /// Where the disks are made; needs about 10 GiB, 4 with --quick [default: TMPDIR, else target/bench]
     #[arg(long)]
     folder: Option<PathBuf>,
-    /// Folder of plexusd and plexus [default: beside this program]
+    /// Directory of plexusd, plexus and libplexus_client.so [default: beside this program]
     #[arg(long)]
     plexus: Option<PathBuf>,
     /// The program juicefs [default: as packaging/prepare bench has installed it]
@@ -81,6 +81,7 @@ fn run(arguments: &Arguments) -> Result<bool, BenchError> {
     let text = table::markdown(&head, &results);
     println!("\n{text}");
     if let Some(out) = &arguments.out {
+        std::fs::write(out.with_extension("svg"), chart::svg(&summary::means(&results)))?;
         std::fs::write(out, &text)?;
     }
     done?;
@@ -159,7 +160,7 @@ fn lines(arguments: &Arguments) -> Vec<String> {
             .into(),
         String::new(),
         "CPU, system calls and context switches are those of the system's own processes (daemons, mount, Redis, \
-         bricks), without kernel threads and without the client; ext4 has none. Bytes, writes and flushes are \
+         bricks), without kernel threads and without the client or its library; ext4 has none. Bytes, writes and flushes are \
          those of the loop devices until all is settled. Work that a system does in the background counts for the \
          row in which it happens. Calls and switches come from a pass of their own, which is not timed."
             .into(),

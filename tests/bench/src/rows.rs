@@ -33,7 +33,9 @@ pub enum Row {
     SyncedWrite,
     /// The same with O_SYNC and O_DIRECT, 16 at once, as a database or a virtual machine writes.
     DeepSyncedWrite,
-    /// Workers read a directory of 100 KiB files in shuffled order, cold; then a checkpoint is written and synced.
+    /// Workers read a directory of 100 KiB files in shuffled order, cold.
+    ShuffledRead,
+    /// The same into a pipe; then a checkpoint is written and synced.
     Training,
     /// Work on names, in so many processes.
     Names(NameWork, u32),
@@ -41,6 +43,26 @@ pub enum Row {
     Untar,
     /// rm -rf of it.
     Remove,
+}
+
+/// The rows that share a geometric mean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// Reads and writes.
+    Data,
+    /// Operations on names and trees.
+    Metadata,
+}
+
+impl Class {
+    /// Its name in tables.
+    #[must_use]
+    pub fn title(self) -> &'static str {
+        match self {
+            Class::Data => "data",
+            Class::Metadata => "metadata",
+        }
+    }
 }
 
 /// How much of everything.
@@ -135,7 +157,7 @@ impl Row {
         use NameWork::{Create, List, Rename, Restat, Stat, Unlink};
         let mut rows =
             vec![Row::SequentialWrite, Row::SmallWrite, Row::ColdRead, Row::RandomRead, Row::SyncedWrite];
-        rows.extend([Row::DeepSyncedWrite, Row::Training]);
+        rows.extend([Row::DeepSyncedWrite, Row::ShuffledRead, Row::Training]);
         for processes in [1, 4] {
             let works = [Create, Stat, Restat, List, Rename, Unlink];
             rows.extend(works.map(|work| Row::Names(work, processes)));
@@ -154,6 +176,7 @@ impl Row {
             Row::RandomRead => "read, 4 KiB random, 16 deep".into(),
             Row::SyncedWrite => "write, 4 KiB random, each with fsync".into(),
             Row::DeepSyncedWrite => "write, 4 KiB random, O_SYNC, 16 deep".into(),
+            Row::ShuffledRead => format!("read, shuffled 100 KiB files, {WORKERS} workers, cold"),
             Row::Training => {
                 format!("training: {WORKERS} workers read shuffled 100 KiB files, then a checkpoint")
             }
@@ -180,14 +203,53 @@ impl Row {
             Row::SequentialWrite | Row::ColdRead => "MiB",
             Row::SmallWrite | Row::RandomRead | Row::SyncedWrite | Row::DeepSyncedWrite => "ops",
             Row::Names(NameWork::List, _) | Row::Untar | Row::Remove => "entries",
-            Row::Names(..) | Row::Training => "files",
+            Row::Names(..) | Row::ShuffledRead | Row::Training => "files",
         }
+    }
+
+    /// The mean that it counts for.
+    #[must_use]
+    pub fn class(self) -> Option<Class> {
+        match self {
+            // The kernel's cache answers these.
+            Row::Names(NameWork::Restat | NameWork::List, _) => None,
+            Row::Names(..) | Row::Untar | Row::Remove => Some(Class::Metadata),
+            _ => Some(Class::Data),
+        }
+    }
+
+    /// Runs it with the `command` of library.py.
+    ///
+    /// # Errors
+    /// When that fails, or has no such row.
+    pub fn run_with_library(
+        self,
+        client: &mut Client,
+        command: &[String],
+        load: &Load,
+    ) -> Result<Work, BenchError> {
+        let (work, count) = match self {
+            Row::SequentialWrite => ("write", load.sequential_bytes.to_string()),
+            Row::ColdRead => ("read", load.sequential_bytes.to_string()),
+            Row::ShuffledRead => ("shuffled", WORKERS.to_string()),
+            _ => return Err(BenchError::Program { program: command.join(" "), what: "no such row".into() }),
+        };
+        let words: Vec<&str> = command.iter().map(String::as_str).chain([work, count.as_str()]).collect();
+        let user_bytes = (self == Row::SequentialWrite).then_some(load.sequential_bytes);
+        reported_work(client.must(&words)?, user_bytes)
     }
 
     /// Whether everything is mounted anew, and all caches are dropped, before it.
     #[must_use]
     pub fn is_cold(self) -> bool {
-        matches!(self, Row::ColdRead | Row::RandomRead | Row::Training | Row::Names(NameWork::Stat, _))
+        matches!(
+            self,
+            Row::ColdRead
+                | Row::RandomRead
+                | Row::ShuffledRead
+                | Row::Training
+                | Row::Names(NameWork::Stat, _)
+        )
     }
 
     /// Makes what it needs, below `root`, where `client` is. Not measured.
@@ -202,7 +264,7 @@ impl Row {
                 let options = ["--rw=write", "--bs=1M", "--end_fsync=1"];
                 fio(client, &file, &size, &options).map(drop)
             }
-            Row::Training => {
+            Row::ShuffledRead => {
                 let bytes = load.samples * SAMPLE_BYTES;
                 let script = format!(
                     "mkdir samples && head -c {bytes} /dev/urandom | split -a 5 -b {SAMPLE_BYTES} - samples/ && \
@@ -250,6 +312,10 @@ impl Row {
                 let options = [&deep[..], &["--sync=1", "--time_based", &time]].concat();
                 fio(client, &file, &size, &options)?.write.work(SMALL, true)
             }
+            Row::ShuffledRead => {
+                let done = shell(client, root, &format!("{} >/dev/null", read_samples(load)))?;
+                Ok(Work { operations: load.samples as f64, seconds: done.seconds, user_bytes: None })
+            }
             Row::Training => train(client, root, load),
             Row::Names(work, processes) => names(client, root, work, processes, load),
             Row::Untar => {
@@ -274,12 +340,18 @@ fn shell(client: &mut Client, directory: &Path, script: &str) -> Result<Done, Be
     client.must(&["sh", "-c", &format!("cd \"$0\" && {script}"), &directory.to_string_lossy()])
 }
 
+/// The command that prints all samples.
+fn read_samples(load: &Load) -> String {
+    let each = load.samples.div_ceil(WORKERS.into());
+    format!("find samples -type f | shuf | xargs -P {WORKERS} -n {each} cat")
+}
+
 /// One epoch. The checkpoint is random, so that it cannot be compressed.
 fn train(client: &mut Client, root: &Path, load: &Load) -> Result<Work, BenchError> {
     let bytes = load.samples * SAMPLE_BYTES;
-    let each = load.samples.div_ceil(WORKERS.into());
+    let read = read_samples(load);
     let script = format!(
-        "find samples -type f | shuf | xargs -P {WORKERS} -n {each} cat | wc -c && \
+        "{read} | wc -c && \
          dd if=/dev/urandom of=checkpoint bs=1M count={} iflag=fullblock,count_bytes conv=fsync status=none",
         bytes / 4
     );
@@ -306,10 +378,14 @@ fn names(
     let (files, seconds) = (load.files(processes).to_string(), load.repeat_seconds.to_string());
     let head = [&agent, "names", work.word(), &folder, "--files", &files];
     let rest = ["--processes", &processes.to_string(), "--seconds", &seconds];
-    let done = client.must(&[&head[..], &rest[..]].concat())?;
+    reported_work(client.must(&[&head[..], &rest[..]].concat())?, None)
+}
+
+/// The work of a program that times itself.
+fn reported_work(done: Done, user_bytes: Option<u64>) -> Result<Work, BenchError> {
     let done: NamesDone = serde_json::from_str(&done.out)
-        .map_err(|_| BenchError::Unreadable { what: "work on names", text: done.out })?;
-    Ok(Work { operations: done.operations as f64, seconds: done.seconds, user_bytes: None })
+        .map_err(|_| BenchError::Unreadable { what: "operations and seconds", text: done.out })?;
+    Ok(Work { operations: done.operations as f64, seconds: done.seconds, user_bytes })
 }
 
 /// What we read of fio's JSON.
@@ -383,6 +459,7 @@ mod tests {
         let rows = Row::all();
         let place = |row| rows.iter().position(|&other| other == row).unwrap();
         assert!(place(Row::SequentialWrite) < place(Row::ColdRead));
+        assert!(place(Row::ShuffledRead) < place(Row::Training));
         assert!(place(Row::Untar) < place(Row::Remove));
         for processes in [1, 4] {
             let of = |work| place(Row::Names(work, processes));

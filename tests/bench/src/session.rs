@@ -144,7 +144,7 @@ impl Session<'_> {
         disks: &mut Disks,
         listener: &mut dyn Listener,
     ) -> Result<(), BenchError> {
-        for row in Row::all() {
+        for row in self.kind.rows() {
             stop::check()?;
             let done = match counter {
                 None => self.timed(row, disks).map(|sample| listener.sample(row, sample)),
@@ -199,7 +199,10 @@ impl Session<'_> {
     }
 
     fn work(&mut self, row: Row) -> Result<Work, BenchError> {
-        row.run(&mut self.client, &self.root, &self.load, &self.run.tree)
+        match self.system.library() {
+            Some(command) => row.run_with_library(&mut self.client, command, &self.load),
+            None => row.run(&mut self.client, &self.root, &self.load, &self.run.tree),
+        }
     }
 
     /// So that nothing is in memory: not at the client, not in the system, not in the kernel.

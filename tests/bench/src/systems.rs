@@ -1,5 +1,6 @@
 //! The file systems that are measured: how each is started, mounted and stopped.
 
+mod ceph;
 mod cluster;
 mod ext4;
 mod ganesha;
@@ -11,6 +12,7 @@ mod samba;
 use crate::client::Client;
 use crate::disk::{self, Disks};
 use crate::processes::Program;
+use crate::rows::Row;
 use crate::{BenchError, network, processes};
 use clap::ValueEnum;
 use std::path::{Path, PathBuf};
@@ -59,6 +61,14 @@ pub enum Kind {
     PlexusCluster,
     /// GlusterFS on three bricks, disperse 2+1
     GlusterThree,
+    /// Plexus on three nodes, 2+1, through FUSE with -o write_behind
+    PlexusClusterWriteBehind,
+    /// CephFS on three OSDs, 2+1, through ceph-fuse
+    Ceph,
+    /// The same with mds_early_reply = false
+    CephSynced,
+    /// Plexus on one drive, through the client library for Python
+    PlexusLibrary,
 }
 
 /// Where programs are that are not looked for in PATH.
@@ -106,6 +116,11 @@ pub trait System: std::fmt::Debug {
         let _ = disks;
         Ok(())
     }
+
+    /// The command of library.py, if the rows use the client library. The mount then only prepares their files.
+    fn library(&self) -> Option<&[String]> {
+        None
+    }
 }
 
 impl Kind {
@@ -113,6 +128,15 @@ impl Kind {
     #[must_use]
     pub fn all() -> &'static [Kind] {
         Kind::value_variants()
+    }
+
+    /// The rows that it runs, in order.
+    #[must_use]
+    pub fn rows(self) -> Vec<Row> {
+        match self {
+            Kind::PlexusLibrary => vec![Row::SequentialWrite, Row::ColdRead, Row::ShuffledRead],
+            _ => Row::all(),
+        }
     }
 
     /// The head of its column.
@@ -136,6 +160,10 @@ impl Kind {
             Kind::PlexusExecutor => "Plexus, one executor",
             Kind::PlexusCluster => "Plexus, 3 nodes",
             Kind::GlusterThree => "GlusterFS 2+1",
+            Kind::PlexusClusterWriteBehind => "Plexus, 3 nodes, write-behind",
+            Kind::Ceph => "CephFS 2+1",
+            Kind::CephSynced => "CephFS 2+1 synced",
+            Kind::PlexusLibrary => "Plexus library",
         }
     }
 
@@ -147,9 +175,10 @@ impl Kind {
             Kind::PlexusNfs => &[Kind::Ganesha, Kind::GaneshaDirsync],
             Kind::PlexusSixFuse => &[Kind::Gluster, Kind::GlusterDirsync],
             Kind::PlexusSmb => &[Kind::Samba, Kind::SambaDirsync],
-            Kind::PlexusWriteBehind => &[Kind::Ext4],
+            Kind::PlexusWriteBehind | Kind::PlexusLibrary => &[Kind::Ext4],
             Kind::PlexusExecutor => &[Kind::PlexusFuse, Kind::Juicefs],
-            Kind::PlexusCluster => &[Kind::PlexusFuse, Kind::GlusterThree],
+            Kind::PlexusCluster => &[Kind::PlexusFuse, Kind::GlusterThree, Kind::Ceph, Kind::CephSynced],
+            Kind::PlexusClusterWriteBehind => &[Kind::Ceph],
             _ => &[],
         }
     }
@@ -172,9 +201,14 @@ impl Kind {
             Kind::PlexusSmb => "data at FLUSH and at CLOSE; names and attributes at once",
             Kind::Samba => "data at FLUSH; names within 5 s",
             Kind::SambaDirsync => "data at FLUSH; names at once, by ext4's dirsync",
-            Kind::PlexusWriteBehind => "data, names and attributes at fsync; names within about a second",
+            Kind::PlexusWriteBehind | Kind::PlexusClusterWriteBehind => {
+                "data, names and attributes at fsync; names within about a second"
+            }
             Kind::PlexusExecutor => "data at fsync; names and attributes at once",
             Kind::PlexusCluster => "data at fsync, names and attributes at once; any one node may be lost",
+            Kind::Ceph => "data and attributes at fsync; names within 5 s; any one OSD may be lost",
+            Kind::CephSynced => "data and attributes at fsync; names at once; any one OSD may be lost",
+            Kind::PlexusLibrary => "data and names at once",
             Kind::GlusterThree => "data at fsync; names within 5 s; any one brick may be lost",
             Kind::Gluster => {
                 "data at fsync; names within 5 s, when the bricks' ext4 commits; any two bricks may be lost"
@@ -208,7 +242,11 @@ impl Kind {
     pub fn disks(self) -> u64 {
         match self {
             Kind::PlexusSixFuse | Kind::PlexusSixNfs | Kind::Gluster | Kind::GlusterDirsync => 6,
-            Kind::PlexusCluster | Kind::GlusterThree => 3,
+            Kind::PlexusCluster
+            | Kind::PlexusClusterWriteBehind
+            | Kind::GlusterThree
+            | Kind::Ceph
+            | Kind::CephSynced => 3,
             _ => 1,
         }
     }
@@ -238,6 +276,7 @@ impl Kind {
                 processes::run_words(&["glusterd", "--version"])
             }
             Kind::Samba | Kind::SambaDirsync => processes::run_words(&["smbd", "--version"]),
+            Kind::Ceph | Kind::CephSynced => ceph::version(),
             _ => plexus::version(programs),
         }?;
         let lines = said.lines().filter(|line| !line.trim().is_empty() && !line.contains("opyright"));
@@ -256,8 +295,12 @@ impl Kind {
             | Kind::PlexusSixNfs
             | Kind::PlexusWriteBehind
             | Kind::PlexusExecutor
+            | Kind::PlexusLibrary
             | Kind::PlexusSmb => Box::new(plexus::Plexus::start(ground, self)?),
-            Kind::PlexusCluster => Box::new(cluster::Cluster::start(ground)?),
+            Kind::PlexusCluster | Kind::PlexusClusterWriteBehind => {
+                Box::new(cluster::Cluster::start(ground, self)?)
+            }
+            Kind::Ceph | Kind::CephSynced => Box::new(ceph::Ceph::start(ground, self)?),
             Kind::Juicefs => Box::new(juicefs::Juicefs::start(ground)?),
             Kind::Ext4 => Box::new(ext4::Ext4::new(ground)),
             Kind::Ganesha | Kind::GaneshaDirsync => Box::new(ganesha::Ganesha::start(ground)?),

@@ -2,6 +2,7 @@
 
 use crate::results::{Cost, Results, Spread};
 use crate::rows::Row;
+use crate::summary;
 use crate::systems::Kind;
 
 /// A quarter of a peer: rows below want a cause.
@@ -26,6 +27,11 @@ pub fn markdown(head: &Head, results: &Results) -> String {
     for line in &head.lines {
         text.push_str(&format!("{line}\n"));
     }
+    text.push_str(
+        "\n### Geometric means\n\nListings and repeated `stat` are left out, because the kernel's ",
+    );
+    text.push_str("cache answers them. There is no mean where a row has failed.\n\n");
+    text.push_str(&render(&means(results)));
     text.push_str("\n### Speed\n\nIn a second: median of the passes (smallest..largest). ");
     text.push_str("`÷ X`: how many times as fast as X; bold under a quarter.\n\n");
     text.push_str(&render(&rates(&kinds, results)));
@@ -49,6 +55,16 @@ pub fn markdown(head: &Head, results: &Results) -> String {
         }
     }
     text
+}
+
+fn means(results: &Results) -> Vec<Vec<String>> {
+    let mut lines = vec![["system", "÷ peer", "rows", "mean", "lowest row"].map(String::from).to_vec()];
+    for mean in summary::means(results) {
+        let mut line = [mean.kind.title(), mean.peer.title(), mean.class.title()].map(String::from).to_vec();
+        line.extend([number(mean.ratio), format!("{} ({})", number(mean.lowest.1), mean.lowest.0.title())]);
+        lines.push(line);
+    }
+    lines
 }
 
 fn rates(kinds: &[Kind], results: &Results) -> Vec<Vec<String>> {
@@ -120,7 +136,7 @@ fn ratio(ratio: f64) -> String {
 }
 
 /// Three digits that count.
-fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     match value {
         _ if value >= 100.0 => thousands(value.round()),
         _ if value >= 10.0 => format!("{value:.1}"),

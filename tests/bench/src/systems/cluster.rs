@@ -1,6 +1,6 @@
 //! Plexus as a cluster on this machine: one node on each disk, and a FUSE mount on the second node.
 
-use super::{Ground, Mounted, System, leave};
+use super::{Ground, Kind, Mounted, System, leave};
 use crate::client::Client;
 use crate::disk::Disks;
 use crate::processes::{self, Program};
@@ -23,16 +23,18 @@ pub(super) struct Cluster {
     programs: PathBuf,
     /// The data directory of each node.
     nodes: Vec<PathBuf>,
+    write_behind: bool,
 }
 
 impl Cluster {
-    pub(super) fn start(ground: &Ground<'_>) -> Result<Cluster, BenchError> {
+    pub(super) fn start(ground: &Ground<'_>, kind: Kind) -> Result<Cluster, BenchError> {
         let mut cluster = Cluster {
             mount: None,
             daemons: Vec::new(),
             folder: ground.folder.to_owned(),
             programs: ground.programs.plexus.clone(),
             nodes: ground.disks.folders().iter().map(|disk| disk.join("node")).collect(),
+            write_behind: kind == Kind::PlexusClusterWriteBehind,
         };
         let mebibytes = (ground.disk_bytes * DRIVE_PERCENT / 100) >> 20;
         for node in 0..cluster.nodes.len() {
@@ -89,6 +91,9 @@ impl System for Cluster {
         std::fs::create_dir_all(at)?;
         let mut command = self.plexus(1);
         command.args(["mount", "default"]).arg(at);
+        if self.write_behind {
+            command.args(["-o", "write_behind"]);
+        }
         self.mount = Some(Mounted::by(command, &self.folder.join("mount.log"), at)?);
         // After a start, the first open waits for the end of the grace period.
         let probe = at.join("probe");

@@ -1,4 +1,4 @@
-//! Plexus: `plexusd` on its drives, and `plexus mount` or an NFS or SMB client.
+//! Plexus: `plexusd` on its drives, and `plexus mount`, the client library, or an NFS or SMB client.
 
 use super::{Ground, Kind, Mounted, Programs, SMB_USER, System, give_password, leave, mount_cifs, mount_nfs};
 use crate::BenchError;
@@ -31,6 +31,9 @@ pub(super) struct Plexus {
     executors: u32,
     port: u16,
     smb_port: Option<u16>,
+    /// The address of the cluster port, which only the library needs.
+    cluster: Option<String>,
+    library: Option<Vec<String>>,
     starts: u32,
 }
 
@@ -43,6 +46,7 @@ impl Plexus {
         let drives = kind.disks();
         let size = ground.disk_bytes * DRIVE_PERCENT / 100;
         let nfs = kind.is_nfs();
+        let cluster_port = (kind == Kind::PlexusLibrary).then(|| free_port("127.0.0.1")).transpose()?;
         let mut plexus = Plexus {
             mount: None,
             daemon: None,
@@ -54,17 +58,38 @@ impl Plexus {
             executors: u32::from(kind == Kind::PlexusExecutor),
             port: free_port(if nfs { HERE } else { "127.0.0.1" })?,
             smb_port: kind.is_smb().then(|| free_port(HERE)).transpose()?,
+            cluster: cluster_port.map(|port| format!("127.0.0.1:{port}")),
+            library: None,
             starts: 0,
         };
         plexus.configure()?;
         plexus.launch()?;
         if kind.is_smb() {
-            let mut create = Command::new(plexus.programs.join("plexus"));
-            create.arg("--data").arg(plexus.folder.join("data"));
+            let mut create = plexus.command();
             create.args(["user", "create", SMB_USER, "--uid", "0", "--gid", "0", "--password-stdin"]);
             give_password(&mut create, 1, &plexus.folder)?;
         }
+        if let Some(cluster) = plexus.cluster.clone() {
+            plexus.library = Some(plexus.prepare_library(cluster)?);
+        }
         Ok(plexus)
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(self.programs.join("plexus"));
+        command.arg("--data").arg(self.folder.join("data"));
+        command
+    }
+
+    /// Creates a mount token, and returns the command that uses it.
+    fn prepare_library(&self, cluster: String) -> Result<Vec<String>, BenchError> {
+        let create = ["mount-token", "create", "bench", "--filesystem", "default", "--no-root-squash"];
+        let token = self.folder.join("token");
+        std::fs::write(&token, processes::run(self.command().args(create))?)?;
+        let script = harness::repository().join("tests/bench/library.py");
+        let [script, library, token] =
+            [script, self.programs.join("libplexus_client.so"), token].map(|path| path.display().to_string());
+        Ok(vec!["python3".to_owned(), "-B".to_owned(), script, library, cluster, token])
     }
 
     fn configure(&self) -> Result<(), BenchError> {
@@ -81,7 +106,9 @@ impl Plexus {
         } else {
             String::new()
         };
-        std::fs::write(self.folder.join("plexus.toml"), executors + &text)?;
+        let cluster =
+            self.cluster.as_ref().map(|at| format!("cluster.listen = \"{at}\"\n")).unwrap_or_default();
+        std::fs::write(self.folder.join("plexus.toml"), [executors, cluster, text].concat())?;
         Ok(())
     }
 
@@ -109,8 +136,8 @@ impl System for Plexus {
             return mount_nfs(client, self.port, at);
         }
         std::fs::create_dir_all(at)?;
-        let mut command = Command::new(self.programs.join("plexus"));
-        command.arg("--data").arg(self.folder.join("data")).args(["mount", "default"]).arg(at);
+        let mut command = self.command();
+        command.args(["mount", "default"]).arg(at);
         if self.write_behind {
             command.args(["-o", "write_behind"]);
         }
@@ -126,5 +153,9 @@ impl System for Plexus {
     fn cool(&mut self, _: &mut Disks) -> Result<(), BenchError> {
         self.daemon = None;
         self.launch()
+    }
+
+    fn library(&self) -> Option<&[String]> {
+        self.library.as_deref()
     }
 }
