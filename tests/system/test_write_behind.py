@@ -201,6 +201,9 @@ class Others(BufferedCase):
         name = written()
         daemon.plexus("quota", "set", f"default/{name}/sub", "--files", "100")
         quotas(daemon)
+        # The reply to the next batch ends the tree.
+        (top / name / "last").touch()
+        sync(top / name)
         before = counter(daemon, "write_behind_batches")
         (top / name / "sub/limited/below").mkdir(parents=True)
         sync(top / name)
@@ -264,6 +267,17 @@ class Quotas(BufferedCase):
         self.assertTrue(all((other / str(it)).read_bytes() == bytes([it]) * (1 << 20) for it in range(24)))
         self.assertGreater(self.total("batches"), 4)
         self.assertEqual(self.total("refused"), 0)
+
+    def test_a_new_quota_inside_a_tree_ends_it(self) -> None:
+        (inner := self.root / "inner").mkdir()
+        self.server.plexus("quota", "set", f"default/{self.root.name}/inner", "--files", "5")
+        quotas(self.server)
+        (self.root / "last").touch()
+        sync(self.root)
+        with self.assertRaises(OSError) as caught:
+            numbered(inner, range(10))
+        sync(self.root)
+        self.assertEqual((caught.exception.errno, self.total("refused")), (errno.EDQUOT, 0))
 
     def test_another_client_gets_what_a_tree_has_reserved(self) -> None:
         with open(self.fuse(self.server) / "large", "wb") as large:

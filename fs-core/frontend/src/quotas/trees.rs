@@ -3,7 +3,7 @@
 //! A tree therefore has a *credit*: a reservation of all that a mount can buffer. A batch draws on it, and the mount
 //! goes on buffering only if it is refilled. A request that fails only because of reservations has the tree recalled.
 
-use super::books::{Key, Need, Refusal};
+use super::books::{Book, Key, Need, Refusal};
 use super::{QuotaState, Quotas, Reservation};
 use crate::owners::peers::Verdict;
 use namespace::quotas::records::{Amount, Owner, Owners, Target};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use types::{Cred, FileId};
+use types::{Cred, FileId, InodeId};
 use vfs::{BUFFERED_BYTES_MAX, BUFFERED_INODES_MAX, Ctx};
 
 const CREDIT: Amount = Amount { bytes: BUFFERED_BYTES_MAX, files: BUFFERED_INODES_MAX };
@@ -83,9 +83,8 @@ impl Quotas<'_> {
 
     async fn try_refill(self, cred: &Cred, root: FileId) -> Option<()> {
         let credit = self.state.credit_of(root)?;
-        // While directories are relabelled, the tree may be about to enter another quota.
-        let is_settled = self.state.books.lock().get(root.fs)?.is_settled();
-        let keys = self.quotas_of_tree(cred, root).await.filter(|_| is_settled)?;
+        let is_uniform = has_quotas_of_root(self.state.books.lock().get(root.fs)?, root.ino);
+        let keys = self.quotas_of_tree(cred, root).await.filter(|_| is_uniform)?;
         let deadline = Instant::now() + ALLOWANCE_TIMEOUT;
         while Instant::now() < deadline && !keys.iter().any(|key| self.state.is_contended(*key)) {
             let need = keys.iter().map(|key| (*key, CREDIT.minus(credit.lock().amount_in(*key)))).collect();
@@ -135,6 +134,15 @@ impl Quotas<'_> {
         need.retain(|(_, amount)| *amount != Amount::default());
         Some(Reservation { quotas: self.state.clone(), held, taken: Vec::new() })
     }
+}
+
+/// Whether all inodes of a tree count for the quotas of its root, and for no others.
+fn has_quotas_of_root(book: &Book, root: InodeId) -> bool {
+    // A tree's directories are in the slot of its root, and have higher numbers.
+    let next = book.quotas.range(Target::Directory(InodeId(root.0.saturating_add(1)))..).next();
+    let has_inner = matches!(next, Some((Target::Directory(dir), _)) if dir.slot() == root.slot());
+    // While directories are relabelled, the tree may be about to enter another quota.
+    book.is_settled() && !has_inner
 }
 
 impl Reservation {
