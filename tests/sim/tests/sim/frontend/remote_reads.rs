@@ -26,5 +26,5 @@ async fn changes_of_names_read_little_from_other_owners() {
     unlink(&tenure.vfs, places[2].0, "h").await.unwrap();
     counts.push(rig.shards.far_calls() - before);
     println!("{counts:?}");
-    assert!(counts.iter().zip([0, 12, 14, 16, 3, 5]).all(|(count, most)| *count <= most), "{counts:?}");
+    assert!(counts.iter().zip([0, 9, 11, 13, 1, 4]).all(|(count, most)| *count <= most), "{counts:?}");
 }
