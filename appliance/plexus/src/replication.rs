@@ -293,7 +293,7 @@ async fn send(transfer: &Transfer, is_switch: bool, client: &Client, out: &Outpu
     Ok(out.report(&pending, |it| format!("{} {state}\n", printable(&it.snapshot)))?)
 }
 
-/// Waits until `snapshot` or a newer one has arrived. Fails with the daemon's first attempt.
+/// Waits until `snapshot` or a newer one has arrived. Fails as soon as the daemon reports an error.
 async fn wait(client: &Client, filesystem: &str, snapshot: &str, is_switch: bool) -> Result<(), Failure> {
     let (progress, mut first) = (crate::progress::spinner("sending"), None);
     let expected = if is_switch { ReplicationState::Switching } else { ReplicationState::Sending };

@@ -15,10 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use types::{FsError, FsId};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between a failed round and the next.
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// The state of the sources in this tenure.
 #[derive(Default)]
@@ -58,11 +60,14 @@ impl Rounds {
     fn record(&self, row: &SourceRow, outcome: Result<(), ControlError>) {
         let Err(error) = outcome else { return self.hurry(row.fs()) };
         self.with(row.fs(), |it| {
+            // One failure is not reported: a late request of an interrupted round can end the next one's transfer.
             if it.failures == 0 {
                 tracing::warn!(%error, filesystem = %row.filesystem, "replication failed; will retry");
+            } else {
+                it.retry_at = Some(Instant::now() + Duration::from_secs(1 << (it.failures - 1).min(5)));
+                it.error = Some(error.message);
             }
-            it.retry_at = Some(Instant::now() + Duration::from_secs(1 << it.failures.min(5)));
-            (it.failures, it.error) = (it.failures.saturating_add(1), Some(error.message));
+            it.failures = it.failures.saturating_add(1);
         });
     }
 }
@@ -121,6 +126,9 @@ fn start_due(site: &Arc<Site>, tasks: &mut JoinSet<()>) {
             let site = site.clone();
             progress.task = Some(tasks.spawn_boxed(async move {
                 let outcome = round(&site, &row).await;
+                if outcome.is_err() {
+                    sleep(RETRY_PAUSE).await;
+                }
                 site.rounds.record(&row, outcome);
             }));
         }
