@@ -402,7 +402,7 @@ class Guards(ReplicationCase):
         for service in ["admin/1", "replication-owner/1", "mount-nodes/1"]:
             self.assertIn(b"opens nothing else", refusal_of(self.target, service, certificate))
         self.assertEqual(
-            self.target.request("GET", "/v1/filesystems", headers=bearer(self.token.read_text().strip())).status, 401
+            self.target.request("GET", "/v1/filesystems", headers=bearer(self.token.read_text().strip())).status, 403
         )
 
     def retention(self) -> None:
@@ -503,16 +503,19 @@ class Guards(ReplicationCase):
 class Damage(ReplicationCase):
     def test_a_damaged_stream_is_refused_and_the_transfer_resumes(self) -> None:
         source, target, passed = self.daemon(name="source", size="256M"), self.daemon(name="target", size="256M"), 0
+        repaired = threading.Event()
 
         class Line(socketserver.BaseRequestHandler):
-            """Flips one bit after 40 MiB."""
+            """Flips one bit after 70 MiB, and then takes no connection until it is repaired."""
 
             def handle(self) -> None:
                 nonlocal passed
+                if passed > 70 * MIB and not repaired.is_set():
+                    return
                 with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", target.ports["cluster."])) as far:
                     while data := bytearray((ready := select.select([far, self.request], [], [])[0][0]).recv(MIB)):
                         if ready is not far:
-                            data[len(data) // 2] ^= passed <= 40 * MIB < passed + len(data)
+                            data[len(data) // 2] ^= passed <= 70 * MIB < passed + len(data)
                             passed += len(data)
                         (self.request if ready is far else far).sendall(data)
 
@@ -521,13 +524,14 @@ class Damage(ReplicationCase):
         sync(source)
         source.plexus("replication", "set", "data", "--to", f"127.0.0.1:{self.serve(Line)[0]}")
         top, copy = self.fuse(source, "data"), self.fuse(target, "data")
-        (top / "large").write_bytes(os.urandom(48 * MIB))
+        (top / "large").write_bytes(os.urandom(80 * MIB))
         self.assertIn("keeps trying", source.plexus("replication", "sync", "data", status=1))
         self.assertEqual(os.listdir(copy), [])
+        repaired.set()
         wait_for("the next attempt", lambda: not report(source)["source"]["pending"])
         self.assertEqual(describe(copy), describe(top))
         print(passed >> 20, "MiB have passed")
-        self.assertLess(passed, 80 * MIB)
+        self.assertLess(passed, 100 * MIB, "the first page of 64 MiB is not repeated")
         target.plexus("fsck")
 
 
