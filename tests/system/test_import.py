@@ -265,6 +265,9 @@ class Samba(ImportCase):
 
     def clients(self, server: old_nas.Samba) -> tuple[sd.Client, sd.Client]:
         """Fills the share. Returns an administrator of each side."""
+        # Without a stored creation time, Samba shows the earliest of a file's times, which reading would move.
+        domain.run("mount", "-o", "bind,noatime", self.old, self.old)
+        self.addCleanup(domain.run, "umount", "-l", self.old)
         fill(self.old)
         os.setxattr(self.old / "zero", "user.colour", b"green")
         self.node.plexus("user", "create", "boss", "--password-stdin")
@@ -292,7 +295,7 @@ class Samba(ImportCase):
         self.assert_counts(self.run_import("repeat", 1, "--verify"), copied=1, updated=2)
         self.assertEqual(back_up(new, "new/tree"), back_up(old, "tree"))
         self.assert_same_files()
-        old.secure("tree/report", sd.SACL_PART | sd.LABEL_PART, sacl=[])
+        old.secure("tree/report", sd.ALL_PARTS, **back_up(old, "tree/report")[0]._replace(sacl=[])._asdict())
         self.assert_counts(self.run_import("repeat", 1), updated=1)
         self.assertFalse(back_up(new, "new/tree/report")[0].sacl)
         wait_for("the end of the alert", lambda: "import_incomplete" not in self.node.alerts())
@@ -300,10 +303,16 @@ class Samba(ImportCase):
     @long_run("import")
     def test_kills(self) -> None:
         server = self.server(old_nas.Samba, self.old)
-        (old, new), relay = self.clients(server), self.enterContext(old_nas.Relay(server.port))
+        (old, _), relay = self.clients(server), self.enterContext(old_nas.Relay(server.port))
+        # Their listing needs several replies.
+        for number in range(150):
+            (self.old / f"a/{number:0250}").touch()
+        before = describe(self.old / "a"), describe(self.old / "tree")
         self.import_with_kills(relay, f"smb://127.0.0.1:{relay.port}/default", "default/new", *SMB_LOGON)
         self.assert_same_files()
+        new = sd.Client(self, self.node.ports["smb."], "boss", PASSWORD)
         self.assertEqual(back_up(new, "new/tree"), back_up(old, "tree"))
+        self.assertEqual((describe(self.old / "a"), describe(self.old / "tree")), before)
 
     @long_run("import")
     def test_a_changing_share_gives_a_list_and_forged_replies_are_refused(self) -> None:
@@ -369,7 +378,7 @@ class Ganesha(ImportCase):
         result = self.run_import("repeat", 1, "--delete", status=INCOMPLETE)
         self.assertEqual((result["listed"], result["deleted"]), ({"a/b": "the source's reply is malformed"}, 0))
         self.relay.replacements = {}
-        self.node.plexus("quota", "set", "default", "--hard", "8M")
+        self.node.plexus("quota", "set", "default", "--bytes", "8M")
         (self.old / "big").write_bytes(os.urandom(9 * MIB))
         self.assertIn("quota", self.run_import("repeat", 1, status=INCOMPLETE)["listed"]["big"])
         self.assertEqual(set(os.listdir(self.copy())), set(os.listdir(self.old)) - {"big"})
@@ -435,7 +444,7 @@ class AnotherPlexus(ImportCase):
         (old / "link").symlink_to("a/small")
         os.setxattr(old / "zero", "user.colour", b"green")
         os.setxattr(old / "zero", "system.posix_acl_access", posix_acl(41234))
-        source.plexus("export", "set", "/old", "--filesystem", "default", "--clients", "127.0.0.1", "--squash", "none")
+        source.plexus("export", "set", "/old", "--filesystem", "default", "--client", "127.0.0.1", "--squash", "none")
         source.plexus("user", "create", "boss", "--password-stdin")
         source.plexus("group", "add-member", "administrators", "boss")
         self.node.plexus("tenant", "create", "acme")
@@ -455,9 +464,24 @@ class SeaweedFs(ImportCase):
     def add_large(self) -> None:
         self.put("large", LARGE)
 
-    def test_kills_changes_and_hostile_keys(self) -> None:
-        self.store, self.objects = self.enterContext(seaweed.Seaweed(self.scratch / "weed")), {}
+    def setUp(self) -> None:
+        super().setUp()
+        self.store = self.enterContext(seaweed.Seaweed(self.scratch / "weed"))
+        self.objects: dict[str, bytes] = {}
         self.store.bucket("old")
+
+    def test_a_whole_bucket_with_directory_markers_and_a_long_listing(self) -> None:
+        for number in range(1010):
+            self.put(f"many/{number}", 0)
+        for marker in ["top/empty/", "top/many/"]:
+            self.store.s3.put_object(Bucket="old", Key=marker)
+        self.assertTrue(self.store.s3.list_objects_v2(Bucket="old", Prefix="top/many/")["IsTruncated"])
+        logon = ["--endpoint", f"http://127.0.0.1:{self.store.port}", "--access-key", seaweed.ACCESS_KEY, "--password-stdin"]
+        self.run_import("s3://old", "default", *logon, secret=seaweed.SECRET)
+        new = self.copy("top")
+        self.assertEqual({str(path.relative_to(new)) for path in new.rglob("*")}, {"empty", "many", *self.objects})
+
+    def test_kills_changes_and_hostile_keys(self) -> None:
         for key, size in [("zero", 0), ("a/b/medium", 5 * MIB), ("a/50% #1+[ü]?", 9), ("odd/QQ/file", 1)]:
             self.put(key, size)
         self.put("page", 10, ContentType="text/html", Metadata={"colour": "green"})

@@ -1,4 +1,4 @@
-"""A member of Domain Admins copies a tree from smbd with the requests of `robocopy /COPYALL /B`."""
+"""A member of Domain Admins copies a tree from smbd with the requests of `robocopy /COPYALL /B`; so does an import."""
 
 import re
 import struct
@@ -132,4 +132,10 @@ class MovingIn(test_directory.Domain):
         self.assertEqual(ann.read("tree/report"), b"figures")
         self.assertRaises(AccessDenied, bob.read, "tree/report", BACKUP)
         self.assertRaises(AccessDenied, boss.read, "tree/private/secret")
+
+        logon = ["--user", "root", "--password-stdin"]
+        daemon.plexus("import", f"smb://127.0.0.1:{server.port}/default/tree", "default/imported", *logon, stdin=PASSWORD)
+        self.assertEqual(back_up(boss, "imported"), saved)
+        self.assertRaises(AccessDenied, bob.read, "imported/report")
+        self.assertEqual(ann.read("imported/report"), b"figures")
         daemon.plexus("fsck")
