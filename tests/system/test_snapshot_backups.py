@@ -68,3 +68,21 @@ class Backups(Case):
         self.node.start()
         self.assertEqual(self.node.plexus("snapshot", "diff", "default", "one"), "")
         self.assertEqual(identity(self.top / "a/b/file")[1:], before[1:])
+
+    def test_a_long_diff_comes_in_pages(self) -> None:
+        deep = self.top.joinpath(*["d" * 250] * 14)
+        deep.mkdir(parents=True)
+        inside = os.open(deep, os.O_RDONLY)
+        self.addCleanup(os.close, inside)
+        for number in range(620):
+            os.mknod(str(number), dir_fd=inside)
+        route = "/v1/filesystems/default/snapshots/one/diff"
+        first = self.node.get(route)
+        rest = self.node.get(f"{route}?after={first['next']}")
+        self.assertEqual((first["more"], rest["more"]), (True, False))
+        self.assertEqual(self.node.get(f"{route}?skip={len(first['changes'])}"), rest)
+        paths = [it["path"] for it in first["changes"] + rest["changes"]]
+        self.assertEqual((len(paths), paths), (1 + 14 + 620, sorted(set(paths))))
+        lines = self.node.plexus("snapshot", "diff", "default", "one").splitlines()
+        self.assertEqual([line[2:].rstrip("/") or "/" for line in lines], paths)
+        self.assertEqual(self.node.request("GET", f"{route}?after=x").status, 400)

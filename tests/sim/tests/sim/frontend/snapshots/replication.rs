@@ -248,23 +248,27 @@ async fn a_copy_has_all_attributes_and_refuses_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn files_with_more_extents_than_a_page_or_a_command_takes_arrive() {
+    // The data lie on both sides of the end of an archive's block.
+    const START: u64 = 230_000;
     let (source, copy) = Side::pair(1, 1 << 16).await;
+    let archive = Archive::of(&source).await;
     let (at, large) = (source.vfs(), file(source.vfs(), source.top, "large").await);
     for round in 0..7 {
         match round {
-            0 | 2 => drop(write(at, large, 0, &noise(60_000, round)).await.unwrap()),
+            0 | 2 => drop(write(at, large, START, &noise(60_000, round)).await.unwrap()),
             // The snapshot is taken before the extents are drained.
-            4 => drop(truncate(at, large, 1005).await.unwrap()),
+            4 => drop(truncate(at, large, START + 1005).await.unwrap()),
             6 => drop(unlink(at, source.top, "large").await.unwrap()),
             _ => {
                 for offset in (0..60_000).step_by(150) {
-                    write(at, large, offset, &noise(10, offset + round)).await.unwrap();
+                    write(at, large, START + offset, &noise(10, offset + round)).await.unwrap();
                 }
                 commit(at, large).await.unwrap();
             }
         }
-        source.replicate(&format!("s{round}"), &copy).await;
-        assert!(copy.tree().await == source.tree().await, "round {round}");
+        let name = format!("s{round}");
+        source.take(&name).await;
+        exact::check(&archive, &copy, &name).await;
         copy.site.rig.audit().await;
     }
 }

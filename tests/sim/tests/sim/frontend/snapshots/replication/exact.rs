@@ -16,7 +16,10 @@ const BORDERS: [u64; 6] = [0, 0, 256 << 10, 512 << 10, 64 << 20, 128 << 20];
 
 /// The offset, length and digest of each run of data.
 async fn runs(at: &dyn Vfs, file: FileId) -> Vec<(u64, u64, u128)> {
-    let (ctx, mut runs, mut offset) = (&root(), Vec::new(), 0);
+    let digest = |data: &[u8]| u128::from_le_bytes(namespace::digest(&[0; 16], [data]));
+    // A restore may keep the beginning in the inode, where holes become zeros.
+    let (ctx, mut offset) = (&root(), types::limits::INLINE_FILE_BYTES_MAX as u64);
+    let mut runs = vec![(0, offset, digest(&read(at, file, 0, offset as u32).await))];
     loop {
         offset = match at.seek(ctx, vfs::Seek { file, offset, what: SeekWhat::Data }).await {
             Err(FsError::NothingThere) => return runs,
@@ -25,7 +28,7 @@ async fn runs(at: &dyn Vfs, file: FileId) -> Vec<(u64, u64, u128)> {
         let end = at.seek(ctx, vfs::Seek { file, offset, what: SeekWhat::Hole }).await.unwrap().offset;
         let length = (end - offset).min(1 << 20);
         let data = read(at, file, offset, length as u32).await;
-        runs.push((offset, length, u128::from_le_bytes(namespace::digest(&[0; 16], [&data[..]]))));
+        runs.push((offset, length, digest(&data)));
         offset += length;
     }
 }
@@ -64,7 +67,7 @@ async fn describe(at: &dyn Vfs, top: FileId) -> BTreeMap<String, String> {
 }
 
 /// Sends and uploads a snapshot, and compares the copy and a restore with it.
-async fn check(archive: &Archive<'_>, copy: &Side, name: &str) {
+pub(super) async fn check(archive: &Archive<'_>, copy: &Side, name: &str) {
     let source = archive.side;
     let expected = describe(source.vfs(), source.root_of(name)).await;
     let restored = archive.restore(archive.upload(name).await).await;
