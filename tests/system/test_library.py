@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, long_run, wait_for
+from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, form_cluster, long_run, wait_for
 from test_direct import KIB, MIB, DirectCase
 
 SOURCES, SCRIPTS = REPOSITORY / "protocols/library", Path(__file__).resolve().with_name("library")
@@ -65,6 +65,7 @@ class LibraryCase(DirectCase):
 
 
 class Interfaces(LibraryCase):
+    @long_run("library")
     def test_fsspec_abstract_tests(self) -> None:
         self.connect_as_root(self.daemon())
         os.environ["PYTHONPATH"] = f"{SOURCES}:{REPOSITORY}/target/python"
@@ -210,6 +211,22 @@ class Cluster(LibraryCase):
         self.nodes[0].kill()
         self.assertTrue(fs.cat(list(files)) == files)
         self.run_forked(lambda: self.assert_same(fs.cat("large"), large))
+
+    def test_a_stripe_of_scattered_writes_is_granted_only_to_a_file_that_has_all_of_it(self) -> None:
+        self.nodes = form_cluster([self.daemon("cluster.direct_io = true", "node-1")])
+        fs, mount = self.connect_as_root(self.nodes[0]), self.token_mount(self.nodes[0], flags=())
+        part = os.urandom(256 * KIB)
+        with (mount / "file").open("wb", buffering=0) as file:
+            for offset in [0, 2 * MIB]:
+                os.pwrite(file.fileno(), part, offset)
+            os.fsync(file)
+
+        def direct_bytes() -> int:
+            return self.measure(lambda: self.assert_same(fs.cat_file("file", 0, len(part)), part))["read direct"]
+
+        self.assertEqual(direct_bytes(), len(part))
+        os.truncate(mount / "file", MIB)
+        self.assertEqual(direct_bytes(), 0)
 
 
 @long_run("library")

@@ -13,6 +13,9 @@ use vfs::{Ctx, Layout, LayoutRun, OpenAccess, Read, ReadLayout, ReadLayoutReply}
 
 /// A range in more pieces is read by the owner, whose cache may have them.
 const RUNS_MAX: usize = 8;
+/// How far from a run the other parts of its stripe are sought. Parallel writes arrive out of order, so write-back
+/// packs ranges that are not adjacent.
+const SCATTER_BYTES_MAX: u64 = 32 << 20;
 
 pub(crate) async fn read_layout(
     fe: &Frontend,
@@ -71,15 +74,30 @@ async fn layout(
 /// reconstruction needs the same blocks of all chunks.
 async fn has_whole_stripe(fe: &Frontend, file: FileId, run: &Located) -> Result<bool, FsError> {
     let Place::Stripe { stripe, record, at } = &run.place else { return Ok(false) };
-    let Some(origin) = run.range.offset.checked_sub(u64::from(*at)) else { return Ok(false) };
-    let whole = ByteRange::new(origin, record.length.into());
-    if run.range == whole {
+    let length = u64::from(record.length);
+    if run.range.len() == length {
         return Ok(true);
     }
-    let is_in_place = |other: &&Located| {
-        matches!(&other.place, Place::Stripe { stripe: id, at, .. }
-            if id == stripe && origin + u64::from(*at) == other.range.offset)
-    };
-    let located = fe.unlocked(|| look(fe, file, whole)).await?.located;
-    Ok(located.iter().filter(is_in_place).map(|other| other.range.len()).sum::<u64>() == whole.len())
+    let origin = run.range.offset.saturating_sub(u64::from(*at));
+    for margin in [0, SCATTER_BYTES_MAX] {
+        let near =
+            ByteRange { offset: origin.saturating_sub(margin), end: origin.saturating_add(length + margin) };
+        let mut parts: Vec<(u64, u64)> = Vec::new();
+        for other in fe.unlocked(|| look(fe, file, near)).await?.located {
+            if let Place::Stripe { stripe: id, at, .. } = &other.place
+                && id == stripe
+            {
+                parts.push((u64::from(*at), u64::from(*at) + other.range.len()));
+            }
+        }
+        // Through reflinks, a file can have the same part several times.
+        parts.sort_unstable();
+        let covered = parts
+            .iter()
+            .fold(0_u64, |covered, &(start, end)| if start <= covered { covered.max(end) } else { covered });
+        if covered == length {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
