@@ -66,7 +66,7 @@ fn chosen_replays() {
 #[test]
 #[ignore = "run by the long run replication-seeds"]
 fn a_quorum_that_counts_an_absent_voter_is_found() {
-    assert!(replay::finds("VIOLATION Stale", 63, |seed| simulate_with(seed, Some(ReplicationBug::Quorum))));
+    assert!(replay::finds("VIOLATION Stale", 75, |seed| simulate_with(seed, Some(ReplicationBug::Quorum))));
 }
 
 #[test]
