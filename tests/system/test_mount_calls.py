@@ -214,9 +214,11 @@ class MountCase(Case):
     def restart(self) -> None:
         new = (self.directory("restart") / "new").open("wb", buffering=0)
         with new, self.cached("restart/file").open() as file, ThreadPoolExecutor() as pool:
+            # Before its first write, the kernel asks the daemon for the file's capabilities.
+            new.write(b"first ")
             for node in self.nodes:
                 node.kill()
-            new.write(b"first")
+            new.write(b"second")
             closing = pool.submit(os.close, os.dup(new.fileno()))
             time.sleep(0.5)
             has_waited = not closing.done()
@@ -225,7 +227,7 @@ class MountCase(Case):
                 node.spawn()
             closing.result()
             self.assertTrue(has_waited, "close succeeded while only the mount had the data")
-            self.assertEqual((self.other / "restart/new").read_bytes(), b"first")
+            self.assertEqual((self.other / "restart/new").read_bytes(), b"first second")
             (self.other / "restart/file").unlink()
             self.assertEqual(file.read(), "restart/file")
         self.assertEqual({it.read_text() for it in (self.other / "series").iterdir()}, {"new"})
