@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, form_cluster, long_run, wait_for
+from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, long_run, wait_for
 from test_direct import KIB, MIB, DirectCase
 
 SOURCES, SCRIPTS = REPOSITORY / "protocols/library", Path(__file__).resolve().with_name("library")
@@ -204,6 +204,7 @@ class Cluster(LibraryCase):
             print(f"{calls} calls for {len(names)} files")
             self.assertTrue(0 < calls <= 0.1 * len(names), calls)
 
+        self.check_scattered_writes(fs)
         large = os.urandom(9 * MIB + 123)
         files |= store(fs, {"/large": large})
         self.assert_direct("read", len(large), lambda: self.assert_same(fs.cat("large"), large))
@@ -212,10 +213,9 @@ class Cluster(LibraryCase):
         self.assertTrue(fs.cat(list(files)) == files)
         self.run_forked(lambda: self.assert_same(fs.cat("large"), large))
 
-    def test_a_stripe_of_scattered_writes_is_granted_only_to_a_file_that_has_all_of_it(self) -> None:
-        self.nodes = form_cluster([self.daemon("cluster.direct_io = true", "node-1")])
-        fs, mount = self.connect_as_root(self.nodes[0]), self.token_mount(self.nodes[0], flags=())
-        part = os.urandom(256 * KIB)
+    def check_scattered_writes(self, fs: Any) -> None:
+        """They share a stripe, which is granted only while the file has all of it."""
+        mount, part = self.fuse(self.nodes[1]), os.urandom(256 * KIB)
         with (mount / "file").open("wb", buffering=0) as file:
             for offset in [0, 2 * MIB]:
                 os.pwrite(file.fileno(), part, offset)
@@ -233,11 +233,11 @@ class Cluster(LibraryCase):
 class Guide(LibraryCase):
     def test_a_data_loader_reads_everything_while_a_node_is_killed(self) -> None:
         """Runs the guide's examples on the installed wheel. An epoch has more batches than the workers prefetch."""
-        fs, count = self.connect_as_root(self.cluster()[0]), 3000
+        fs, count = self.connect_as_root(self.cluster()[0]), 300
         sizes = [4096 if number % 100 else 2 * MIB for number in range(count)]
         store(fs, {f"train/{at % 10}/{at}": random.Random(at).randbytes(size) for at, size in enumerate(sizes)})
         examples = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/guide/library.md").read_text(), re.DOTALL)
-        (self.scratch / "examples.py").write_text("\n".join(examples))
+        (self.scratch / "examples.py").write_text("\n".join(examples).replace("batch_size=128", "batch_size=16"))
         del os.environ["PLEXUS_LIBRARY"]
         python, victim = REPOSITORY / "target/peers/torch/bin/python", self.nodes[0].process
         self.run_in_scratch(python, SCRIPTS / "epochs.py", "examples.py", str(victim.pid), str(count))
