@@ -129,6 +129,11 @@ fn format_10_groups_killed() {
 }
 
 #[test]
+fn format_11_replica_killed() {
+    check("format-11/replica-killed");
+}
+
+#[test]
 #[ignore = "run by the long run growth"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
