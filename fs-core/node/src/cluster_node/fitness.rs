@@ -2,6 +2,7 @@
 //!
 //! Each owner decides for itself, from the group table and its own heartbeats.
 
+use super::wire::NodeReport;
 use super::{ClusterNode, groups};
 use cluster::DriveState;
 use control::owners::GroupTable;
@@ -23,6 +24,8 @@ const EXCLUSION: (Duration, Duration) = (Duration::from_secs(10), Duration::from
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(1800);
 /// When all nodes start, the first ones win groups although no node has failed.
 const STARTING: Duration = Duration::from_secs(15);
+
+type Reports = BTreeMap<u32, Arc<NodeReport>>;
 
 /// The nodes that have lost groups to this one: when they last did, and for how long they are left out from then on.
 #[derive(Default)]
@@ -90,15 +93,17 @@ pub(super) async fn steadily<T>(check: impl Fn() -> Option<T>) -> T {
 /// An owner makes way only for voters that are better off, so a group never goes back and forth.
 fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static str)> {
     let (voters, current) = (groups::voters(&node.topology()).len(), tenure.current_voters());
+    let is_majority = |found: &BTreeSet<u64>| found.len() > voters.max(2) / 2;
     let majority_with = |room: Option<Room>| {
         let mut found = BTreeSet::from_iter(current.clone());
         found.retain(|voter| node.room_of(node_of_voter(*voter)) == room);
-        (found.len() > voters.max(2) / 2).then_some(found)
+        is_majority(&found).then_some(found)
     };
     if let Some(unheard) = majority_with(None) {
         return Some((unheard, "the other voters answer only small messages; check this node's MTU"));
     }
-    let readers = reaching_all_stripes(node, current.clone());
+    let reports = node.reports();
+    let readers = reaching_all_stripes(node, &reports, current.clone());
     let mut roomy = majority_with(Some(Room::Ample)).unwrap_or_default();
     roomy.retain(|voter| readers.contains(voter));
     if node.room_of(node.id) != Some(Room::Ample) && !roomy.is_empty() {
@@ -111,13 +116,26 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
         true => "this node and another owner cannot reach each other",
         false => "this node reaches too few drives to read all stripes",
     };
-    let connected = connected_to(node, &owners, readers);
-    (!connected.is_empty() && !connected.contains(&tenure.voter())).then_some((connected, why))
+    let connected = connected_to(&reports, &owners, readers);
+    if !connected.is_empty() && !connected.contains(&tenure.voter()) {
+        return Some((connected, why));
+    }
+    // The lease needs only the connections that this node has opened, but clients need the others.
+    let mut shut_out = BTreeSet::from_iter(current);
+    shut_out.retain(|voter| misses(&reports, *voter, tenure.voter()) == Some(true));
+    let successors = &shut_out & &connected;
+    (is_majority(&shut_out) && !successors.is_empty())
+        .then_some((successors, "the other voters cannot call this node; check its firewall and MTU"))
+}
+
+/// Whether the voter `from` reports that `to` does not answer it; `None` without a report.
+fn misses(reports: &Reports, from: u64, to: u64) -> Option<bool> {
+    reports.get(&node_of_voter(from)).map(|report| report.unreached.contains(&node_of_voter(to)))
 }
 
 /// Those of `voters` that reach enough nodes to read every stripe, or all of them if none does.
-fn reaching_all_stripes(node: &ClusterNode, voters: Vec<u64>) -> Vec<u64> {
-    let (reports, topology) = (node.reports(), node.topology());
+fn reaching_all_stripes(node: &ClusterNode, reports: &Reports, voters: Vec<u64>) -> Vec<u64> {
+    let topology = node.topology();
     let has_reports = node.cluster_version() >= namespace::VERSION_9;
     let Some(layout) = topology.layout.as_ref().filter(|_| has_reports) else { return voters };
     let reaches = |voter: &u64| {
@@ -131,15 +149,11 @@ fn reaching_all_stripes(node: &ClusterNode, voters: Vec<u64>) -> Vec<u64> {
 }
 
 /// Those of `voters` that exchange heartbeats with all `owners`, in both directions.
-fn connected_to(node: &ClusterNode, owners: &[u64], voters: Vec<u64>) -> BTreeSet<u64> {
-    let reports = node.reports();
-    let misses = |from: u64, to: u64| {
-        reports.get(&node_of_voter(from)).map(|report| report.unreached.contains(&node_of_voter(to)))
-    };
+fn connected_to(reports: &Reports, owners: &[u64], voters: Vec<u64>) -> BTreeSet<u64> {
     let is_connected = |voter: &u64| {
-        owners
-            .iter()
-            .all(|owner| misses(*voter, *owner) == Some(false) && misses(*owner, *voter) != Some(true))
+        owners.iter().all(|owner| {
+            misses(reports, *voter, *owner) == Some(false) && misses(reports, *owner, *voter) != Some(true)
+        })
     };
     voters.into_iter().filter(is_connected).collect()
 }
@@ -153,7 +167,9 @@ fn better_owner(node: &ClusterNode, tenure: &Tenure) -> Option<u64> {
         return None;
     }
     let owners: Vec<u64> = table.groups.iter().map(|group| group.voter).collect();
-    let mut fit = connected_to(node, &owners, reaching_all_stripes(node, tenure.current_voters()));
+    let reports = node.reports();
+    let mut fit =
+        connected_to(&reports, &owners, reaching_all_stripes(node, &reports, tenure.current_voters()));
     fit.retain(|voter| {
         let id = node_of_voter(*voter);
         stays(*voter) && node.room_of(id) >= node.room_of(node.id) && !node.tenures.exclusions.has(id)
