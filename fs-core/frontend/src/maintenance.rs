@@ -108,7 +108,13 @@ pub(crate) async fn start(
     env::spawn(age(weak.clone(), options.dirty_age));
     env::spawn(reply_expiry::run(weak.clone(), frontend.reclaim().reply_expiry.clone()));
     env::spawn(grace::run(weak.clone(), frontend.reclaim().clients.clone(), options.grace));
-    let upkeep = upkeep(weak, frontend.maintenance().activity.clone(), options.clone(), ended);
+    // A background task that waits for this runtime would keep the frontend, and so its drives, after a shutdown.
+    let (running, stopped) = oneshot::channel();
+    env::spawn(async move {
+        let _ = ended.await;
+        drop(running);
+    });
+    let upkeep = upkeep(weak, frontend.maintenance().activity.clone(), options.clone(), stopped);
     options.workers.start_with_sockets("upkeep", upkeep).map_err(|error| {
         tracing::error!(%error, "cannot start the background work thread");
         FsError::Io
@@ -116,7 +122,7 @@ pub(crate) async fn start(
     Ok(())
 }
 
-/// Runs the background tasks until the frontend is dropped.
+/// Runs the background tasks until the frontend is dropped or its runtime is shut down.
 async fn upkeep(
     weak: Weak<Core>,
     users: Arc<Activity>,
