@@ -4,6 +4,7 @@ mod cluster;
 mod delegations;
 mod expiry;
 mod fail_over;
+mod former_owner;
 mod floating;
 mod handles;
 mod owners;
