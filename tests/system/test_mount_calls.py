@@ -30,8 +30,6 @@ SHARING_VIOLATION = "0xc0000043"
 
 class MountCase(Case):
     nodes: list[Daemon]
-    # For each mount in use. The limits on one node include its heartbeats.
-    exempt_calls_per_second = 0
 
     def counts(self) -> collections.Counter[str]:
         """The calls of all mounts, and their requests by operation."""
@@ -43,14 +41,14 @@ class MountCase(Case):
                     counts[operation[1].lower() if operation else "calls"] += int(float(line.split()[-1]))
         return counts
 
-    def count(self, what: str, limit: float, work: Callable[[], object], mounts: int = 1) -> None:
+    def count(self, what: str, limit: float, work: Callable[[], object]) -> None:
         begun, before = time.monotonic(), self.counts()
         work()
         used = self.counts() - before
         seconds = time.monotonic() - begun
         print(f"{what}: {used['calls'] / len(FILES):.2f} calls for each file in {seconds:.1f} s", dict(used))
         with self.subTest(what):
-            self.assertLessEqual(used["calls"], limit * len(FILES) + mounts * self.exempt_calls_per_second * seconds, used)
+            self.assertLessEqual(used["calls"], limit * len(FILES), used)
 
     def check_counts(self, *options: str) -> None:
         archive = self.scratch / "files.tar"
@@ -76,7 +74,7 @@ class MountCase(Case):
         self.count("tar -x", 4, untar)
         self.count("cold cat", 1.2, lambda: cat(by_name, list(FILES)))
         self.count("cat again", 0.1, lambda: cat(by_name, list(FILES)))
-        self.count("cold cat after a listing", 1.2, walk, mounts=2)
+        self.count("cold cat after a listing", 1.2, walk)
         stats = [(by_name / name).stat() for name in FILES]
         self.assertEqual({(it.st_mode & 0o7777, it.st_mtime) for it in stats}, {(0o644, MTIME)})
 
@@ -292,9 +290,6 @@ class LongStall(MountCase):
 
 @long_run("owners")
 class Cluster(MountCase):
-    # Four heartbeats a second go to each owner, however few files a loaded cluster manages in that time.
-    exempt_calls_per_second = 12
-
     def test_a_mount_with_a_token_and_three_owners(self) -> None:
         self.nodes = form_cluster([self.daemon(name=f"node-{number}", size="1G") for number in [1, 2, 3]])
         token = self.scratch / "token"

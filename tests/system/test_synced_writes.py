@@ -4,7 +4,7 @@ import random
 import re
 import socket
 
-from harness import Case, Daemon, wait_for
+from harness import Case, Daemon, long_run, wait_for
 from nfs_gss import NFS, Client, Reader, xdr
 
 IN_FLIGHT, WRITES, BLOCK = 16, 1024, 4096
@@ -32,6 +32,8 @@ def commands(daemon: Daemon) -> float:
     return float(re.findall(rb"(?m)^plexus_metadata_commands_total (\S+)", daemon.request("GET", "/metrics").body)[0])
 
 
+# In a debug build the writes queue in the NFS server, not at the log, so this needs the optimised programs.
+@long_run("protocols")
 class SyncedWrites(Case):
     def connect(self, daemon: Daemon) -> Client:
         wait_for("the storage", lambda: daemon.request("GET", "/v1/status").status == 200)
@@ -51,6 +53,4 @@ class SyncedWrites(Case):
         daemon.start()
         self.assertTrue((self.fuse(daemon) / "database").read_bytes() == b"".join(map(content, range(WRITES))))
         daemon.plexus("fsck")
-        # In a debug build the writes queue in the NFS server, not at the log, so their groups are small and depend on
-        # the machine's load. The simulation's `frontend::together` holds the count for writes that wait for the log.
-        self.assertLess(share, 0.75)
+        self.assertLess(share, 0.2)
