@@ -221,6 +221,23 @@ class LocalDirectory(ImportCase):
         self.assertEqual(describe(new), describe(old) | {"extra": describe(new)["extra"]})
         self.assertEqual(describe(new.parent / "other")["file"], other["file"])
 
+    def test_deletion_spares_the_source_and_needs_one_with_entries(self) -> None:
+        new = self.copy()
+        (source := new / "in").mkdir(parents=True)
+        (source / "file").write_text("only copy")
+        with self.subTest("the source has only excluded names"):
+            (self.old / ".snapshot").mkdir()
+            result = self.run_import(self.old, "default/new", "--delete", "--exclude", ".snapshot", status=FAILED)
+            self.assertIn("empty", result["error"])
+        # First only the target has the name "in", and then both sides have.
+        for name in ["other", "in"]:
+            with self.subTest("the source is below the target", name=name):
+                (source / name).mkdir(parents=True)
+                before = describe(source)
+                result = self.run_import(source, "default/new", "--delete", status=INCOMPLETE)
+                self.assertIn("the source of this import", result["listed"]["in"])
+                self.assertEqual(describe(source), before)
+
     def test_the_callers_rights_count_and_a_failed_listing_prevents_deletion(self) -> None:
         for name in ["closed", "open"]:
             (self.old / name).mkdir()

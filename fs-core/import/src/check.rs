@@ -122,6 +122,7 @@ impl Pass {
             }
             if attr.kind == FileKind::Directory && !is_emptied {
                 let own = attr.file;
+                self.check_not_source(own).await?;
                 stack.push((dir, name, attr, true));
                 for (name, attr) in self.target.list(own).await? {
                     if !self.is_excluded(name.as_bytes()) {

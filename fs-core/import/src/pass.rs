@@ -5,8 +5,8 @@ use crate::file::HardLinks;
 use crate::{Entry, Error, Progress, Result, Source, Stat, Target};
 use env::SpawnIn;
 use std::collections::{BTreeMap, btree_map};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinError, JoinSet};
@@ -58,6 +58,8 @@ pub(crate) struct Pass {
     files: Arc<Semaphore>,
     directories: Arc<Semaphore>,
     has_failed_listing: AtomicBool,
+    /// The source's top directory and its inode number, set before the first walk.
+    source_top: OnceLock<(Entry, u64)>,
 }
 
 /// An entry of the source, and its place at the target.
@@ -147,14 +149,18 @@ pub async fn run(
         files: Arc::new(Semaphore::new(FILES_AT_ONCE)),
         directories: Arc::new(Semaphore::new(DIRECTORIES_AT_ONCE)),
         has_failed_listing: AtomicBool::new(false),
+        source_top: OnceLock::new(),
     });
     let entry = retried!(pass, pass.source.root())?;
     let inode = retried!(pass, pass.source.inspect(&entry))?;
     if inode.stat.kind != FileKind::Directory {
         return Err(Error::refused("the source is not a directory"));
     }
-    // A mount point without its file system looks like this.
-    if pass.options.delete && retried!(pass, pass.source.list(&entry))?.is_empty() {
+    pass.source_top.get_or_init(|| (entry.clone(), inode.stat.number));
+    // A mount point without its file system looks like this, and so does a new volume with only `.snapshot`.
+    if pass.options.delete
+        && retried!(pass, pass.source.list(&entry))?.iter().all(|it| pass.is_excluded(&it.name))
+    {
         return Err(Error::refused("the source is empty, so nothing is deleted"));
     }
     let attr = retried!(pass, pass.target.top())?;
@@ -261,10 +267,29 @@ impl Pass {
         Ok((items, extra))
     }
 
-    /// Refuses a directory that would make a walk endless.
+    /// Refuses a directory of the target that is the source itself, seen through a mount or an export.
+    pub(crate) async fn check_not_source(&self, dir: FileId) -> Result<()> {
+        let Some((top, _)) = self.source_top.get().filter(|(_, number)| *number == dir.ino.0) else {
+            return Ok(());
+        };
+        let shown = self.source.stat(top).await?.mtime;
+        let own = self.target.attr(dir).await?.mtime;
+        // SMB has times in steps of 100 ns.
+        if shown.is_some_and(|time| {
+            time.seconds == own.seconds && time.nanoseconds.abs_diff(own.nanoseconds) < 100
+        }) {
+            return Err(Error::refused("at the target, it is or holds the source of this import"));
+        }
+        Ok(())
+    }
+
+    /// Refuses a directory that would make a walk endless, or lead it to write to the source.
     pub(crate) async fn check_descent(&self, item: &Item, stat: &Stat) -> Result<()> {
         if stat.kind != FileKind::Directory {
             return Err(Error::Vanished);
+        }
+        if let Some(old) = &item.old {
+            self.check_not_source(old.file).await?;
         }
         let mut above: &Directory = &item.parent;
         for _ in 0..DEPTH_MAX {
