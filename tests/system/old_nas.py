@@ -2,8 +2,10 @@
 
 import contextlib
 import math
+import os
 import socket
 import socketserver
+import struct
 import threading
 import time
 from pathlib import Path
@@ -48,7 +50,7 @@ class Rpcbind(Server):
 class Ganesha(Server):
     """The read-only export `/old`. It caches nothing, since the tests change its files directly."""
 
-    def start(self, files: Path, version: str = "4.2", squash: str = "No_Root_Squash") -> None:
+    def start(self, files: Path, version: str = "4.2", squash: str = "No_Root_Squash", any_port: bool = False) -> None:
         assert (GANESHA / "complete").exists(), "run tests/scripts/prepare-ganesha"
         libraries, conf = next(GANESHA.glob("usr/lib/*-linux-gnu")), self.directory / "ganesha.conf"
         conf.write_text(f"""
@@ -60,7 +62,7 @@ class Ganesha(Server):
             NFS_KRB5 {{ Active_krb5 = false; }}
             MDCACHE {{ Dir_Chunk = 0; }}
             EXPORT {{ Export_Id = 1; Path = {files}; Pseudo = /old; Protocols = {version[0]}; Access_Type = RO;
-                SecType = sys; Squash = {squash}; PrivilegedPort = {str(version != "4.2").lower()};
+                SecType = sys; Squash = {squash}; PrivilegedPort = {str(version != "4.2" and not any_port).lower()};
                 Attr_Expiration_Time = 0; FSAL {{ Name = VFS; }} }}
         """)
         self.log.write_text("")
@@ -103,3 +105,45 @@ class Relay(socketserver.ThreadingTCPServer):
                 sink.sendall(data)
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
+
+
+class AclRelay(Relay):
+    """Adds GETACL to an NFS 3 server of `files`. Debian 12's Ganesha shows no ACLs."""
+
+    GETACL, GETATTR = struct.pack(">3I", 100_227, 3, 1), struct.pack(">3I", 100_003, 3, 1)
+    LAST_FRAGMENT, DEFAULT_ENTRY = 1 << 31, 0x1000
+
+    def __init__(self, upstream: int, files: Path) -> None:
+        self.paths = {path.lstat().st_ino: path for path in [files, *files.rglob("*")]}
+        super().__init__(upstream)
+
+    def finish_request(self, request: socket.socket, _: object) -> None:
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.upstream)) as server:
+            while call := self.receive(request):
+                wants_acl = call[12:24] == self.GETACL
+                self.send(server, call[:12] + self.GETATTR + call[24:-4] if wants_acl else call)
+                reply = self.receive(server)
+                if wants_acl:
+                    header, attributes = reply[:28], reply[28:]
+                    path = self.paths[int.from_bytes(attributes[52:60])]
+                    reply = header + struct.pack(">I84sI", 1, attributes, 0xF) + self.acls(path)
+                self.send(request, reply)
+
+    def receive(self, source: socket.socket) -> bytes:
+        mark = int.from_bytes(source.recv(4, socket.MSG_WAITALL))
+        return source.recv(mark & ~self.LAST_FRAGMENT, socket.MSG_WAITALL)
+
+    def send(self, sink: socket.socket, record: bytes) -> None:
+        sink.sendall(struct.pack(">I", self.LAST_FRAGMENT | len(record)) + record)
+
+    def acls(self, path: Path) -> bytes:
+        """A file without an ACL shows its mode, with a mask."""
+        mode, encoded = path.stat().st_mode, b""
+        plain = [(tag, mode >> shift & 7, 0) for tag, shift in [(1, 6), (4, 3), (0x10, 3), (0x20, 0)]]
+        for kind, flag, fallback in [("access", 0, plain), ("default", self.DEFAULT_ENTRY, [])]:
+            name, entries = f"system.posix_acl_{kind}", fallback
+            if name in os.listxattr(path):
+                entries = list(struct.iter_unpack("<HHI", os.getxattr(path, name)[4:]))
+            encoded += struct.pack(">2I", len(entries), len(entries))
+            encoded += b"".join(struct.pack(">3I", tag | flag, who, bits) for tag, bits, who in entries)
+        return encoded

@@ -411,6 +411,19 @@ class Ganesha(ImportCase):
                 self.run_import(f"nfs://127.0.0.1:{self.ganesha.port}/old", f"default/{version}")
                 self.assertEqual(describe(self.copy(version)), describe(self.old))
 
+    def test_posix_acls_arrive_through_version_3(self) -> None:
+        add_acls(self.old)
+        self.server(old_nas.Rpcbind)
+        self.ganesha.stop()
+        self.ganesha.start(self.old, "3", any_port=True)
+        relay, new = self.enterContext(old_nas.AclRelay(self.ganesha.port, self.old)), self.copy()
+        self.run_import(f"nfs://127.0.0.1:{relay.port}/old", "default/new", "--nfs-version", 3)
+        self.assertEqual(describe(new), describe(self.old))
+        os.removexattr(self.old / "a", "system.posix_acl_default")
+        (self.old / "zero").chmod(0o600)
+        self.assert_counts(self.run_import("repeat", 1), updated=2)
+        self.assertEqual(describe(new), describe(self.old))
+
     def test_a_source_that_changes_refuses_or_dies_gives_a_list(self) -> None:
         old, new = self.old, self.copy()
         self.run_import(*self.arguments)
