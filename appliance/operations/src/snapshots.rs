@@ -189,8 +189,12 @@ impl SnapshotHandler for SnapshotAdmin {
     }
 
     async fn snapshot_delete(&self, name: String, snapshot: String) -> Result<SnapshotReport, ControlError> {
-        let deleted = self.shared.delete_snapshot(self.filesystem(&name).await?, &snapshot).await;
+        let fs = self.filesystem(&name).await?;
+        let deleted = self.shared.delete_snapshot(fs, &snapshot).await;
         deleted.map(report).map_err(|error| match error {
+            FsError::Busy if self.files.snapshots().is_replica(fs) => conflict(format!(
+                "the replica {name} needs snapshot {snapshot} until a newer one has arrived"
+            )),
             FsError::NotPermitted => conflict(format!(
                 "snapshot {snapshot} is locked: `plexus snapshot list {name}` shows until when"
             )),

@@ -121,6 +121,7 @@ pub(super) fn decode(stored: &[u8]) -> Result<Vec<Setting>, ControlError> {
 
 fn quota_name(quota: &SetQuota) -> String {
     match (quota.directory.as_deref().unwrap_or_default().trim_matches('/'), quota.uid, quota.gid) {
+        (_, Some(SetQuota::DEFAULT_UID), _) => "default user".to_owned(),
         (_, Some(uid), _) => format!("user {uid}"),
         (_, _, Some(gid)) => format!("group {gid}"),
         (directory, ..) => format!("/{directory}"),
