@@ -207,6 +207,34 @@ class FailOver(ReplicationCase):
         self.fail_over_and_back([self.daemon(name="home")], [self.daemon(name="standby")])
 
 
+class Mistakes(ReplicationCase):
+    def test_an_administrators_mistakes_are_refused_or_can_be_undone(self) -> None:
+        self.source, self.target = self.daemon(name="source"), self.daemon(name="target")
+        self.source.plexus("filesystem", "create", "data")
+        self.connect([self.source], [self.target])
+        for part in [self.needless_promotion, self.deleting_the_shown_snapshot, self.one_token_for_two_filesystems]:
+            with self.subTest(part.__name__):
+                part()
+
+    def needless_promotion(self) -> None:
+        sync(self.source)
+        self.target.plexus("replication", "promote", "data", "--force")
+        self.source.plexus("replication", "set", "data", "--token-file", self.accept(self.target, "data", "--replace"))
+        wait_for("a round", lambda: report(self.target)["snapshot"] or report(self.source)["source"]["error"])
+        self.assertIsNone(report(self.source)["source"]["error"])
+
+    def deleting_the_shown_snapshot(self) -> None:
+        self.assertIn("replica", self.target.plexus("snapshot", "delete", "data", sync(self.source), status=1))
+
+    def one_token_for_two_filesystems(self) -> None:
+        options = ["--to", hosts([self.target]), "--token-file", self.scratch / "token"]
+        self.assertIn("data uses this token", self.source.plexus("replication", "create", "default", *options, status=1))
+        self.accept(self.target, "other")
+        self.source.plexus("replication", "create", "default", *options)
+        self.assertIn("default uses this token", self.source.plexus("replication", "set", "data", *options, status=1))
+        self.source.plexus("replication", "set", "default", *options)
+
+
 class Protocols(ReplicationCase):
     def test_every_protocol_shows_the_source_and_refuses_changes(self) -> None:
         self.sites = home, standby = self.daemon(name="home"), self.daemon(name="standby")
@@ -413,14 +441,17 @@ class Guards(ReplicationCase):
         newest = sync(source)
         wait_for("the source to prune", lambda: snapshots(source) == [newest])
         # Another filesystem takes the token, and offers other content under the name of the good snapshot.
-        source.plexus("snapshot", "create", "default", good)
+        source.plexus("replication", "delete", "data")
         source.plexus("replication", "create", "default", *self.create[3:])
+        wait_for("its first snapshot", lambda: report(source, "default")["snapshot"])
+        source.plexus("snapshot", "create", "default", good)
         wait_for("the refusal", lambda: report(source, "default")["source"]["error"])
-        source.plexus("replication", "sync", "default")
         source.plexus("replication", "delete", "default")
         self.assertFalse((copy / "ledger").exists())
         self.assertEqual((copy / ".snapshots" / good / "ledger").read_text(), "true")
         self.assertEqual(snapshots(target, "default"), [])
+        source.plexus(*self.create)
+        sync(source)
 
         target.plexus("replication", "retain", "data", "--keep", "none", "--keep-daily", "none", "--lock", "1h")
         locked = [sync(source), sync(source)]

@@ -55,6 +55,29 @@ fn require_writable(site: &Site, name: &str, fs: FsId) -> Result<(), ControlErro
     }
 }
 
+/// Two sources with one token would replace each other's files in the replica, and both report success.
+fn require_unused_token(site: &Site, row: &SourceRow) -> Result<(), ControlError> {
+    match site.local.sources.rows().into_iter().find(|it| it.fs() != row.fs() && it.token == row.token) {
+        Some(other) => Err(conflict(format!(
+            "{} uses this token: run `plexus replication accept` at the receiver for each filesystem",
+            other.filesystem
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Takes a snapshot if a new token would otherwise begin with an old one. A replica that has been promoted since it
+/// received that snapshot would refuse it in every round.
+async fn supersede_pending(site: &Site, row: &SourceRow) {
+    if site.is_read_only(row.fs()) || source::pending(site, row).is_empty() {
+        return;
+    }
+    // Sending the old snapshot may be what frees the space for a new one.
+    if let Err(error) = source::take_snapshot(site, row.fs()).await {
+        tracing::warn!(%error, filesystem = %row.filesystem, "replication continues with an earlier snapshot");
+    }
+}
+
 /// Checks that an existing filesystem may become a replica.
 async fn check_existing(
     site: &Site,
@@ -96,7 +119,9 @@ impl ReplicationHandler for CoreAdmin {
         check_room(site.local.sources.rows().len())?;
         let mut row = SourceRow::new(name, fs, site.now());
         row.change(request)?;
+        require_unused_token(site, &row)?;
         source::connect(site, &row).await?;
+        supersede_pending(site, &row).await;
         site.local.change_source(fs, Box::new(move |_| Ok(Some(row.clone())))).await?;
         site.rounds.hurry(fs);
         Ok(())
@@ -108,6 +133,10 @@ impl ReplicationHandler for CoreAdmin {
         row.change(request.clone())?;
         if request.to.is_some() || request.token.is_some() {
             source::connect(site, &row).await?;
+        }
+        if request.token.is_some() {
+            require_unused_token(site, &row)?;
+            supersede_pending(site, &row).await;
         }
         // A round may have been confirmed meanwhile.
         let change = move |old: Option<SourceRow>| -> Result<Option<SourceRow>, ControlError> {
