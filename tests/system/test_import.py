@@ -221,6 +221,23 @@ class LocalDirectory(ImportCase):
         self.assertEqual(describe(new), describe(old) | {"extra": describe(new)["extra"]})
         self.assertEqual(describe(new.parent / "other")["file"], other["file"])
 
+    def test_deletion_spares_the_source_and_needs_one_with_entries(self) -> None:
+        new = self.copy()
+        (source := new / "in").mkdir(parents=True)
+        (source / "file").write_text("only copy")
+        with self.subTest("the source has only excluded names"):
+            (self.old / ".snapshot").mkdir()
+            result = self.run_import(self.old, "default/new", "--delete", "--exclude", ".snapshot", status=FAILED)
+            self.assertIn("empty", result["error"])
+        # First only the target has the name "in", and then both sides have.
+        for name in ["other", "in"]:
+            with self.subTest("the source is below the target", name=name):
+                (source / name).mkdir(parents=True)
+                before = describe(source)
+                result = self.run_import(source, "default/new", "--delete", status=INCOMPLETE)
+                self.assertIn("the source of this import", result["listed"]["in"])
+                self.assertEqual(describe(source), before)
+
     def test_the_callers_rights_count_and_a_failed_listing_prevents_deletion(self) -> None:
         for name in ["closed", "open"]:
             (self.old / name).mkdir()
@@ -393,6 +410,19 @@ class Ganesha(ImportCase):
                 self.ganesha.start(self.old, version)
                 self.run_import(f"nfs://127.0.0.1:{self.ganesha.port}/old", f"default/{version}")
                 self.assertEqual(describe(self.copy(version)), describe(self.old))
+
+    def test_posix_acls_arrive_through_version_3(self) -> None:
+        add_acls(self.old)
+        self.server(old_nas.Rpcbind)
+        self.ganesha.stop()
+        self.ganesha.start(self.old, "3", any_port=True)
+        relay, new = self.enterContext(old_nas.AclRelay(self.ganesha.port, self.old)), self.copy()
+        self.run_import(f"nfs://127.0.0.1:{relay.port}/old", "default/new", "--nfs-version", 3)
+        self.assertEqual(describe(new), describe(self.old))
+        os.removexattr(self.old / "a", "system.posix_acl_default")
+        (self.old / "zero").chmod(0o600)
+        self.assert_counts(self.run_import("repeat", 1), updated=2)
+        self.assertEqual(describe(new), describe(self.old))
 
     def test_a_source_that_changes_refuses_or_dies_gives_a_list(self) -> None:
         old, new = self.old, self.copy()
