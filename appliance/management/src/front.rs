@@ -49,6 +49,10 @@ impl Front {
             ControlCall::filesystem_create { request: CreateFilesystem { name, .. } } => {
                 self.check_filesystem_count(name).await
             }
+            ControlCall::replica_accept { name, .. } => {
+                let exists = self.daemon.filesystems().await?.filesystems.iter().any(|it| it.name == *name);
+                if exists { Ok(()) } else { self.check_filesystem_count(name).await }
+            }
             ControlCall::snapshot_clone { name, .. } => {
                 self.check_filesystem_count(name).await?;
                 self.check_space_for_clone(name).await
