@@ -288,7 +288,8 @@ class LongStall(MountCase):
         self.stall(LEASE_SECONDS)
 
 
-@long_run("owners")
+# The limits include twelve heartbeats a second, so this needs the optimised programs.
+@long_run("counts")
 class Cluster(MountCase):
     def test_a_mount_with_a_token_and_three_owners(self) -> None:
         self.nodes = form_cluster([self.daemon(name=f"node-{number}", size="1G") for number in [1, 2, 3]])

@@ -33,7 +33,7 @@ def commands(daemon: Daemon) -> float:
 
 
 # In a debug build the writes queue in the NFS server, not at the log, so this needs the optimised programs.
-@long_run("protocols")
+@long_run("counts")
 class SyncedWrites(Case):
     def connect(self, daemon: Daemon) -> Client:
         wait_for("the storage", lambda: daemon.request("GET", "/v1/status").status == 200)
