@@ -531,6 +531,17 @@ class Guards(ReplicationCase):
 
 
 @long_run("replication")
+class FullTenant(ReplicationCase):
+    def test_a_replica_counts_among_its_tenants_filesystems(self) -> None:
+        target, acme = self.daemon(), ["--tenant", "acme"]
+        target.plexus("tenant", "create", "acme")
+        for number in range(256):
+            self.assertLess(target.request("POST", "/v1/filesystems?tenant=acme", {"name": f"fs{number}"}).status, 300)
+        self.assertIn("limit of 256", target.plexus("replication", "accept", "more", *acme, status=1))
+        target.plexus("replication", "accept", "fs0", "--replace", *acme)
+
+
+@long_run("replication")
 class Damage(ReplicationCase):
     def test_a_damaged_stream_is_refused_and_the_transfer_resumes(self) -> None:
         source, target, passed = self.daemon(name="source", size="256M"), self.daemon(name="target", size="256M"), 0
