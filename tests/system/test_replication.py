@@ -535,7 +535,7 @@ class FullTenant(ReplicationCase):
     def test_a_replica_counts_among_its_tenants_filesystems(self) -> None:
         target, acme = self.daemon(), ["--tenant", "acme"]
         target.plexus("tenant", "create", "acme")
-        for number in range(256):
+        for number in range(256 - len(target.get("/v1/filesystems?tenant=acme")["filesystems"])):
             self.assertLess(target.request("POST", "/v1/filesystems?tenant=acme", {"name": f"fs{number}"}).status, 300)
         self.assertIn("limit of 256", target.plexus("replication", "accept", "more", *acme, status=1))
         target.plexus("replication", "accept", "fs0", "--replace", *acme)
