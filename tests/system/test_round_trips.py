@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable
 from functools import partial
 
-from harness import PASSWORD, Case, Daemon, Owners, wait_for
+from harness import PASSWORD, Case, Daemon, Owners, long_run, wait_for
 from nfs_gss import NFS, Client, Reader, xdr
 from smbprotocol.connection import Connection
 from smbprotocol.create_contexts import SMB2CreateContextRequest
@@ -85,7 +85,7 @@ class RoundTrips(Case):
         tree.connect()
         return tree
 
-    def test_opens_from_every_node(self) -> None:
+    def start_cluster(self) -> None:
         first = Owners(self.scratch / "node", "", "256M")
         self.addCleanup(first.kill)
         first.start()
@@ -100,11 +100,17 @@ class RoundTrips(Case):
         for node in self.nodes:
             wait_for("the user", lambda node=node: "ann" in node.plexus("user", "list"))
         self.trees = [self.smb(node) for node in self.nodes]
-        for part in [self.smb_calls, self.smb_changes, self.smb_handles, self.nfs]:
+
+    def test_opens_from_every_node(self) -> None:
+        self.start_cluster()
+        for part in [self.smb_changes, self.smb_handles, self.nfs]:
             with self.subTest(part.__name__):
                 part()
 
-    def smb_calls(self) -> None:
+    # In a debug build, reading the counters can outlast the leases, so this needs the optimised programs.
+    @long_run("counts")
+    def test_smb_calls(self) -> None:
+        self.start_cluster()
         for top in TOPS:
             for tree in self.trees:
                 work = partial(smb_size, tree, rf"{top}\SUB\file")
