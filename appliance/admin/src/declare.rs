@@ -120,7 +120,7 @@ macro_rules! operations {
     )*) => {
         $(
             $(#[doc = $group_doc])*
-            #[async_trait::async_trait]
+            #[env::boxed]
             pub trait $handler: Send + Sync {
                 $($(#[doc = $doc])*
                 async fn $method(&self, $($argument: $type),*) -> Result<$reply, ControlError>;)*

@@ -246,7 +246,7 @@ async fn a_request_without_an_end_does_not_keep_the_daemon() {
 
 struct Enrolment;
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl admin::EnrolmentHandler for Enrolment {
     async fn cluster_create(&self, _: admin::CreateCluster) -> Result<admin::NodeReport, ControlError> {
         Err(ControlError::new(ErrorKind::Conflict, "create"))

@@ -5,7 +5,6 @@ use admin::{
     AddDisk, AddDrive, ControlError, DiskHandler, Disks, DriveState, ErrorKind, NodeHandler, ReplaceDisk,
     Setup, SetupReport, SetupState, StorageHandler,
 };
-use async_trait::async_trait;
 use config::Size;
 use control::topology::BAYS_MAX;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// The refusals of `drive add` and `drive replace`, which must come before a disk is erased.
-#[async_trait]
+#[env::boxed]
 pub trait DriveChecks: NodeHandler {
     /// The id of the drive in this node's `drive-N`.
     fn id_in(&self, bay: u16) -> u32;
@@ -118,7 +117,7 @@ pub fn already_configured() -> ControlError {
     ControlError::new(ErrorKind::Conflict, "this node has its drives already; `plexus disk add` adds more")
 }
 
-#[async_trait]
+#[env::boxed]
 impl DiskHandler for DiskAdmin {
     async fn setup_state(&self) -> Result<SetupState, ControlError> {
         Ok(SetupState { configured: true })

@@ -3,7 +3,6 @@
 use super::Heads;
 use crate::acl::{Acls, principals};
 use admin::{ControlError, DeleteFilesystem, ErrorKind, HeadsHandler, Removal};
-use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use serve::Export;
 use settings::DEFAULT_FILESYSTEM;
@@ -100,7 +99,7 @@ impl Heads {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl HeadsHandler for Heads {
     async fn exports(&self) -> Result<admin::Exports, ControlError> {
         Ok(admin::Exports { exports: self.exports.list().await })

@@ -7,7 +7,6 @@ use crate::nfs3;
 use crate::s3_certificate::S3Certificate;
 use crate::site::Site;
 use admin::SettingSource;
-use async_trait::async_trait;
 use config::{Config, RpcbindListen, SmbListen};
 use nfs::Version3Sockets;
 use parking_lot::Mutex;
@@ -223,7 +222,7 @@ impl PortKeeper {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Follower for PortKeeper {
     fn check(&self, wanted: &Effective) -> Problems {
         let (config, is_foreign, mut problems) =

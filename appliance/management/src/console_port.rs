@@ -2,7 +2,6 @@
 
 use crate::certificate::AdminCertificate;
 use admin::SettingSource;
-use async_trait::async_trait;
 use config::setting::CONSOLE_LISTEN;
 use serve::Port;
 use settings::options::{Effective, Follower, NodeOptions, Problems, listen_problem};
@@ -58,7 +57,7 @@ impl ConsolePort {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Follower for ConsolePort {
     fn check(&self, wanted: &Effective) -> Problems {
         let address = wanted.config.admin_tls_listen;

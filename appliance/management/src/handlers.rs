@@ -3,7 +3,6 @@
 use super::peers::Question;
 use super::{Front, backup, bundle, conflict, event_log, failed, gauges, network, options, performance};
 use admin::{ControlError, ManagementHandler, Session};
-use async_trait::async_trait;
 
 /// The cluster version, or 0 while the daemon has no storage.
 async fn version_of_data(front: &Front) -> Result<u32, ControlError> {
@@ -13,7 +12,7 @@ async fn version_of_data(front: &Front) -> Result<u32, ControlError> {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ManagementHandler for Front {
     async fn login_state(&self) -> Result<admin::LoginState, ControlError> {
         Ok(admin::LoginState {

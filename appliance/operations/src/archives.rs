@@ -8,7 +8,6 @@ use admin::{
     SetArchive, VerifiedSnapshot, VerifyArchive,
 };
 use archive::{Activity, ArchiveError, Archiver, Retention, Status, Summary, Verification};
-use async_trait::async_trait;
 use frontend::Frontend;
 use server::Coherent;
 use std::sync::Arc;
@@ -114,7 +113,7 @@ impl ArchiveAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ArchiveHandler for ArchiveAdmin {
     async fn archives(&self) -> Result<Archives, ControlError> {
         let mut archives = Vec::new();

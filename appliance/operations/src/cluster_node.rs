@@ -9,7 +9,6 @@ use admin::{
     Answer, Control, ControlCall, ControlError, DeleteFilesystem, EnrolmentHandler, ErrorKind, NodeHandler,
     NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
 };
-use async_trait::async_trait;
 use control::documents::Documents;
 use control::topology::outage::{Erasure, MAINTENANCE_DOCUMENT, Maintenance};
 use control::topology::{BAYS_MAX, NodeRecord, Topology, drive_number};
@@ -128,7 +127,7 @@ struct NodeAdmin {
     started: Instant,
 }
 
-#[async_trait]
+#[env::boxed]
 impl DriveChecks for NodeAdmin {
     /// The drives that a first node has brought keep their numbers.
     fn id_in(&self, bay: u16) -> u32 {
@@ -217,7 +216,7 @@ impl NodeAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl StorageHandler for NodeAdmin {
     async fn status(&self) -> Result<Status, ControlError> {
         let status: Status = self.send(ControlCall::status {}).await?;
@@ -303,7 +302,7 @@ impl StorageHandler for NodeAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl NodeHandler for NodeAdmin {
     async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
         let node = self.parts.node.clone();
@@ -432,7 +431,7 @@ impl NodeHandler for NodeAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl EnrolmentHandler for NodeAdmin {
     async fn cluster_create(&self, _: admin::CreateCluster) -> Result<NodeReport, ControlError> {
         Err(self.is_a_node())

@@ -11,7 +11,6 @@ use admin::{
     EncryptionStatus, ErrorKind, FinishRotation, KEY_FILE, KeyServerReport, Password, RecoveryKey,
     SetEncoding, SetKeyServer,
 };
-use async_trait::async_trait;
 use crypto::Key;
 use env::Random;
 use frontend::Frontend;
@@ -233,7 +232,7 @@ impl EncodingAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl EncryptionHandler for EncodingAdmin {
     async fn filesystem_set_encoding(
         &self,

@@ -8,7 +8,6 @@ use admin::{
     FailuresLeft, FilesystemHandler, FilesystemReport, Filesystems, FsckReport, Health, Integrity, Job,
     Recounted, Removal, Scrubbed, Status,
 };
-use async_trait::async_trait;
 use drive::DriveStat;
 use env::Random;
 use frontend::{Frontend, RemoveError};
@@ -319,7 +318,7 @@ pub fn filesystem_owner() -> Cred {
     if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
 }
 
-#[async_trait]
+#[env::boxed]
 impl FilesystemHandler for CoreAdmin {
     async fn fsck(&self) -> Result<FsckReport, ControlError> {
         let _paused = self.rebuilt.pause_moves().await;

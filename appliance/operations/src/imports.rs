@@ -10,7 +10,6 @@ use admin::{
     ControlCall, ControlError, ErrorKind, ImportCounts, ImportDetails, ImportHandler, ImportPass,
     ImportProblem, ImportReport, ImportState, Imports, StartImport, unix_now,
 };
-use async_trait::async_trait;
 use env::{Random, SystemRandom};
 use heads::TenantHeads;
 use import::{Counts, Problem, Progress};
@@ -189,7 +188,7 @@ impl Importer {
 /// Changes the table, and returns the row concerned.
 type Change = Box<dyn FnMut(&mut Vec<Row>) -> Result<Row, ControlError> + Send>;
 
-#[async_trait]
+#[env::boxed]
 impl ImportHandler for Importer {
     async fn imports(&self) -> Result<Imports, ControlError> {
         Ok(Imports { imports: self.table.rows().into_iter().map(|row| self.report(row)).collect() })

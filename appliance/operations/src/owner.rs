@@ -12,7 +12,6 @@ use admin::{
     Answer, ClusterStatus, Control, ControlCall, ControlError, DriveFault, DriveState, ErrorKind, Routed,
     Status, StorageHandler,
 };
-use async_trait::async_trait;
 use cluster::CellState;
 use control::topology::outage::Erasure;
 use control::topology::repair::Observed;
@@ -186,7 +185,7 @@ pub(super) fn owners(node: &node::cluster_node::ClusterNode) -> Vec<admin::Owner
     node.shards_by_node().into_iter().map(|(node, shards)| admin::OwnerReport { node, shards }).collect()
 }
 
-#[async_trait]
+#[env::boxed]
 impl StorageHandler for OwnerAdmin {
     async fn status(&self) -> Result<Status, ControlError> {
         let (node, begun) = (self.ownership.node(), Instant::now());

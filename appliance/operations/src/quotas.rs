@@ -5,7 +5,6 @@ use admin::{
     AllQuotas, ControlError, ErrorKind, FilesystemQuotas, QuotaHandler, QuotaKind, QuotaLimits, QuotaList,
     QuotaReport, QuotaState, QuotaUsage, SetQuota,
 };
-use async_trait::async_trait;
 use env::{Clock, SystemClock};
 use frontend::{Frontend, QuotaInfo, QuotaLimit, QuotaTarget, TENANT_QUOTAS};
 use server::Coherent;
@@ -214,7 +213,7 @@ impl QuotaAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl QuotaHandler for QuotaAdmin {
     async fn all_quotas(&self) -> Result<AllQuotas, ControlError> {
         let mut filesystems = Vec::new();

@@ -5,7 +5,6 @@ use admin::{
     ControlError, DeletedEntries, DeletedEntry, DeletedTotal, ErrorKind, RecycleBin, RecycleBinHandler,
     RestoreDeleted, SetRecycleBin,
 };
-use async_trait::async_trait;
 use frontend::{BinEntry, BinSettings, BinWalk, Frontend};
 use server::{BinSweeper, Coherent, Routed};
 use std::collections::BTreeMap;
@@ -117,7 +116,7 @@ impl RecycleBinAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl RecycleBinHandler for RecycleBinAdmin {
     async fn recycle_bin(&self, name: String) -> Result<RecycleBin, ControlError> {
         let fs = self.filesystem(&name).await?;

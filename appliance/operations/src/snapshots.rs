@@ -5,7 +5,6 @@ use admin::{
     ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot, RestoreSnapshot,
     SetSnapshotSchedule, SnapshotDiff, SnapshotHandler, SnapshotList, SnapshotReport, SnapshotSchedule,
 };
-use async_trait::async_trait;
 use env::{Clock, SystemClock};
 use frontend::{ChangeKind, Frontend, PathChange, RestoreError, SnapshotInfo};
 use server::Coherent;
@@ -153,7 +152,7 @@ impl SnapshotAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl SnapshotHandler for SnapshotAdmin {
     async fn snapshots(&self, name: String) -> Result<SnapshotList, ControlError> {
         let fs = self.filesystem(&name).await?;

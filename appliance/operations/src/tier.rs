@@ -9,7 +9,6 @@ use admin::{
     SetStoreCredentials, SetTierPolicy, StartTierJob, TierHandler, TierJob, TierJobKind, TierJobs,
     TierPolicy, TierStatus, TieredFilesystem,
 };
-use async_trait::async_trait;
 use env::Random;
 use frontend::Frontend;
 use parking_lot::Mutex;
@@ -244,7 +243,7 @@ impl TierAdmin {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl TierHandler for TierAdmin {
     async fn object_stores(&self) -> Result<ObjectStores, ControlError> {
         Ok(ObjectStores { stores: self.stores(&self.files.tier().tier_report()) })

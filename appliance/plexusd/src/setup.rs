@@ -6,7 +6,6 @@ use admin::{
     Access, AdminListeners, Answer, Control, ControlCall, ControlError, DiskHandler, Disks, ErrorKind,
     Routed, Setup, SetupReport, SetupState,
 };
-use async_trait::async_trait;
 use config::{Config, Protection, Size};
 use control::data_directory::{DataDirectory, DataDirectoryError};
 use control::node_directory::NodeDirectory;
@@ -214,7 +213,7 @@ async fn unlock(uuids: &[String], recovery_key: Option<admin::Password>) -> Resu
     loaded.map_err(|why| format!("{why}, or give it to `plexus setup --recover SET --recovery-key-stdin`"))
 }
 
-#[async_trait]
+#[env::boxed]
 impl DiskHandler for Unconfigured {
     async fn setup_state(&self) -> Result<SetupState, ControlError> {
         Ok(SetupState { configured: false })

@@ -11,7 +11,6 @@ pub use row::{Certificate, Row, Trial, Values};
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{NodeSetting, SettingSource, TlsService};
-use async_trait::async_trait;
 use config::{Config, setting};
 use control::documents::Documents;
 use env::Clock;
@@ -32,7 +31,7 @@ pub struct Effective {
 }
 
 /// A part of the daemon that obeys settings while it runs.
-#[async_trait]
+#[env::boxed]
 pub trait Follower: Send + Sync {
     /// What [`Follower::apply`] would fail to do. It changes nothing.
     fn check(&self, wanted: &Effective) -> Problems;

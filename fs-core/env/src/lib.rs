@@ -19,12 +19,12 @@ pub mod threads;
 pub mod workers;
 
 pub use aligned::AlignedBuf;
+pub use block::{BlockError, BlockFile, Engine, IoFuture, OpenBlockFile};
 /// Makes an `async fn` return a boxed future.
 ///
 /// The body of a plain `async fn` is compiled in every crate that awaits it, with all that it awaits in turn. A
 /// crate's large entry points are therefore boxed, and compiled once.
-pub use async_recursion::async_recursion as boxed;
-pub use block::{BlockError, BlockFile, Engine, IoFuture, OpenBlockFile};
+pub use boxed::boxed;
 pub use clock::{BootClock, Clock, SystemClock};
 pub use memory::pause_trimming;
 pub use process::ProcessState;

@@ -25,7 +25,7 @@ use vfs::*;
 /// A data plane that stores nothing.
 struct NoStripes;
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Stripes for NoStripes {
     fn stripe_bytes_max(&self) -> usize {
         1 << 20

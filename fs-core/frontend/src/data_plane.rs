@@ -172,7 +172,7 @@ fn failed(stripe: StripeId, error: DataError) -> StripeError {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Stripes for DataPlane {
     fn stripe_bytes_max(&self) -> usize {
         self.store.stripe_bytes_max().min(self.narrow.load(Ordering::Relaxed)) as usize

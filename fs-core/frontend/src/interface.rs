@@ -46,7 +46,7 @@ async fn run<O: Operation>(
 
 macro_rules! implement {
     ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
-        #[async_trait::async_trait]
+        #[env::boxed]
         impl Vfs for Frontend {
             $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
                 run(self, ctx, request, |this, ctx, request| Box::pin(ops::$method(this, ctx, request))).await
@@ -84,7 +84,7 @@ macro_rules! implement {
 
 with_operations!(implement);
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Backend for Frontend {
     async fn resolve(&self, dir: FileId, name: Name) -> FsResult<(FileId, FileKind)> {
         ops::resolve(self, dir, &name).await

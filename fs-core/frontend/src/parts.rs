@@ -1,6 +1,5 @@
 //! The interfaces a frontend is built on: metadata shards and data stripes.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use map::{Locked, MapError, OrderedMap, Reads, Visit};
 use metadata::{Courier, Course, Locking, Member, MetadataError, Proposal, Run, ShardSet, Verdict, Views};
@@ -9,7 +8,7 @@ use std::sync::Arc;
 use types::{FsId, GroupId, ShardId, Slot, StripeId};
 
 /// The shards that hold the namespace. Each owns some of the slots.
-#[async_trait]
+#[env::boxed]
 pub trait Shards: Send + Sync + 'static {
     /// See [`ShardSet::submit_by`].
     ///
@@ -81,7 +80,7 @@ impl OrderedMap for View {
 }
 
 /// A view of all shards. Each shard's snapshot is taken when the view first reads from it.
-#[async_trait]
+#[env::boxed]
 pub trait ShardsView: OrderedMap + Send + Sync + 'static {
     /// The number of shards read so far.
     fn asked(&self) -> usize;
@@ -115,7 +114,7 @@ pub trait ShardsView: OrderedMap + Send + Sync + 'static {
     fn again(&self) -> View;
 }
 
-#[async_trait]
+#[env::boxed]
 impl<M: Member> Shards for ShardSet<M> {
     async fn submit(
         &self,
@@ -172,7 +171,7 @@ impl<M: Member> Shards for ShardSet<M> {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl<M: Member> ShardsView for Views<M> {
     fn asked(&self) -> usize {
         Views::asked(self).len()
@@ -330,7 +329,7 @@ pub enum Purpose {
 }
 
 /// The stripes of the data plane.
-#[async_trait]
+#[env::boxed]
 pub trait Stripes: Send + Sync + 'static {
     /// Length in bytes of the largest stripe that is likely to be accepted now.
     fn stripe_bytes_max(&self) -> usize;

@@ -192,7 +192,7 @@ async fn on_thread<T: Send + 'static>(entry: &Entry, work: Work<T>) -> Result<T>
     done.map_err(|error| Error::Fatal(error.to_string()))?
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Source for LocalDirectory {
     async fn root(&self) -> Result<Entry> {
         Ok(Entry { name: Bytes::from_static(b"."), parent: Some(self.0.clone()), ..Entry::default() })

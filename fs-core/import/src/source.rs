@@ -13,7 +13,7 @@ const NAME_BYTES_MAX: usize = 1024;
 const XATTR_BYTES_MAX: usize = 4 << 20;
 
 /// A tree that can be read. No method follows a symbolic link.
-#[async_trait::async_trait]
+#[env::boxed]
 pub trait Source: Send + Sync {
     /// Contacts the source, and finds the top directory.
     async fn root(&self) -> Result<Entry>;

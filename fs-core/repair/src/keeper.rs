@@ -1,7 +1,6 @@
 //! The keeper of the cluster map, as the background task sees it: a single node's drives, or a cluster's owner.
 
 use super::{Failure, Progress};
-use async_trait::async_trait;
 use cluster::{ClusterMap, DriveState, Scheme};
 use control::topology::{drive_number, node_of_drive};
 use data::{StripeStore, Workers};
@@ -19,7 +18,7 @@ use types::{DriveId, FsError};
 pub type MapEdit<'a> = dyn Fn(&mut ClusterMap) + Send + Sync + 'a;
 
 /// Stores the cluster map, and knows the state of its drives.
-#[async_trait]
+#[env::boxed]
 pub trait MapKeeper: Send + Sync + 'static {
     /// The stripe store, which has the current map.
     fn store(&self) -> &StripeStore;
@@ -61,7 +60,7 @@ pub async fn bytes_needed(files: &Frontend, map: &ClusterMap, scheme: Scheme) ->
     Ok(stored + files.write_back().set_aside() + files.write_back().reserved_for_dirty())
 }
 
-#[async_trait]
+#[env::boxed]
 impl MapKeeper for DriveManager {
     fn store(&self) -> &StripeStore {
         DriveManager::store(self)
@@ -114,7 +113,7 @@ impl MapKeeper for DriveManager {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl MapKeeper for Ownership {
     fn store(&self) -> &StripeStore {
         Ownership::store(self)

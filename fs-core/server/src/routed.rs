@@ -54,7 +54,7 @@ impl Routed {
 
 macro_rules! implement {
     ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
-        #[async_trait::async_trait]
+        #[env::boxed]
         impl Vfs for Routed {
             $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
                 match self.run(ctx, request.into()).await? {

@@ -3,12 +3,11 @@
 use crate::{
     Batch, CacheGuard, CacheUse, ClientId, Ctx, FsResult, Lock, Lookup, OpenElsewhere, Vfs, WriteDirect,
 };
-use async_trait::async_trait;
 use std::any::Any;
 use types::{Cred, FileId, FileKind, Name};
 
 /// A file system that keeps the opens, locks and leases of its inodes in this process.
-#[async_trait]
+#[env::boxed]
 pub trait Backend: Vfs + Any {
     /// The inode that a name leads to, regardless of permissions.
     ///

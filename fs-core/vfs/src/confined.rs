@@ -7,7 +7,6 @@
 mod mentions;
 
 use crate::*;
-use async_trait::async_trait;
 use mentions::Mentions;
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -153,7 +152,7 @@ fn data_bytes(request: &dyn Any) -> u64 {
 
 macro_rules! implement {
     ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
-        #[async_trait]
+        #[env::boxed]
         impl Vfs for Confined {
             $(async fn $method(&self, ctx: &Ctx, mut request: $request) -> FsResult<$reply> {
                 self.admit(ctx, &mut request).await?;

@@ -44,7 +44,6 @@ pub use ops::*;
 pub use owners::{OwnerId, OwnerMap};
 pub use path::{find_directory, inode_number};
 
-use async_trait::async_trait;
 use types::{DelegationId, FileId, FsError};
 
 /// A future behind a pointer. Its code is compiled once, in the crate that boxes it.
@@ -56,7 +55,7 @@ pub type FsResult<T> = Result<T, FsError>;
 macro_rules! contract {
     ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
         /// The file system as heads see it. No operation has a default, so no layer can leave one out.
-        #[async_trait]
+        #[env::boxed]
         pub trait Vfs: Send + Sync + 'static {
             $($(#[$doc])* async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply>;)*
 

@@ -57,7 +57,7 @@ fn entry_of(prefix: &str, key: &str, stat: Stat) -> Entry {
     Entry { name: name.into(), handle: handle.into(), parent: None, stat: Some(stat) }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Source for Objects {
     async fn root(&self) -> Result<Entry> {
         let page = self.bucket.page(&self.prefix, None).await.map_err(failed)?;

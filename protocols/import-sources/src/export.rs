@@ -43,7 +43,7 @@ impl Export {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Source for Export {
     async fn root(&self) -> Result<Entry> {
         let (index, root) = match self.client().root().await {

@@ -166,7 +166,7 @@ async fn entries(open: &mut Open<'_>, directory: &Entry) -> Result<Vec<Entry>> {
     Err(endless())
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Source for Share {
     async fn root(&self) -> Result<Entry> {
         let entry = Entry { handle: utf16(&self.url.names[1..].join("\\")).into(), ..Entry::default() };

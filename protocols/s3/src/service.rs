@@ -14,9 +14,14 @@ macro_rules! serve {
         #[async_trait::async_trait]
         impl S3 for Head {
             $(async fn $method(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                // The compiler is many times slower to check a large future within `async_trait`'s signature.
+                #[env::boxed]
+                async fn run(head: &Head, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                    $module::$function(head, request).await
+                }
                 let _timer = telemetry::S3.time(Number::$method as usize, &stringify!($method));
                 let is_cluster_change = self.is_clustered() && !request.method.is_safe();
-                let result = $module::$function(self, request).await;
+                let result = run(self, request).await;
                 if is_cluster_change { result.map_err(of_change_in_cluster) } else { result }
             })*
         }

@@ -180,7 +180,7 @@ impl Model {
 }
 
 /// The model has no leases or grants, and no sessions of a cluster that a grace period would wait for.
-#[async_trait::async_trait]
+#[env::boxed]
 impl Backend for Model {
     async fn accepts_batches(&self, _: Option<FileId>) -> bool {
         false
@@ -232,7 +232,7 @@ impl Backend for Model {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Vfs for Model {
     fn tenant(&self) -> &'static str {
         tenant::DEFAULT

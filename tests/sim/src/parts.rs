@@ -501,7 +501,7 @@ impl MemoryStripes {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Stripes for MemoryStripes {
     fn stripe_bytes_max(&self) -> usize {
         self.bytes_max

@@ -10,7 +10,6 @@ use admin::{
     AcceptReplica, AcceptedReplica, CarriedSettings, ControlError, CreateFilesystem, FilesystemHandler,
     Password, PendingSnapshot, ReplicaPolicy, ReplicationHandler, Replications, SetReplication,
 };
-use async_trait::async_trait;
 use control::tokens::ReplicationToken;
 use tokio::sync::MutexGuard;
 use types::FsId;
@@ -101,7 +100,7 @@ async fn check_existing(
     Ok(())
 }
 
-#[async_trait]
+#[env::boxed]
 impl ReplicationHandler for CoreAdmin {
     async fn replications(&self) -> Result<Replications, ControlError> {
         Ok(Replications { replications: monitor::reports(&self.replication.site).await? })

@@ -8,7 +8,6 @@ use super::Context;
 use super::owner::{self, Owner, Serving};
 use admin::errors::conflict;
 use admin::{ControlError, CreateCluster, EnrolmentHandler, ErrorKind, JoinCluster, NodeReport, NodeState};
-use async_trait::async_trait;
 use bytes::Bytes;
 use cluster::Scheme;
 use config::CLUSTER_PORT;
@@ -68,7 +67,7 @@ impl Requests {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl EnrolmentHandler for Requests {
     async fn cluster_create(&self, request: CreateCluster) -> Result<NodeReport, ControlError> {
         self.send(Command::Create(request)).await

@@ -28,7 +28,7 @@ macro_rules! operations {
         $($how:ident $method:ident($request:ident) -> $reply:ty $([after $file:ident])? $(, unless $local:ident)?;)*
      }
      $($rest:tt)*) => {
-        #[async_trait::async_trait]
+        #[env::boxed]
         impl Vfs for VfsClient {
             $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
                 $(answer_locally!(self.shared.$local(ctx, &request));)?

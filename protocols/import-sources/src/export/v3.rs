@@ -111,7 +111,7 @@ impl Client {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Source for Client {
     async fn root(&self) -> Result<Entry> {
         let wanted = words(&[mount::PROGRAM, mount::VERSION, rpcbind::IPPROTO_TCP, 0]);

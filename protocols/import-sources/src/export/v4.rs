@@ -212,7 +212,7 @@ impl Client {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Source for Client {
     async fn root(&self) -> Result<Entry> {
         let (status, mut reply) = self.send(None, Op::Getfh, Encoder::new()).await?;

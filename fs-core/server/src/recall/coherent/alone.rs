@@ -30,7 +30,7 @@ impl Coherent {
     ///
     /// # Errors
     /// [`FsError::Delay`] for clients that retry by themselves.
-    pub(super) async fn alone<'a>(&'a self, ctx: &Ctx, effects: Effects) -> FsResult<Changing<'a>> {
+    pub(super) async fn alone<'a>(&'a self, ctx: &'a Ctx, effects: Effects) -> FsResult<Changing<'a>> {
         self.alone_for(ctx, ctx, effects).await
     }
 

@@ -141,7 +141,7 @@ macro_rules! operations {
      look { $($look:ident($look_request:ident) -> $look_reply:ty;)* }
      change { $($change:ident($request:ident) -> $reply:ty;)* }
      $($rest:tt)*) => {
-        #[async_trait::async_trait]
+        #[env::boxed]
         impl Vfs for Coherent {
             $(async fn $same(&self, ctx: &Ctx, request: $same_request) -> FsResult<$same_reply> {
                 debug_assert!(request.effects().targets.is_empty(), "a change must recall what it conflicts with");

@@ -25,7 +25,7 @@ struct Keeper {
     chunks: BTreeMap<DriveId, Arc<ChunkStore>>,
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl MapKeeper for Keeper {
     fn store(&self) -> &StripeStore {
         &self.store
