@@ -133,9 +133,10 @@ fn a_full_disk_refuses_what_is_new_and_lets_remove() {
             vfs.setattr(&ctx(), SetAttrOf { file, open: None, set, if_ctime: None }).await.unwrap();
         });
         assert_eq!(daemon.status().unwrap().capacity.metadata_left, Some(0));
-        let text = daemon.plexus(&["status"]).unwrap().stdout;
-        assert!(String::from_utf8_lossy(&text).contains("metadata space exhausted"));
-        assert!(String::from_utf8_lossy(&text).contains("drive-0 is full"));
+        let text = String::from_utf8(daemon.plexus(&["status"]).unwrap().stdout).unwrap();
+        assert!(text.contains("metadata space exhausted"), "{text}");
+        // Each drive polls the shared file system by itself, so either can be the first to find it full.
+        assert!(text.contains("drive-0 is full") || text.contains("drive-1 is full"), "{text}");
         assert_eq!(daemon.status().unwrap().health, admin::Health::Degraded);
         daemon = daemon.restart().unwrap();
     }
