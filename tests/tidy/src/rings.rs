@@ -116,6 +116,7 @@ pub const PLACES: &[Place] = &[
     place("config", 6, &[]),
     place("admin", 6, &["config"]),
     place("plexus-client", 6, &["config"]),
+    only("plexus-csi", 6, &[]),
     place("web-console", 6, &[]),
     place("import-sources", 6, &[]),
     place("addresses", 7, &[]),

@@ -1,0 +1,119 @@
+//! Admits a node to a volume, by an export or a mount token, and fences it when it is detached.
+//!
+//! Nodes are compared by name, because Kubernetes detaches with the address that a node has by then.
+
+use crate::api::{Api, found, lacks};
+use crate::busy::Busy;
+use crate::checks::{self, required};
+use crate::class::Class;
+use crate::wire::{ControllerPublishRequest, ControllerPublishResponse, ControllerUnpublishRequest, Map};
+use crate::{names, records};
+use serde_json::json;
+use tonic::{Result, Status};
+
+/// The key of the mount token in the publish context.
+pub(crate) const TOKEN: &str = "token";
+
+/// The directory of records that has a file for each attached node.
+pub(crate) fn directory(volume: &str) -> String {
+    format!("nodes-{volume}")
+}
+
+fn node_name(id: &str) -> &str {
+    names::node(id).map_or(id, |(name, _)| name)
+}
+
+pub(crate) async fn attach(request: ControllerPublishRequest) -> Result<ControllerPublishResponse> {
+    let id = required("the volume id", &request.volume_id)?;
+    let node = required("the node id", &request.node_id)?;
+    let access = checks::access(request.volume_capability.as_ref())?;
+    let (name, _) =
+        names::node(node).ok_or_else(|| Status::not_found(format!("there is no node {node:?}")))?;
+    let _busy = Busy::volume(id)?;
+    let api = &Api::connect(&request.secrets).await?;
+    let class = Class::parse(&records::volume(api, id).await?.parameters)?;
+    let directory = directory(id);
+    let (own, mut nodes): (Vec<_>, Vec<_>) =
+        records::list(api, &directory).await?.into_iter().partition(|it| node_name(it) == name);
+    if let Some(other) = nodes.first().filter(|_| access.single_node) {
+        return Err(Status::failed_precondition(format!("volume {id} is attached to {other}")));
+    }
+    let record = format!("{directory}/{node}");
+    match own.first() {
+        Some(old) if old == node => {}
+        Some(old) => records::rename(api, &format!("{directory}/{old}"), &record).await?,
+        None => {
+            records::ensure_private_directory(api, &directory).await?;
+            let token = if class.fuse { new_token(api, id, name).await? } else { String::new() };
+            records::create(api, &record, token).await?;
+        }
+    }
+    let mut publish_context = Map::new();
+    if class.fuse {
+        // Plexus shows a token only once, and a repeated call must not replace one that is in use.
+        let token = records::read(api, &record)
+            .await?
+            .ok_or_else(|| Status::aborted("the node was detached meanwhile"))?;
+        publish_context.insert(TOKEN.into(), String::from_utf8_lossy(&token).into());
+    } else {
+        nodes.push(node.into());
+        export(api, id, class, &nodes).await?;
+    }
+    Ok(ControllerPublishResponse { publish_context })
+}
+
+/// Without a node id, it detaches all nodes.
+pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
+    let id = required("the volume id", &request.volume_id)?;
+    let name = node_name(&request.node_id);
+    let _busy = Busy::volume(id)?;
+    let api = &Api::connect(&request.secrets).await?;
+    let Some(record) = found(records::volume(api, id).await)? else { return Ok(()) };
+    let (class, directory) = (Class::parse(&record.parameters)?, directory(id));
+    let (leaving, staying): (Vec<_>, Vec<_>) = records::list(api, &directory)
+        .await?
+        .into_iter()
+        .partition(|it| name.is_empty() || node_name(it) == name);
+    if !class.fuse {
+        // The filesystem may have been deleted by hand.
+        found(export(api, id, class, &staying).await)?;
+    } else if name.is_empty() {
+        for node in &leaving {
+            revoke(api, id, node_name(node)).await?;
+        }
+    } else {
+        revoke(api, id, name).await?;
+    }
+    // Only now may another node become the single writer.
+    for node in leaving {
+        records::remove(api, &format!("{directory}/{node}")).await?;
+    }
+    Ok(())
+}
+
+async fn revoke(api: &Api, volume: &str, node_name: &str) -> Result<()> {
+    api.delete(&format!("mount-tokens/{}", names::mount_token(volume, node_name))).await
+}
+
+async fn new_token(api: &Api, volume: &str, node_name: &str) -> Result<String> {
+    // An interrupted call may have left one that no node has received.
+    revoke(api, volume, node_name).await?;
+    let name = names::mount_token(volume, node_name);
+    let body = json!({ "name": name, "filesystem": volume, "no_root_squash": true });
+    api.post("mount-tokens", body).await?["token"].as_str().map(str::to_owned).ok_or_else(|| lacks("token"))
+}
+
+async fn export(api: &Api, volume: &str, class: Class, nodes: &[String]) -> Result<()> {
+    let path = format!("/{volume}");
+    if nodes.is_empty() {
+        return api.delete(&format!("exports?path={path}")).await;
+    }
+    let mut clients = class.clients;
+    if clients.is_empty() {
+        clients.extend(nodes.iter().filter_map(|it| Some(names::node(it)?.1.to_string())));
+    }
+    let body = json!({
+        "path": path, "filesystem": volume, "clients": clients, "squash": "none", "ports": "privileged",
+    });
+    api.put("exports", body).await
+}
