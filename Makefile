@@ -34,7 +34,7 @@ packages:
 	@packaging/prepare build packages $(if $(shell command -v apt-get),image)
 	@packaging/prepare console
 	@packaging/build-console
-	@cargo build --locked --profile dist -p plexusd -p plexus -p plexus-client
+	@cargo build --locked --profile dist -p plexusd -p plexus -p plexus-client -p plexus-csi
 	@packaging/build-library "$${CARGO_TARGET_DIR:-target}/dist/libplexus_client.so" dist
 	@IMAGE=$(if $(shell command -v apt-get),1) packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
 
