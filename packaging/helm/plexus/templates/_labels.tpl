@@ -1,0 +1,3 @@
+{{- define "plexus.labels" -}}
+{app.kubernetes.io/name: plexus, app.kubernetes.io/instance: {{ quote .Release.Name }}}
+{{- end }}

@@ -1,0 +1,25 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  selector: {{ include "plexus.labels" . }}
+  # Console sessions and the state of NFS and SMB clients belong to one node.
+  sessionAffinity: ClientIP
+  ports:
+    - {name: https, port: 443, targetPort: 8443}
+    - {name: smb, port: 445, targetPort: 1445}
+    - {name: nfs, port: 2049}
+    - {name: cluster, port: 7440}
+    - {name: s3, port: 9000}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nodes
+spec:
+  selector: {{ include "plexus.labels" . }}
+  clusterIP: None
+  # The pods become ready only after they have found each other.
+  publishNotReadyAddresses: true
+  ports: [{name: cluster, port: 7440}]
