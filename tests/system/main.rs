@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 /// The variables that reach the tests.
-const SETTINGS: [&str; 9] = [
+const SETTINGS: [&str; 10] = [
+    "CSI_SANITY",
     "FSX",
     "FSX_OPERATIONS",
     "FSX_OPTIONS",

@@ -1,0 +1,205 @@
+"""The CSI driver against real daemons, with a tenant's token over HTTPS. Needs root."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+from csi_driver import MIB, Driver, Refused
+from csi_mounts import check_fencing, check_restart, check_size, write
+from harness import (
+    GUEST,
+    PROGRAMS,
+    Case,
+    Daemon,
+    form_cluster,
+    isolate_network,
+    long_run,
+    requires,
+)
+
+
+def setUpModule() -> None:
+    isolate_network()
+
+
+class DriverCase(Case):
+    def start(self) -> Daemon:
+        return self.daemon()
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.node = self.start()
+        self.node.plexus("tenant", "create", "acme")
+        self.driver = Driver(PROGRAMS, self.scratch / "kubelet", self.addCleanup)
+        self.driver.parameters = {"protocol": "fuse", "address": f"127.0.0.1:{self.node.ports['cluster.']}"}
+        self.driver.secrets = {
+            "server": f"https://127.0.0.1:{self.node.ports['admin.tls_']}",
+            "token": self.plexus("admin", "token", "create", "csi", "--role", "admin"),
+            "ca.crt": (self.node.data / "admin-certificate.pem").read_text(),
+        }
+
+    def plexus(self, *arguments: str) -> str:
+        return self.node.plexus("--tenant", "acme", *arguments)
+
+    def filesystems(self) -> set[str]:
+        return {it["name"] for it in self.node.get("/v1/filesystems?tenant=acme")["filesystems"]} - {"default", "plexus-csi"}
+
+    def assert_nothing_is_left(self) -> None:
+        self.assertEqual(self.filesystems(), set())
+        self.assertEqual(self.node.get("/v1/files?tenant=acme&path=plexus-csi/v1")["entries"], [])
+        self.assertEqual(self.node.get("/v1/mount-tokens?tenant=acme")["tokens"], [])
+
+
+class Volumes(DriverCase):
+    def test_a_mount_survives_the_plugin_has_a_size_and_is_fenced(self) -> None:
+        check_restart(self, self.driver, "plugin")
+        self.assert_nothing_is_left()
+        check_size(self, self.driver)
+        check_fencing(self, self.driver)
+
+    def test_snapshots_and_clones_outlive_their_volume(self) -> None:
+        driver = self.driver
+        volume = driver.create("origin")
+        file = driver.mount(volume) / "file"
+        file.write_text("old")
+        snapshot = driver.snapshot(volume, "monday")
+        file.write_text("new")
+        clone = driver.create("clone", source={2: {1: volume}})
+        self.assertNotIn("clone-", self.plexus("snapshot", "list", volume))
+        driver.unmount(volume)
+        driver.delete(volume)
+        self.assertRaisesRegex(Refused, "^not found", driver.attach, volume)
+        restored = driver.create("origin", source={1: {1: snapshot}})
+        driver.delete(volume)
+        driver.delete(snapshot, "Snapshot")
+        self.assertEqual(self.filesystems(), {clone, restored})
+        for copy, text in [(clone, "new"), (restored, "old")]:
+            self.assertEqual((driver.mount(copy) / "file").read_text(), text)
+            driver.unmount(copy)
+            driver.delete(copy)
+        self.assert_nothing_is_left()
+
+    def test_only_its_own_filesystems_are_deleted(self) -> None:
+        driver = self.driver
+        own, replaced = driver.create("home"), driver.create("replaced")
+        self.plexus("filesystem", "delete", replaced, "--yes", "--wait")
+        foreign = {"home", "home.0123456789ab", "other.0123456789ab"}
+        for name in [replaced, *foreign]:
+            self.plexus("filesystem", "create", name)
+        for name in [*foreign, "plexus-csi", f"{own}/../home"]:
+            driver.delete(name)
+            self.assertRaisesRegex(Refused, "^not found", driver.attach, name)
+        self.assertRaisesRegex(Refused, "did not create", driver.delete, replaced)
+        self.plexus("share", "set", "kept", "--filesystem", own)
+        self.assertRaisesRegex(Refused, "shared", driver.delete, own)
+        self.plexus("share", "remove", "kept")
+        driver.delete(own)
+        self.assertEqual(self.filesystems(), foreign | {replaced})
+
+
+@long_run("kubernetes")
+class ThreeOwners(Volumes):
+    def start(self) -> Daemon:
+        return form_cluster([self.daemon(name=f"node-{number}") for number in range(3)])[0]
+
+
+@long_run("kubernetes")
+class Failures(DriverCase):
+    def test_refused_calls_leave_nothing(self) -> None:
+        driver, secrets = self.driver, self.driver.secrets
+        for bad in [{"protocol": "smb"}, {"protocol": "nfs"}, {"address": ""}, {"typo": "1"}, {"size": -1}]:
+            self.assertRaisesRegex(Refused, "^invalid", driver.create, "bad", **bad)
+        self.assertRaisesRegex(Refused, "encryption", driver.create, "bad", encrypted="true")
+        self.assertRaisesRegex(Refused, "^not found", driver.create, "bad", source={2: {1: "default"}})
+        volume = driver.create("a name/with?anything")
+        self.assertRaisesRegex(Refused, "encrypted source", driver.create, "bad", source={2: {1: volume}}, encrypted="true")
+        self.assertRaisesRegex(Refused, "'typo' is unknown", driver.mount, volume, "typo")
+        driver.unmount(volume)
+        for change, error in [({"token": "old"}, "^denied"), ({"ca.crt": ""}, "certificate"), ({"server": ""}, "^invalid")]:
+            driver.secrets = secrets | change
+            self.assertRaisesRegex(Refused, error, driver.delete, volume)
+        driver.secrets = secrets
+        self.node.kill()
+        self.assertRaisesRegex(Refused, "^unavailable", driver.delete, volume)
+        self.node.start()
+        driver.delete(volume)
+        self.assert_nothing_is_left()
+
+    def test_an_interrupted_creation_is_completed(self) -> None:
+        self.driver.delete(self.driver.create("first"))
+        self.plexus("filesystem", "create", "late.0123456789ab")
+        for name in ["early", "late"]:
+            record = {"id": f"{name}.0123456789ab", "filesystem_id": None, "parameters": self.driver.parameters, "source": None}
+            self.node.request("PUT", f"/v1/files/content?tenant=acme&path=plexus-csi/v1/volume-{name}", record).json()
+            self.assertEqual(self.driver.create(name), record["id"])
+            self.driver.delete(record["id"])
+        self.assert_nothing_is_left()
+
+    def test_a_full_tenant_can_attach_through_nfs_and_delete(self) -> None:
+        driver = self.driver
+        volume, nfs = driver.create("full"), driver.create("nfs", protocol="nfs", address="127.0.0.1", clients="127.0.0.0/24")
+        write(driver.mount(volume) / "file", 2 * MIB)
+        snapshot = driver.snapshot(volume, "kept")
+        self.node.plexus("tenant", "set", "acme", "--capacity", "1M")
+        self.assertRaisesRegex(OSError, "quota", write, driver.publish(volume) / "more", MIB)
+        driver.attach(nfs)
+        self.assertIn("127.0.0.0/24", self.plexus("export", "list"))
+        for each in [nfs, volume]:
+            driver.unmount(each)
+            driver.unmount(each)
+            driver.delete(each)
+        driver.delete(snapshot, "Snapshot")
+        self.assert_nothing_is_left()
+
+    def test_a_mount_is_replaced_after_its_mounter_has_died(self) -> None:
+        volume = self.driver.create("volume")
+        write(self.driver.mount(volume) / "file", 7)
+        self.driver.kill("mounter")
+        self.assertRaisesRegex(Refused, "^unavailable", self.driver.mount, volume)
+        self.assertRaisesRegex(Refused, "^precondition", self.driver.publish, volume)
+        self.driver.start("mounter")
+        self.assertEqual(len((self.driver.mount(volume) / "file").read_bytes()), 7)
+        self.driver.unmount(volume)
+
+
+@requires("CSI_SANITY" in os.environ, "CSI_SANITY, the path of csi-sanity")
+class Sanity(DriverCase):
+    start = ThreeOwners.start
+
+    def test_csi_sanity(self) -> None:
+        calls = ["CreateVolume", "DeleteVolume", "CreateSnapshot", "DeleteSnapshot", "ControllerValidateVolumeCapabilities"]
+        calls += [f"Controller{verb}Volume" for verb in ["Publish", "Unpublish", "Expand"]]
+        directory = self.driver.directory
+        (directory / "secrets").write_text(json.dumps({f"{call}Secret": self.driver.secrets for call in calls}))
+        (directory / "testvolumeparameters").write_text(json.dumps(self.driver.parameters))
+        flags = [f"--csi.{name}={directory}/{name}" for name in ["secrets", "testvolumeparameters", "mountdir", "stagingdir"]]
+        subprocess.run([os.environ["CSI_SANITY"], f"--csi.endpoint={directory}/plugin", "--ginkgo.no-color", *flags], check=True)
+        self.assert_nothing_is_left()
+
+
+@long_run("kubernetes")
+class KernelNfs(Case):
+    def test_mounts_in_a_guest(self) -> None:
+        job, curl = self.scratch, str(shutil.which("curl"))
+        (job / "lib").mkdir()
+        for path in [curl, *re.findall(r"=> (/\S+)", subprocess.check_output(["ldd", curl], text=True))]:
+            if "/libc.so" not in path:
+                shutil.copy(path, job / "lib")
+        for name in ["csi_driver.py", "csi_mounts.py"]:
+            shutil.copy(Path(__file__).with_name(name), job)
+        (job / "command").write_text("modprobe nfsv4 && PATH=$PATH:/job/lib LD_LIBRARY_PATH=/job/lib python3 -B /job/csi_mounts.py\n")
+        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "uml", "mem=2G", "con=null", "con1=null,fd:1"]
+        command += ["ro", "quiet", "panic=-1", "rootfstype=hostfs", f"rootflags={GUEST}/root", "init=/sbin/guest-init"]
+        command += [f"guest_job={job}", f"guest_host={PROGRAMS}", f"uml_dir={job}"]
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True) as guest:
+            try:
+                guest.wait(400)
+            finally:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(guest.pid, signal.SIGKILL)
+        self.assertEqual((job / "status").read_text(), "0\n")
