@@ -14,7 +14,7 @@ from urllib.parse import unquote
 Message = dict[int, Any]
 MIB = 1 << 20
 NODE, OTHER_NODE = "one@127.0.0.1", "two@127.0.0.2"
-ONCE, MANY = ({2: {}, 3: {1: mode}} for mode in [1, 5])
+ONCE, READERS, MANY = ({2: {}, 3: {1: mode}} for mode in [1, 3, 5])
 CODES = {3: "invalid", 5: "not found", 6: "exists", 7: "denied", 9: "precondition", 11: "range", 14: "unavailable"}
 
 
@@ -56,6 +56,14 @@ def pairs(values: dict[str, str]) -> list[Message]:
     return [{1: key, 2: value} for key, value in values.items()]
 
 
+def child_of(pid: int) -> int:
+    for status in Path("/proc").glob("[0-9]*/status"):
+        with contextlib.suppress(OSError):
+            if f"\nPPid:\t{pid}\n" in status.read_text():
+                return int(status.parent.name)
+    raise AssertionError(f"process {pid} has no child")
+
+
 def wait_for_socket(path: Path, process: subprocess.Popen[bytes]) -> None:
     for _ in range(2400):
         assert process.poll() is None
@@ -71,6 +79,7 @@ class Driver:
         self.secrets: dict[str, str] = {}
         self.parameters: dict[str, str] = {}
         self.containers: dict[str, subprocess.Popen[bytes]] = {}
+        self.publish_contexts: dict[str, list[bytes]] = {}
         directory.mkdir()
         subprocess.run(["mount", "--make-shared", "-t", "tmpfs", "tmpfs", directory], check=True)
         cleanup(subprocess.run, ["umount", "--lazy", directory], check=True)
@@ -125,11 +134,13 @@ class Driver:
 
     def publish(self, volume: str, pod: str = "pod", read_only: bool = False) -> Path:
         target = self.directory / f"{pod} {volume}"
-        self.call("NodePublishVolume", {1: volume, 3: self.directory / volume, 4: target, 5: MANY, 6: read_only})
+        request = {1: volume, 2: self.publish_contexts[volume], 3: self.directory / volume, 4: target, 5: MANY, 6: read_only}
+        self.call("NodePublishVolume", request | {8: pairs(self.parameters)})
         return target
 
     def mount(self, volume: str, *flags: str) -> Path:
-        request = {1: volume, 2: self.attach(volume), 3: self.directory / volume, 4: MANY | {2: {2: list(flags)}}}
+        context = self.publish_contexts[volume] = self.attach(volume)
+        request = {1: volume, 2: context, 3: self.directory / volume, 4: MANY | {2: {2: list(flags)}}}
         self.call("NodeStageVolume", request | {6: pairs(self.parameters)})
         return self.publish(volume)
 

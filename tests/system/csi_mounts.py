@@ -1,5 +1,6 @@
 """What must hold for a mounted volume with either protocol. As a program, it checks NFS in the guest of test_csi.py."""
 
+import contextlib
 import os
 import subprocess
 import unittest
@@ -29,7 +30,7 @@ def check_restart(case: unittest.TestCase, driver: Driver, part: str) -> None:
     case.assertRaisesRegex(Refused, "^exists", driver.publish, volume, "reader")
     driver.unmount(volume)
     case.assertNotIn(volume, Path("/proc/self/mounts").read_text())
-    case.assertRaisesRegex(Refused, "^precondition", driver.publish, volume)
+    case.assertRaisesRegex(Refused, "cannot mount", driver.publish, volume)
     case.assertEqual((driver.mount(volume) / "log").read_text(), "synced " * 4 + "unsynced")
     driver.unmount(volume)
     driver.delete(volume)
@@ -58,6 +59,9 @@ def check_fencing(case: unittest.TestCase, driver: Driver) -> None:
     driver.attach(volume, OTHER_NODE, ONCE)
     with case.assertRaises(OSError), open(descriptor, "wb", buffering=0) as file:
         file.write(b"after")
+    # The first attempt can report the write that was refused.
+    with contextlib.suppress(Refused):
+        driver.unmount(volume)
     driver.unmount(volume)
     case.assertEqual((driver.mount(volume) / "file").read_text(), "before")
     driver.unmount(volume)
@@ -69,7 +73,7 @@ class Nfs(unittest.TestCase):
         daemon = self.enterContext(subprocess.Popen(["/host/plexusd", "--config", "plexus.toml"], stdout=subprocess.PIPE))
         self.addCleanup(daemon.kill)
         self.assertTrue(any(b"plexus is ready" in line for line in daemon.stdout or []))
-        driver = Driver(Path("/host"), Path("/run/kubelet"), self.addCleanup)
+        driver = Driver(Path("/host"), Path("/run/csi.plexus"), self.addCleanup)
         driver.secrets = {"server": "http://127.0.0.1:8420", "token": Path("data/admin.token").read_text()}
         driver.parameters = {"address": "127.0.0.1"}
         for part in ["plugin", "mounter"]:

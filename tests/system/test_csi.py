@@ -9,7 +9,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from csi_driver import MIB, Driver, Refused
+from csi_driver import MANY, MIB, ONCE, READERS, Driver, Refused, child_of
 from csi_mounts import check_fencing, check_restart, check_size, write
 from harness import (
     GUEST,
@@ -35,7 +35,7 @@ class DriverCase(Case):
         super().setUp()
         self.node = self.start()
         self.node.plexus("tenant", "create", "acme")
-        self.driver = Driver(PROGRAMS, self.scratch / "kubelet", self.addCleanup)
+        self.driver = Driver(PROGRAMS, self.scratch / "csi.plexus", self.addCleanup)
         self.driver.parameters = {"protocol": "fuse", "address": f"127.0.0.1:{self.node.ports['cluster.']}"}
         self.driver.secrets = {
             "server": f"https://127.0.0.1:{self.node.ports['admin.tls_']}",
@@ -88,7 +88,7 @@ class Volumes(DriverCase):
         driver = self.driver
         own, replaced = driver.create("home"), driver.create("replaced")
         self.plexus("filesystem", "delete", replaced, "--yes", "--wait")
-        foreign = {"home", "home.0123456789ab", "other.0123456789ab"}
+        foreign = {"home", f"home.01234567{own[-4:]}", f"other.01234567{own[-4:]}"}
         for name in [replaced, *foreign]:
             self.plexus("filesystem", "create", name)
         for name in [*foreign, "plexus-csi", f"{own}/../home"]:
@@ -161,10 +161,49 @@ class Failures(DriverCase):
         write(self.driver.mount(volume) / "file", 7)
         self.driver.kill("mounter")
         self.assertRaisesRegex(Refused, "^unavailable", self.driver.mount, volume)
-        self.assertRaisesRegex(Refused, "^precondition", self.driver.publish, volume)
+        self.assertRaisesRegex(Refused, "^unavailable", self.driver.publish, volume)
         self.driver.start("mounter")
-        self.assertEqual(len((self.driver.mount(volume) / "file").read_bytes()), 7)
+        # The kubelet does not stage a volume again while it has a pod.
+        self.assertEqual(len((self.driver.publish(volume, "next") / "file").read_bytes()), 7)
         self.driver.unmount(volume)
+
+    def test_a_mounter_that_is_stopped_flushes_unsynced_writes(self) -> None:
+        volume, mounter = self.driver.create("volume"), self.driver.containers["mounter"]
+        with contextlib.suppress(OSError), (self.driver.mount(volume) / "file").open("wb", buffering=0) as file:
+            for _ in range(10):
+                file.write(b"unsynced")
+            os.kill(child_of(mounter.pid), signal.SIGTERM)
+            self.assertEqual(mounter.wait(60), 0)
+        self.driver.start("mounter")
+        self.assertEqual((self.driver.mount(volume) / "file").read_text(), "unsynced" * 10)
+        self.driver.unmount(volume)
+
+    def test_the_failure_of_a_fuse_process_is_reported_once(self) -> None:
+        volume = self.driver.create("volume")
+        self.driver.mount(volume)
+        os.kill(child_of(child_of(self.driver.containers["mounter"].pid)), signal.SIGKILL)
+        self.assertRaisesRegex(Refused, "SIGKILL", self.driver.unmount, volume)
+        self.driver.unmount(volume)
+
+    def test_the_token_of_another_tenant_does_not_seem_to_fence_or_delete(self) -> None:
+        volume = self.driver.create("volume")
+        self.driver.secrets["token"] = self.node.plexus("admin", "token", "create", "wrong", "--role", "admin")
+        for _ in ["before that tenant has records", "afterwards"]:
+            for call in [self.driver.detach, self.driver.delete]:
+                self.assertRaisesRegex(Refused, "another tenant", call, volume)
+            self.driver.create("other")
+
+    def test_a_recorded_token_that_was_revoked_is_replaced(self) -> None:
+        volume = self.driver.create("volume")
+        self.assertEqual(self.driver.attach(volume), self.driver.attach(volume))
+        [token] = self.node.get("/v1/mount-tokens?tenant=acme")["tokens"]
+        self.node.request("DELETE", f"/v1/mount-tokens/{token['name']}?tenant=acme")
+        write(self.driver.mount(volume) / "file", 1)
+        self.driver.unmount(volume)
+
+    def test_access_modes_that_kubernetes_cannot_combine_are_refused(self) -> None:
+        for modes in [[ONCE, READERS], [READERS, MANY]]:
+            self.assertRaisesRegex(Refused, "ReadOnlyMany", self.driver.call, "CreateVolume", {1: "modes", 3: modes})
 
 
 @requires("CSI_SANITY" in os.environ, "CSI_SANITY, the path of csi-sanity")

@@ -17,6 +17,7 @@ pub(crate) struct Api {
     client: Client,
     server: Url,
     token: String,
+    pub(crate) tenant: String,
 }
 
 impl Api {
@@ -40,11 +41,11 @@ impl Api {
         if !authorities.is_empty() || server.scheme() == "http" {
             builder = builder.tls_certs_only(authorities);
         }
-        let api = Api { client: builder.build().map_err(unreachable)?, server, token };
+        let api = Api { client: builder.build().map_err(unreachable)?, server, token, tenant: String::new() };
         // A node without the management role answers 404 to everything, which must not pass for "already deleted".
-        found(api.get("tenant").await)?
+        let tenant = found(api.get("tenant").await)?
             .ok_or_else(|| Status::unavailable("the secret's server does not serve the API"))?;
-        Ok(api)
+        Ok(Api { tenant: tenant["name"].as_str().ok_or_else(|| lacks("name"))?.into(), ..api })
     }
 
     /// Returns the body of the reply. `route` is the part after `/v1/`.

@@ -39,7 +39,19 @@ pub(crate) async fn attach(request: ControllerPublishRequest) -> Result<Controll
         return Err(Status::failed_precondition(format!("volume {id} is attached to {other}")));
     }
     let record = format!("{directory}/{node}");
-    match own.first() {
+    let mut own = own.first();
+    // The token was revoked by hand or by an interrupted detachment, or the record is from a backup.
+    if let Some(old) = own.filter(|_| class.fuse)
+        && !api
+            .list("mount-tokens", "tokens")
+            .await?
+            .iter()
+            .any(|it| it["name"] == names::mount_token(id, name))
+    {
+        records::remove(api, &format!("{directory}/{old}")).await?;
+        own = None;
+    }
+    match own {
         Some(old) if old == node => {}
         Some(old) => records::rename(api, &format!("{directory}/{old}"), &record).await?,
         None => {
@@ -68,7 +80,9 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
     let name = node_name(&request.node_id);
     let _busy = Busy::volume(id)?;
     let api = &Api::connect(&request.secrets).await?;
-    let Some(record) = found(records::volume(api, id).await)? else { return Ok(()) };
+    let Some(record) = found(records::volume(api, id).await)? else {
+        return records::confirm_deleted(api, id).await;
+    };
     let (class, directory) = (Class::parse(&record.parameters)?, directory(id));
     let (leaving, staying): (Vec<_>, Vec<_>) = records::list(api, &directory)
         .await?

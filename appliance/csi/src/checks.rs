@@ -37,7 +37,14 @@ pub(crate) fn all_supported(capabilities: &[VolumeCapability]) -> Result<()> {
     if capabilities.is_empty() {
         return Err(Status::invalid_argument("the volume capabilities are missing"));
     }
-    capabilities.iter().try_for_each(|it| access(Some(it)).map(drop))
+    let modes = capabilities.iter().map(|it| access(Some(it))).collect::<Result<Vec<_>>>()?;
+    // The kubelet mounts with the first mode, and the attacher refuses many readers beside a single writer.
+    let mixed = modes.iter().any(|it| it.read_only != modes[0].read_only);
+    if mixed && (modes[0].read_only || modes.iter().all(|it| it.read_only || it.single_node)) {
+        let message = "beside other access modes, ReadOnlyMany needs ReadWriteMany and must not come first";
+        return Err(Status::invalid_argument(message));
+    }
+    Ok(())
 }
 
 /// The least and the greatest size in bytes that a request accepts.

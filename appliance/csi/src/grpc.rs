@@ -152,7 +152,7 @@ fn call_node(node: &Node, method: &str, message: &[u8]) -> Result<Vec<u8>> {
         "NodeGetCapabilities" => services(&[STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS]).encode_to_vec(),
         "NodeStageVolume" => node.stage(decode(message)?)?.encode_to_vec(),
         "NodeUnstageVolume" => node.unstage(decode(message)?)?.encode_to_vec(),
-        "NodePublishVolume" => node::publish(decode(message)?)?.encode_to_vec(),
+        "NodePublishVolume" => node::publish(node, decode(message)?)?.encode_to_vec(),
         "NodeUnpublishVolume" => node::unpublish(decode(message)?)?.encode_to_vec(),
         "NodeGetVolumeStats" => node::stats(decode(message)?)?.encode_to_vec(),
         _ => return Err(Status::unimplemented("this plugin does not serve the method")),

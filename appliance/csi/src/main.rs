@@ -66,11 +66,11 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
 }
 
 fn run(command: Command) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match command {
-        Command::Mounter { socket } => mounter::serve(&listen(&socket)?),
+        Command::Mounter { socket } => runtime.block_on(mounter::serve(listen(&socket)?)),
         Command::Plugin { socket, node, mounter } => {
             let node = node.zip(mounter).map(|(id, mounter)| node::Node { id, mounter });
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let served = runtime.block_on(grpc::serve(listen(&socket)?, node));
             // A thread may be waiting for an unreachable server. The caller repeats every interrupted call.
             runtime.shutdown_background();

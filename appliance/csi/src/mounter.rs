@@ -12,13 +12,20 @@ use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread::{self, JoinHandle};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, Result, Status};
 
 const MESSAGE_BYTES_MAX: u64 = 64 << 10;
 
-/// For each mount point, the thread that ends with its FUSE process.
-static PROCESSES: Mutex<BTreeMap<PathBuf, JoinHandle<()>>> = Mutex::new(BTreeMap::new());
+/// How a FUSE process has ended. The error is its last complaint and its exit status.
+type Outcome = Arc<OnceLock<Result<(), String>>>;
+
+/// The FUSE process of each mount point.
+static PROCESSES: Mutex<BTreeMap<PathBuf, Outcome>> = Mutex::new(BTreeMap::new());
+static STOPPING: AtomicBool = AtomicBool::new(false);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -58,8 +65,31 @@ pub(crate) fn call(socket: &Path, request: &Request) -> Result<()> {
     }
 }
 
+/// Serves until SIGTERM, and then waits until the FUSE processes have flushed, since they end with the container.
+pub(crate) async fn serve(listener: UnixListener) -> io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    // A killed FUSE process can be stuck in the kernel, and its pods with it, until its connection is aborted.
+    mounts::staged_through_fuse()?.iter().for_each(|path| mounts::abort(path));
+    thread::Builder::new().spawn(move || accept_calls(&listener))?;
+    terminate.recv().await;
+    STOPPING.store(true, Ordering::SeqCst);
+    let processes = PROCESSES.lock().clone();
+    // In parallel, so that an unreachable server holds up only its own volumes.
+    thread::scope(|scope| {
+        for (path, outcome) in &processes {
+            scope.spawn(move || {
+                // The kernel may hold pages that were changed through mmap. A dead mount has none to write.
+                let _ = std::fs::File::open(path).map(rustix::fs::syncfs);
+                mounts::abort(path);
+                outcome.wait()
+            });
+        }
+    });
+    processes.values().try_for_each(|outcome| outcome.wait().clone()).map_err(io::Error::other)
+}
+
 /// Never returns for an error of one call, which would end the mounts of all pods.
-pub(crate) fn serve(listener: &UnixListener) -> ! {
+fn accept_calls(listener: &UnixListener) -> ! {
     let answer = |mut stream: UnixStream| {
         let done = parse("the plugin's request", &receive(&stream)?).and_then(|request| execute(&request));
         let status = done.err().unwrap_or_else(|| Status::ok(""));
@@ -83,7 +113,12 @@ fn execute(Request { volume, path, action }: &Request) -> Result<()> {
         Action::Nfs { address, options } => mount_nfs(volume, path, address, options),
         Action::Fuse { address, options, token } => mount_fuse(volume, path, address, options, token),
     };
-    mounted.map_err(|error| failed("mount at", path, error))
+    mounted.map_err(|error| failed("mount at", path, error))?;
+    if STOPPING.load(Ordering::SeqCst) {
+        unmount(volume, path)?;
+        return Err(Status::unavailable("the mounter is stopping"));
+    }
+    Ok(())
 }
 
 /// Clears the mount point of a dead mount. Returns false if it has a working one.
@@ -102,8 +137,11 @@ fn unmount(volume: &str, path: &Path) -> Result<()> {
         mounts::create_point(path)?;
     }
     // The process still flushes its unsynced writes, and the detachment that follows revokes its token.
-    let process = PROCESSES.lock().remove(path);
-    process.map_or(Ok(()), JoinHandle::join).map_err(|_| Status::internal("cannot wait for the FUSE process"))
+    let Some(outcome) = PROCESSES.lock().get(path).cloned() else { return Ok(()) };
+    let ended = outcome.wait().clone();
+    // The caller's next attempt succeeds.
+    PROCESSES.lock().remove(path);
+    ended.map_err(Status::data_loss)
 }
 
 fn mount_nfs(volume: &str, path: &Path, address: &str, options: &str) -> io::Result<()> {
@@ -145,13 +183,18 @@ fn mount_fuse(volume: &str, path: &Path, address: &str, options: &str, token: &s
             None => return Err(io::Error::other(format!("{reason} ({})", child.wait()?))),
         }
     }
-    let volume = volume.to_owned();
-    let process = thread::Builder::new().spawn(move || {
-        lines.for_each(drop);
-        if let Ok(status) = child.wait() {
-            eprintln!("{volume}: the FUSE process has ended ({status})");
-        }
+    let (volume, outcome) = (volume.to_owned(), Outcome::default());
+    let result = outcome.clone();
+    thread::Builder::new().spawn(move || {
+        let reason = lines.filter(|line| line.starts_with("plexus: ")).last().unwrap_or_default();
+        let failure = |status: String| format!("the FUSE process of {volume} has failed ({status}) {reason}");
+        let ended = match child.wait() {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(failure(status.to_string())),
+            Err(error) => Err(failure(error.to_string())),
+        };
+        result.set(ended.inspect_err(|message| eprintln!("{message}")))
     })?;
-    PROCESSES.lock().insert(path.into(), process);
+    PROCESSES.lock().insert(path.into(), outcome);
     Ok(())
 }

@@ -52,6 +52,24 @@ pub(crate) fn find(volume: &str, path: &Path) -> Result<Option<MountFlags>> {
     Ok(None)
 }
 
+/// The FUSE mounts in the directory that the kubelet names after the driver.
+pub(crate) fn staged_through_fuse() -> std::io::Result<Vec<PathBuf>> {
+    let table = std::fs::read("/proc/self/mounts")?;
+    let staged = |line: &str| {
+        let target = line.strip_prefix("plexus:")?.split(' ').nth(1)?;
+        target.contains("/csi.plexus/").then(|| target.replace("\\040", " ").into())
+    };
+    Ok(String::from_utf8_lossy(&table).lines().filter_map(staged).collect())
+}
+
+/// Ends a FUSE mount even while it is in use. Its bind mounts fail from then on.
+pub(crate) fn abort(path: &Path) {
+    match rustix::mount::unmount(path, UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+        Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
+        Err(error) => eprintln!("cannot unmount {}: {error}", path.display()),
+    }
+}
+
 /// Whether a mount has lost its FUSE process, its token or its export.
 pub(crate) fn is_dead(path: &Path) -> bool {
     matches!(
@@ -87,7 +105,7 @@ pub(crate) fn remove_point(path: &Path) -> Result<()> {
 
 /// Binds with other flags. A remount does not propagate to the host, so it is done on a temporary mount first.
 pub(crate) fn bind_with(source: &Path, target: &Path, flags: MountFlags) -> Result<()> {
-    let temporary = &std::env::temp_dir().join(crate::names::new_id("plexus-csi")?);
+    let temporary = &std::env::temp_dir().join(format!("plexus-csi.{}", crate::names::random()?));
     create_point(temporary)?;
     let bound = rustix::mount::mount_bind(source, temporary).and_then(|()| {
         let bound = rustix::mount::mount_remount(temporary, MountFlags::BIND | flags, "")

@@ -7,6 +7,7 @@ use tonic::{Result, Status};
 /// With its suffix, an id then fits the 64 bytes of a name in Plexus.
 const KEY_BYTES_MAX: usize = 45;
 const SUFFIX_BYTES: usize = 6;
+const TENANT_TAG_BYTES: usize = 2;
 
 fn hash(text: &str) -> String {
     hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
@@ -25,11 +26,20 @@ pub(crate) fn key(name: &str) -> String {
     }
 }
 
-/// The random suffix makes it a name that nobody else has used.
-pub(crate) fn new_id(key: &str) -> Result<String> {
-    let mut suffix = [0; SUFFIX_BYTES];
-    aws_lc_rs::rand::fill(&mut suffix).map_err(|_| Status::internal("the system gives no random numbers"))?;
-    Ok(format!("{key}.{}", hex::encode(suffix)))
+pub(crate) fn random() -> Result<String> {
+    let mut bytes = [0; SUFFIX_BYTES - TENANT_TAG_BYTES];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Status::internal("the system gives no random numbers"))?;
+    Ok(hex::encode(bytes))
+}
+
+/// The end of all ids of a tenant. It detects a wrong secret, and grants nothing.
+pub(crate) fn tenant_tag(tenant: &str) -> String {
+    hash(tenant)[..2 * TENANT_TAG_BYTES].into()
+}
+
+/// The random part makes it a name that nobody else has used.
+pub(crate) fn new_id(key: &str, tenant: &str) -> Result<String> {
+    Ok(format!("{key}.{}{}", random()?, tenant_tag(tenant)))
 }
 
 /// The key in an id, if that is well-formed.

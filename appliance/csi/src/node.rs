@@ -47,17 +47,25 @@ impl Node {
     }
 }
 
-pub(crate) fn publish(request: NodePublishRequest) -> Result<()> {
+pub(crate) fn publish(node: &Node, request: NodePublishRequest) -> Result<()> {
     let volume = required("the volume id", &request.volume_id)?;
     let target = &mounts::resolve(&request.target_path)?;
     let access = checks::access(request.volume_capability.as_ref())?;
     let staging = &mounts::resolve(&request.staging_target_path)?;
     let _busy = Busy::mark(target.display().to_string())?;
+    if mounts::find(volume, staging)?.is_none() || mounts::is_dead(staging) {
+        // The kubelet does not stage a volume again while any pod on the node wants it.
+        node.stage(NodeStageRequest {
+            volume_id: volume.into(),
+            publish_context: request.publish_context,
+            staging_target_path: request.staging_target_path,
+            volume_capability: request.volume_capability,
+            volume_context: request.volume_context,
+        })?;
+    }
     // A bind of the bare directory would put the pod's data on the node's own disk.
-    let Some(staged) = mounts::find(volume, staging)?.filter(|_| !mounts::is_dead(staging)) else {
-        let message = format!("volume {volume} has no working mount on this node; stop all its pods here");
-        return Err(Status::failed_precondition(message));
-    };
+    let staged = mounts::find(volume, staging)?
+        .ok_or_else(|| Status::failed_precondition(format!("volume {volume} is not mounted on this node")))?;
     let flags = if request.readonly || access.read_only { staged | MountFlags::RDONLY } else { staged };
     match mounts::find(volume, target)? {
         Some(_) if mounts::is_dead(target) => mounts::unmount(volume, target)?,

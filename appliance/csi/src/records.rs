@@ -98,6 +98,19 @@ pub(crate) async fn ensure_private_directory(api: &Api, name: &str) -> Result<()
     api.put(&format!("files/permissions?path={path}&mode={}", 0o700), json!({})).await
 }
 
+/// Checks that an id without a record was looked up in the right place. Kubernetes never repeats a call that
+/// has succeeded, so with a wrong secret a machine would keep its access, or a volume its space.
+pub(crate) async fn confirm_deleted(api: &Api, id: &str) -> Result<()> {
+    if names::key_of(id).is_some()
+        && (!id.ends_with(&names::tenant_tag(&api.tenant))
+            || found(api.get(&format!("files?path={ROOT}&limit=1")).await)?.is_none())
+    {
+        let message = format!("{id} belongs to another tenant or cluster than the secret, or {ROOT} is lost");
+        return Err(Status::failed_precondition(message));
+    }
+    Ok(())
+}
+
 /// The record of a volume that has not been deleted.
 pub(crate) async fn volume(api: &Api, id: &str) -> Result<VolumeRecord> {
     let missing = || Status::not_found(format!("there is no volume {id:?}"));

@@ -47,7 +47,7 @@ pub(crate) async fn create(request: CreateSnapshotRequest) -> Result<CreateSnaps
         None => {
             let volume = records::volume(api, volume).await?.id;
             let record = SnapshotRecord {
-                id: names::new_id(&key)?,
+                id: names::new_id(&key, &api.tenant)?,
                 size_bytes: volumes::size(api, &volume).await?,
                 volume,
             };
@@ -71,7 +71,9 @@ pub(crate) async fn delete(request: DeleteRequest) -> Result<()> {
     let Some(key) = names::key_of(id) else { return Ok(()) };
     let _snapshot = Busy::mark(format!("snapshot {key}"))?;
     let api = &Api::connect(&request.secrets).await?;
-    let Some(SnapshotRecord { volume, .. }) = found(records::snapshot(api, id).await)? else { return Ok(()) };
+    let Some(SnapshotRecord { volume, .. }) = found(records::snapshot(api, id).await)? else {
+        return records::confirm_deleted(api, id).await;
+    };
     let _volume = Busy::volume(&volume)?;
     api.delete(&format!("filesystems/{volume}/snapshots/{}", name(id))).await?;
     volumes::collect(api, &volume).await?;

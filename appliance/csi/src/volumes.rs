@@ -36,7 +36,7 @@ pub(crate) async fn create(request: CreateVolumeRequest) -> Result<CreateVolumeR
         Some(_) => return Err(differs()),
         None => {
             let record = VolumeRecord {
-                id: names::new_id(&key)?,
+                id: names::new_id(&key, &api.tenant)?,
                 filesystem_id: None,
                 parameters: request.parameters,
                 source,
@@ -188,7 +188,9 @@ pub(crate) async fn delete(request: DeleteRequest) -> Result<()> {
     let Some(key) = names::key_of(id) else { return Ok(()) };
     let _busy = Busy::volume(id)?;
     let api = &Api::connect(&request.secrets).await?;
-    let Some(record) = found(records::volume(api, id).await)? else { return Ok(()) };
+    let Some(record) = found(records::volume(api, id).await)? else {
+        return records::confirm_deleted(api, id).await;
+    };
     if let Some(node) = records::list(api, &attachments::directory(id)).await?.first() {
         return Err(Status::failed_precondition(format!("volume {id} is attached to {node}")));
     }

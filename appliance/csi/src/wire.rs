@@ -240,6 +240,8 @@ pub(crate) struct NodeStageRequest {
 pub(crate) struct NodePublishRequest {
     #[prost(string, tag = "1")]
     pub(crate) volume_id: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub(crate) publish_context: Map,
     #[prost(string, tag = "3")]
     pub(crate) staging_target_path: String,
     #[prost(string, tag = "4")]
@@ -248,6 +250,8 @@ pub(crate) struct NodePublishRequest {
     pub(crate) volume_capability: Option<VolumeCapability>,
     #[prost(bool, tag = "6")]
     pub(crate) readonly: bool,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub(crate) volume_context: Map,
 }
 
 /// The requests of `NodeUnstageVolume`, `NodeUnpublishVolume` and `NodeGetVolumeStats`.
