@@ -14,6 +14,9 @@ storageClasses: {}
 # Adds a snapshot class for each storage class. Kubernetes needs the snapshot controller and its CRDs for that.
 snapshots: false
 
+# With File, the kubelet gives a volume's files to a pod's fsGroup. With None, it changes no file.
+fsGroupPolicy: File
+
 kubeletDirectory: /var/lib/kubelet
 # The machines that can mount volumes.
 nodeSelector:

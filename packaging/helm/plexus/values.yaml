@@ -7,7 +7,7 @@ replicas: 3
 # The cluster forms with this protection, from the first max(D + P, 2P + 1) pods. Later, use `plexus protection set`.
 protection: "2+1"
 
-# Each pod claims one volume for its drive and its metadata. Choose a class of local disks.
+# Each pod claims one volume for its drive and its metadata. Name a class of local disks, and never one of Plexus.
 storageClass: ""
 volumeSize: 100Gi
 driveSize: 80G
@@ -18,7 +18,10 @@ config: ""
 # A secret of your own, with token, ca.crt, tls.crt and tls.key. Without it, the chart creates RELEASE-admin.
 existingSecret: ""
 
-resources: {}
+# Without requests and a priority, the kubelet evicts these pods first, whatever their disruption budget says.
+resources:
+  requests: {cpu: 500m, memory: 2Gi}
+priorityClassName: system-cluster-critical
 nodeSelector:
   kubernetes.io/os: linux
 tolerations: []

@@ -4,7 +4,7 @@ metadata:
   name: csi.plexus
 spec:
   attachRequired: true
-  fsGroupPolicy: File
+  fsGroupPolicy: {{ quote .Values.fsGroupPolicy }}
 {{- range $name, $class := .Values.storageClasses }}
 {{- $secret := required (printf "storageClasses.%s.secret is required" $name) $class.secret }}
 {{- $_ := required (printf "storageClasses.%s.parameters.address is required" $name) ($class.parameters).address }}
@@ -33,6 +33,8 @@ apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
   name: {{ quote $name }}
+  annotations:
+    snapshot.storage.kubernetes.io/is-default-class: {{ $class.default | default false | quote }}
 driver: csi.plexus
 deletionPolicy: {{ $class.reclaimPolicy | default "Delete" }}
 parameters:

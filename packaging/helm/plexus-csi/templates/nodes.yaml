@@ -27,6 +27,7 @@ spec:
       hostNetwork: true
       hostPID: true
       dnsPolicy: ClusterFirstWithHostNet
+      terminationGracePeriodSeconds: 300
       {{- end }}
       containers:
         - name: {{ $part }}
@@ -44,6 +45,8 @@ spec:
             - {name: IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         - name: registrar
           image: {{ quote $.Values.sidecars.registrar }}
+          # Under SELinux, only a privileged container can open a privileged one's socket.
+          securityContext: {privileged: true}
           args: [--csi-address=/csi/csi.sock, "--kubelet-registration-path={{ $kubelet }}/plugins/csi.plexus/csi.sock"]
           volumeMounts:
             - {name: sockets, mountPath: /csi}

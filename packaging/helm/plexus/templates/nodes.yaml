@@ -41,6 +41,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      priorityClassName: {{ quote .Values.priorityClassName }}
       terminationGracePeriodSeconds: 300
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -103,8 +104,6 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
+        storageClassName: {{ required "storageClass is required" .Values.storageClass | quote }}
         resources:
           requests: {storage: {{ quote .Values.volumeSize }}}
