@@ -308,6 +308,7 @@ fn changes_files(action: &Action) -> bool {
             | Action::Drain { .. }
             | Action::DropOrphan { .. }
             | Action::ReserveInodes { .. }
+            | Action::ReserveInExisting { .. }
             | Action::Batch { .. }
     );
     of_inode || action.names()[0].is_some()

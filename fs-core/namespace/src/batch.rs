@@ -7,13 +7,13 @@
 
 use crate::command::{Action, Create, Exists, Extent, NewStripe, NodeSpec};
 use crate::commands::{commit, create, remove, rename, setattr};
-use crate::inodes::{Step, Work};
+use crate::inodes::{Step, Work, allow};
 use crate::outcome::Reply;
 use crate::permissions;
 use crate::split::{OF_PARTS, Place};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{Flags, FsError, InodeId, Mode, Name, SetAttr, Time};
+use types::{AccessMask, Flags, FsError, InodeId, Mode, Name, SetAttr, Time};
 
 /// The length of a tree's first range. Each further one is twice as long, up to [`RANGE_LENGTH_MAX`].
 const FIRST_RANGE_LENGTH: u64 = 128;
@@ -90,6 +90,20 @@ pub(crate) fn reserve(
     } else if dir.size > 0 || dir.split().is_some() {
         return Err(FsError::NotEmpty.into());
     }
+    add_range(work, root, ranges)
+}
+
+/// See [`Action::ReserveInExisting`]. The directory's entries have no reserved numbers, so no batch can change them.
+pub(crate) fn reserve_in_existing(work: &mut Work<'_>, root: InodeId) -> Step<Reply> {
+    let dir = work.read().directory(root)?;
+    allow(&work.cred, &dir, AccessMask::ALL)?;
+    if dir.split().is_some() {
+        return Err(FsError::NotEmpty.into());
+    }
+    add_range(work, root, Vec::new())
+}
+
+fn add_range(work: &mut Work<'_>, root: InodeId, mut ranges: Vec<(InodeId, u64)>) -> Step<Reply> {
     let length = ranges.last().map_or(FIRST_RANGE_LENGTH, |(_, last)| (last * 2).min(RANGE_LENGTH_MAX));
     let mut counters = work.counters(root.slot())?;
     if counters.closed {

@@ -482,6 +482,11 @@ pub enum Action {
         /// Add a range to the channel's reservation.
         extends: bool,
     },
+    /// Like a first [`Action::ReserveInodes`], in a directory that may have entries and another owner.
+    ReserveInExisting {
+        /// The directory. The caller must be allowed to list it and to add files.
+        root: InodeId,
+    },
     /// Makes changes below a directory in order, all or none, within the reservation of the request's channel.
     Batch {
         /// The directory.
@@ -550,6 +555,7 @@ impl Action {
             | Action::MakeSystem
             | Action::SplitDirectory { .. }
             | Action::ReserveInodes { .. }
+            | Action::ReserveInExisting { .. }
             | Action::CloneRange { .. } => Claim::New,
             // What is staged has been taken already; without a name it would be lost.
             Action::Put(put) if matches!(put.source, PutSource::Staged(_)) => Claim::Other,

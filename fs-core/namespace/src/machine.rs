@@ -56,7 +56,9 @@ impl Command {
             | Action::Put(Put { dir, .. }) => self.places[0].of(*dir).slot(),
             Action::Encoding(_) => Slot(0),
             Action::SplitDirectory { dir } | Action::RefreshBin { dir, .. } => dir.slot(),
-            Action::ReserveInodes { root, .. } | Action::Batch { root, .. } => root.slot(),
+            Action::ReserveInodes { root, .. }
+            | Action::ReserveInExisting { root }
+            | Action::Batch { root, .. } => root.slot(),
             Action::CloneRange { to, .. } => to.slot(),
             Action::Quota(action) => action.home(),
             Action::SetAttr { ino, .. }
@@ -211,7 +213,10 @@ impl Machine for Namespace {
         }
         let previous = match (&replay, &command.action) {
             // A record orders its replies by step, so with other steps the last would not be the latest.
-            (Some((_, RequestId { step: 1.., .. })), Action::ReserveInodes { .. } | Action::Batch { .. }) => {
+            (
+                Some((_, RequestId { step: 1.., .. })),
+                Action::ReserveInodes { .. } | Action::ReserveInExisting { .. } | Action::Batch { .. },
+            ) => {
                 return Ok(encode_outcome(&Err(FsError::Invalid.into())));
             }
             (Some((key, _)), Action::ReserveInodes { .. } | Action::Batch { .. }) => last_reply(map, key)?,
@@ -400,6 +405,7 @@ fn remembering(last: Option<Replay>, request: RequestId, reply: Bytes) -> Replay
 fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option<Reply>) -> Step<Reply> {
     match action {
         Action::ReserveInodes { root, extends } => crate::batch::reserve(work, previous, root, extends),
+        Action::ReserveInExisting { root } => crate::batch::reserve_in_existing(work, root),
         Action::Batch { root, steps } => crate::batch::apply(work, previous, root, steps),
         Action::MakeFilesystem { name, hash_key } => filesystem::make(work, &name, hash_key),
         Action::RemoveFilesystem { id, retained } => removal::remove(work, id, retained),

@@ -22,8 +22,10 @@ pub const VERSION_8: u32 = 8;
 pub const VERSION_9: u32 = 9;
 /// Format 11: replication to another cluster, and compound requests.
 pub const VERSION_10: u32 = 10;
+/// Format 12: metadata write-behind in existing directories.
+pub const VERSION_11: u32 = 11;
 /// The highest cluster version that this release implements.
-pub const NEWEST_VERSION: u32 = VERSION_10;
+pub const NEWEST_VERSION: u32 = VERSION_11;
 
 impl Action {
     /// The lowest cluster version at which this may be logged.
@@ -31,6 +33,7 @@ impl Action {
     pub fn required_version(&self) -> u32 {
         match self {
             Action::ReserveInodes { .. } | Action::Batch { .. } => VERSION_5,
+            Action::ReserveInExisting { .. } => VERSION_11,
             Action::Clone(_) | Action::SetArchive { .. } => VERSION_3,
             Action::Snapshot(_) => VERSION_2,
             Action::Arrival(_) => VERSION_5,

@@ -241,6 +241,7 @@ enums! {
         33 => SplitDirectory { dir: InodeId },
         168 => ReserveInodes { root: InodeId, extends: bool },
         169 => Batch { root: InodeId, steps: Vec<(Time, crate::BatchStep)> },
+        170 => ReserveInExisting { root: InodeId },
         80 => CreateStream { ino: InodeId, name: Name },
         81 => RemoveStream { ino: InodeId, name: Name, seen: InodeId, keep: bool },
         82 => RenameStream { ino: InodeId, from: Name, to: Name, seen: InodeId },

@@ -72,3 +72,35 @@ fn a_batch_names_only_reserved_numbers_and_uses_each_once() {
     let again = send(&mut map, 4, Action::ReserveInodes { root, extends: false });
     assert_eq!(again, Err(FsError::NotEmpty.into()));
 }
+
+#[test]
+fn a_batch_leaves_the_earlier_entries_of_its_directory_alone() {
+    let (mut map, root, old) = delegated();
+    send(&mut map, 2, batch(root, [file(root, "old", old)])).unwrap();
+    let Ok(Reply::Reserved { reservation, .. }) = send(&mut map, 3, Action::ReserveInExisting { root })
+    else {
+        panic!("no reservation")
+    };
+    let new = reservation.next;
+    assert_eq!(send(&mut map, 4, batch(root, [file(root, "old", new)])), Err(FsError::Exists.into()));
+    send(&mut map, 5, batch(root, [file(root, "new", new)])).unwrap();
+    let remove = |seen| BatchStep::Remove { dir: root, name: name("old"), directory: false, seen };
+    let rename = |from, to, seen| BatchStep::Rename {
+        from_dir: root,
+        from_name: name(from),
+        to_dir: root,
+        to_name: name(to),
+        moved: new,
+        seen,
+    };
+    for step in [
+        remove(old),
+        remove(new),
+        rename("old", "moved", None),
+        rename("new", "old", None),
+        rename("new", "old", Some(old)),
+    ] {
+        assert!(send(&mut map, 6, batch(root, [step])).is_err());
+    }
+    assert!(exists(&map, old) && exists(&map, new));
+}

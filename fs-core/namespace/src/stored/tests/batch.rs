@@ -9,6 +9,7 @@ use types::{InodeId, Mode, Name, SetAttr, Time};
 fn batches_are_frozen() {
     let (dir, ino, name) = (InodeId(7), InodeId(8), || Name::new("a").unwrap());
     frozen(Action::ReserveInodes { root: dir, extends: true }, "a8010701");
+    frozen(Action::ReserveInExisting { root: dir }, "aa0107");
     let remove = BatchStep::Remove { dir, name: name(), directory: true, seen: ino };
     let steps = vec![(Time { seconds: 1, nanoseconds: 3 }, remove)];
     frozen(Action::Batch { root: dir, steps }, "a90107010203030701610108");
