@@ -17,6 +17,11 @@ pub(super) fn fields(record: &Record) -> Fields {
     let mut fields = marker(record.operation);
     let mut add =
         |name: &str, value: Option<Value>| fields.extend(value.map(|value| (name.to_owned(), value)));
+    let time = record.time.and_then(|time| {
+        let seconds = OffsetDateTime::from_unix_timestamp(time.seconds).ok()?;
+        seconds.replace_nanosecond(time.nanoseconds).ok()?.format(&Rfc3339).ok()
+    });
+    add("time", time.map(Value::from));
     add("protocol", serde_json::to_value(record.origin.protocol).ok());
     add("client", record.origin.address.map(|address| address.to_string().into()));
     add("user", record.origin.user.as_deref().map(Value::from));

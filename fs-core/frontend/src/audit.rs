@@ -3,6 +3,7 @@
 //! [`vfs::Operation::audit_event`] says what a request is, and `paths` finds the names of its inodes. Both run before the
 //! reply, so that a later rename by the same client cannot change the recorded path.
 
+mod batch;
 mod paths;
 
 use env::awake;
@@ -135,6 +136,7 @@ impl Audit<'_> {
             path: None,
             new_path: None,
             details: event.details.take(),
+            time: None,
             outcome: Outcome::Unknown("the request was abandoned".to_owned()),
         };
         Some(Box::new(Pending { log, filesystem, event, base, record: Some(record) }))

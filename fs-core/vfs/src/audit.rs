@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
-use types::{Cred, FileId};
+use types::{Cred, FileId, Time};
 
 /// The protocol of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -55,6 +55,8 @@ pub struct Record {
     pub new_path: Option<Vec<u8>>,
     /// What else is to be said, such as the attributes that were set.
     pub details: Option<String>,
+    /// When a mount made a buffered change. Other records get the time at which they are taken.
+    pub time: Option<Time>,
     /// How it ended.
     pub outcome: Outcome,
 }
@@ -83,6 +85,7 @@ impl Record {
             path: None,
             new_path: None,
             details: None,
+            time: None,
             outcome,
         }
     }

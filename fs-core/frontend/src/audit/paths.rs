@@ -15,7 +15,7 @@ use vfs::{Ctx, Lookup, ReadDir};
 /// Pages of a directory that are searched for an inode.
 const PAGES_MAX: usize = 16;
 /// A longer path begins with the inode number of a directory on the way.
-const PATH_BYTES_MAX: usize = 4096;
+pub(super) const PATH_BYTES_MAX: usize = 4096;
 
 impl Audit<'_> {
     /// The path from the root. One in the directory of the protocol servers' own files begins with `system:`.
@@ -39,7 +39,7 @@ impl Audit<'_> {
     }
 
     /// A directory and name that lead to `file`.
-    async fn entry_of(self, file: FileId) -> Option<(FileId, Name)> {
+    pub(crate) async fn entry_of(self, file: FileId) -> Option<(FileId, Name)> {
         let (ctx, names) = (Ctx::new(Cred::root()), &self.state.0.names);
         if let Some((dir, name)) = names.get(&file) {
             let found = ops::lookup(self.core, &ctx, Lookup { dir, name: name.clone() }).await;

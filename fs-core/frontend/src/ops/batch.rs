@@ -2,15 +2,15 @@
 
 use crate::maintenance::Work;
 use crate::propose::unexpected;
-use crate::{Frontend, audit, metrics};
-use bytes::{Bytes, BytesMut};
+use crate::{Frontend, metrics};
+use bytes::BytesMut;
 use namespace::{Action, BatchStep, Changed, Extent, Failure, NewStripe, NodeSpec, Reply};
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use types::limits::INLINE_FILE_BYTES_MAX;
-use types::{FileId, FsError, InodeId, Mode, SetAttr, Time};
+use types::{FileId, FsError, InodeId, Time};
 use vfs::*;
 
 /// The free space below which no tree is delegated: several times what a mount buffers.
@@ -22,13 +22,12 @@ const LEAD_SECONDS_MAX: i64 = 5;
 const PATH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Frontend {
-    /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens. Quotas
-    /// are left to [`crate::Quotas::refill_credit`].
+    /// Whether a change below `root` is unlikely to be refused. Quotas are left
+    /// to [`crate::Quotas::refill_credit`].
     pub(crate) async fn may_buffer(&self, root: FileId) -> bool {
         self.snapshots().writable(root.fs).is_ok()
             && self.write_back().has_space_for(FREE_BYTES_MIN)
             && !self.recycle_bins().may_be_on(root.fs).await
-            && !self.audit().is_audited(root.fs).await
     }
 }
 
@@ -52,7 +51,7 @@ pub(crate) async fn reserve_inodes(
     }
 }
 
-pub(crate) async fn apply_batch(fe: &Frontend, ctx: &Ctx, batch: Batch) -> FsResult<()> {
+pub(crate) async fn apply_batch(fe: &Frontend, ctx: &Ctx, mut batch: Batch) -> FsResult<()> {
     check(&batch)?;
     let root = batch.root;
     // A batch that is sent again must not write its data again, or fail for lack of space.
@@ -61,17 +60,23 @@ pub(crate) async fn apply_batch(fe: &Frontend, ctx: &Ctx, batch: Batch) -> FsRes
         Err(FsError::NotDone) => {}
         first => return first.map(drop),
     }
+    let now = fe.clock.now();
+    let earliest = Time { seconds: now.seconds - AGE_SECONDS_MAX, ..now };
+    let latest = Time { seconds: now.seconds + LEAD_SECONDS_MAX, ..now };
+    for (time, _) in &mut batch.changes {
+        *time = (*time).clamp(earliest, latest);
+    }
+    let records = fe.audit().begin_batch(ctx, &batch).await;
     let result = apply(fe, ctx, &batch).await;
+    fe.audit().end_batch(records, result);
     match result {
         Ok(()) => {
             metrics::BATCHES.fetch_add(1, Ordering::Relaxed);
             metrics::BATCH_CHANGES.fetch_add(batch.changes.len() as u64, Ordering::Relaxed);
         }
-        Err(FsError::Delay) => return result,
-        Err(FsError::Uncertain) => {}
+        Err(FsError::Delay | FsError::Uncertain) => {}
         Err(error) => report_lost_batch(fe, root, error.to_string()).await,
     }
-    Box::pin(record(fe, ctx, batch, result)).await;
     result
 }
 
@@ -113,7 +118,7 @@ async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
     let root = batch.root;
     fe.snapshots().writable(root.fs)?;
     let inline_max = if fe.encodings().is_encrypted(root.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
-    let Plan { mut steps, shared, places } = Plan::of(batch, inline_max, fe.clock.now());
+    let Plan { mut steps, shared, places } = Plan::of(batch, inline_max);
     let mut whole = None;
     if !shared.is_empty() {
         let laid = whole
@@ -157,10 +162,8 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(batch: &Batch, inline_max: usize, now: Time) -> Plan {
+    fn of(batch: &Batch, inline_max: usize) -> Plan {
         let mut plan = Plan { steps: Vec::new(), shared: BytesMut::new(), places: Vec::new() };
-        let earliest = Time { seconds: now.seconds - AGE_SECONDS_MAX, ..now };
-        let latest = Time { seconds: now.seconds + LEAD_SECONDS_MAX, ..now };
         let removed: HashSet<FileId> = batch.changes.iter().filter_map(|(_, it)| it.removed()).collect();
         let mut rest = batch.data.clone();
         for (time, change) in batch.changes.iter().cloned() {
@@ -197,7 +200,7 @@ impl Plan {
                     BatchStep::Rename { from_dir, from_name, to_dir, to_name, moved: file.ino, seen }
                 }
             };
-            plan.steps.push((time.clamp(earliest, latest), step));
+            plan.steps.push((time, step));
         }
         plan
     }
@@ -220,35 +223,4 @@ fn part_of(extent: &Extent, range: &Range<u64>, offset: u64) -> Option<Extent> {
 
 fn refers_to(extents: &[Extent], new: &NewStripe) -> bool {
     extents.iter().any(|it| matches!(it.source, Changed::Stripe { stripe, .. } if stripe == new.stripe))
-}
-
-/// Audits the changes of a tree that was delegated before auditing began.
-async fn record(fe: &Frontend, ctx: &Ctx, batch: Batch, result: FsResult<()>) {
-    let ctx = Ctx { restores: false, ..ctx.clone() };
-    let Some(log) = audit::log_for(&ctx) else { return };
-    for (_, change) in batch.changes {
-        let Some(pending) = fe.audit().begin_audit(log, &ctx, as_request(change)).await else { return };
-        fe.audit().end_audit(pending, result.map(|()| &() as _)).await;
-    }
-}
-
-/// A request with the same audit record.
-fn as_request(change: TreeChange) -> Request {
-    let set = SetAttr::default();
-    match change {
-        TreeChange::Create { dir, name, kind, .. } => match kind {
-            NewInode::File => Mknod { dir, name, kind: NodeKind::File, mode: Mode(0), set }.into(),
-            NewInode::Directory => Mkdir { dir, name, mode: Mode(0), set }.into(),
-            NewInode::Symlink(target) => Symlink { dir, name, target, set }.into(),
-        },
-        TreeChange::Append { file, .. } => {
-            let (offset, durability) = (WriteOffset::End, Durability::File);
-            Write { file, open: None, offset, data: Bytes::new(), durability }.into()
-        }
-        TreeChange::SetAttr { file, set } => SetAttrOf { file, open: None, set, if_ctime: None }.into(),
-        TreeChange::Remove { dir, name, .. } => Unlink { dir, name }.into(),
-        TreeChange::Rename { from_dir, from_name, to_dir, to_name, .. } => {
-            Rename { from_dir, from_name, to_dir, to_name, how: RenameHow::Replace }.into()
-        }
-    }
 }
