@@ -4,14 +4,18 @@
 //! node (`local`), and appends each change to one ordered [`Log`], which a background task sends (`send`). A
 //! request that cannot be answered here *releases* the inodes that it changes, waits for the log, and goes to
 //! the daemon (`requests`). Release is final, and covers all that is below a directory, so the parent of a local
-//! inode is local. A tree ends when its root is released.
+//! inode is local, unless that is a root. A tree ends when its root is released. The entries that an existing root
+//! had at the grant count as released.
 
+mod grant;
 mod local;
 mod log;
 mod losses;
+mod permissions;
 mod requests;
 mod send;
 
+pub(crate) use grant::{before_create, delegate_new};
 pub(crate) use send::send;
 
 use crate::links::Scope;
@@ -68,17 +72,23 @@ struct State {
     losses: losses::Losses,
     /// When the daemon last refused a delegation.
     refused: Option<Instant>,
+    /// For directories that are not local: since when creates in them are counted, and how many there were.
+    creates: HashMap<FileId, (Instant, u32)>,
 }
 
 struct Tree {
     id: DelegationId,
     channel: u32,
-    /// The context of the user who has created the root. Only that user's changes are local.
+    /// The context of the user who has asked for the tree. Only that user's changes are local.
     ctx: Ctx,
     /// That user as the daemon sees it.
     cred: Cred,
-    /// The root's directory entry.
-    entry: (FileId, Name),
+    /// The root's directory entry, if the mount can name it.
+    entry: Option<(FileId, Name)>,
+    /// Whether the mount has just created the root. Otherwise that may have more than its attributes show.
+    is_new: bool,
+    /// Whether the shard is known to follow the rules of cluster version 7 for ACLs.
+    has_windows_rules: bool,
     numbers: VecDeque<FileId>,
     /// All directories that have been created in it.
     directories: Vec<FileId>,
@@ -97,7 +107,7 @@ struct Node {
 }
 
 enum Body {
-    /// Some of the entries may lead to inodes that have been released.
+    /// Some of the entries may lead to inodes that have been released, or to the roots of other trees.
     Directory(HashMap<Name, FileId>),
     File {
         /// `None` once it has been evicted.
@@ -224,7 +234,8 @@ impl State {
         while let Some(node) = files.pop().map(|file| self.forget(file)) {
             let Some(Node { body, opens, .. }) = node else { continue };
             if let Body::Directory(entries) = body {
-                files.extend(entries.into_values());
+                let is_in_tree = |file: &FileId| self.nodes.get(file).is_some_and(|node| node.root == root);
+                files.extend(entries.into_values().filter(is_in_tree));
             }
             opens.into_iter().for_each(|open| self.log.push(root, Task::Open(open)));
         }

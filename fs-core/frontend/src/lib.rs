@@ -57,7 +57,7 @@ pub use data_plane::{AskRoom, DataPlane, placed, stripe_place};
 pub use encoding::{Compressed, Encodings};
 pub use inode::name_locks::{NameGuard, NameLocks};
 pub use maintenance::{Background, Check, Checks, Maintenance, OnDrives, ScrubReport, Taken};
-pub use ops::{FilesystemUsage, Space, report_lost_batch};
+pub use ops::{FilesystemUsage, Space, report_lost_batch, reserve_in_existing};
 pub use options::Options;
 pub use owners::peers::{Peers, retrying};
 pub use owners::{Answering, OwnerCall, OwnerLinks, Owners, Topic};

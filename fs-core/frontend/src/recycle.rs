@@ -12,9 +12,9 @@ mod readers;
 mod space;
 mod walk;
 
-pub use directory::RECYCLE_BIN_NAME;
 pub use namespace::recycle::BinSettings;
 pub use space::Shortage;
+pub use types::RECYCLE_BIN_NAME;
 pub use walk::{BinEntry, BinWalk};
 
 use crate::owners::peers::Notice;

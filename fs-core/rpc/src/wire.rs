@@ -18,7 +18,7 @@ use vfs::{
 pub const SERVICE: &str = "vfs/16";
 
 /// Counts the releases that have added calls or requests to [`SERVICE`]. Releases up to 0.9 have revision 0.
-pub const REVISION: u32 = 1;
+pub const REVISION: u32 = 2;
 
 /// Why the first of several owners refuses the services of a sole owner. A mount of an earlier release shows this
 /// text. Later ones recognise it and use [`group_service`], so it must not change.

@@ -37,5 +37,5 @@ pub use request::RequestId;
 pub use retention::{Guard, Retention};
 pub use sacl::{Sacl, SystemAce};
 pub use sid::Sid;
-pub use snapshot::SNAPSHOTS_NAME;
+pub use snapshot::{RECYCLE_BIN_NAME, SNAPSHOTS_NAME};
 pub use time::Time;

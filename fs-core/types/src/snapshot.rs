@@ -4,6 +4,8 @@ use crate::{Cookie, FileId, FsId, InodeId, Time};
 
 /// The name under which every directory offers its snapshots.
 pub const SNAPSHOTS_NAME: &str = ".snapshots";
+/// The name under which a directory offers what was deleted from it. No listing shows it.
+pub const RECYCLE_BIN_NAME: &str = ".recycle-bin";
 
 /// The upper two bits of an [`FsId`] give its kind.
 const LISTING: u32 = 0b10 << NUMBER_BITS;

@@ -1,9 +1,9 @@
 //! The VFS operations. Each one first waits for the buffered writes that it must not overtake.
 
 use super::{FAREWELL, Shared, VfsClient, all_owners, new_attributes, small_files};
-use crate::callbacks;
 use crate::heads::{delegations, paths, stat_handle};
 use crate::links::{Scope, To};
+use crate::{callbacks, trees};
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::Arc;
@@ -90,8 +90,7 @@ impl VfsClient {
 operations! {
     forwarded {
         ask statfs(StatFs) -> StatFsReply;
-        ask lookup_parent(LookupParent) -> LookupReply;
-        ask access(Access) -> AccessReply;
+        ask access(Access) -> AccessReply, unless local_access;
         change symlink(Symlink) -> CreateReply, unless local_symlink;
         change mknod(Mknod) -> CreateReply;
         ask readlink(ReadLink) -> ReadLinkReply, unless local_readlink;
@@ -132,19 +131,28 @@ operations! {
     }
 
     async fn mkdir(&self, ctx: &Ctx, request: Mkdir) -> FsResult<CreateReply> {
+        trees::before_create(&self.shared, ctx, request.dir).await;
         answer_locally!(self.shared.local_mkdir(ctx, &request));
         let entry = self.shared.trees.is_enabled().then(|| (request.dir, request.name.clone()));
         let Reply::Mkdir(reply) = self.shared.change(ctx, request.into()).await?.0 else {
             return Err(FsError::Io);
         };
         if let Some(entry) = entry {
-            Box::pin(self.shared.delegate_tree(ctx, entry, &reply.attr)).await;
+            trees::delegate_new(&self.shared, ctx, entry, &reply.attr).await;
         }
         Ok(reply)
     }
 
     async fn lookup(&self, ctx: &Ctx, request: Lookup) -> FsResult<LookupReply> {
         let Reply::Lookup(mut reply) = self.shared.ask_of_any(ctx, request.into()).await?.0 else {
+            return Err(FsError::Io);
+        };
+        self.shared.overlay_found(&mut reply).await;
+        Ok(reply)
+    }
+
+    async fn lookup_parent(&self, ctx: &Ctx, request: LookupParent) -> FsResult<LookupReply> {
+        let Reply::LookupParent(mut reply) = self.shared.ask(ctx, request.into()).await?.0 else {
             return Err(FsError::Io);
         };
         self.shared.overlay_found(&mut reply).await;
@@ -277,6 +285,9 @@ operations! {
     }
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+        if let (OpenTarget::Entry { dir, .. }, Some(_)) = (&request.target, &request.create) {
+            trees::before_create(&self.shared, ctx, *dir).await;
+        }
         answer_locally!(self.shared.local_open(ctx, &request));
         if let Some(reply) = small_files::open(&self.shared, ctx, &request).await {
             return Ok(reply);

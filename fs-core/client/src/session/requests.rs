@@ -61,12 +61,13 @@ impl Shared {
         let mut pauses = Backoff::new();
         let effects = request.effects();
         let places = &effects.targets;
+        // This comes first, so that a concurrent grant of a tree either sees the change or is released by it.
+        let forgotten = self.known.change(places);
         if self.trees.is_enabled() {
             Box::pin(self.follow_log(request, places)).await?;
         }
         self.new_dirs.changing(places);
         let changing = self.beside.change(effects.inodes(), effects.moves);
-        let forgotten = self.known.change(places);
         // From here on, the files that the request changes are not opened locally.
         for open in self.local_opens.needed_by(request, &effects) {
             crate::local_opens::report(self, open).await;

@@ -1,15 +1,16 @@
 //! Answers requests from the nodes of a tree, with the results that the daemon will arrive at.
 //!
 //! Only the common cases are here. Anything else, and every refusal of access, is left to the daemon. No local inode
-//! has a flag, an extended attribute, a second name, or an ACL other than an inherited POSIX one.
+//! has a flag or a second name, and only an existing root may have extended attributes.
 
+use super::permissions::{self, audits_reads};
 use super::{Body, KERNEL_TTL, NODES_MAX, Node, State, Tree};
-use access::{Object, PosixKind};
 use bytes::Bytes;
 use std::collections::HashMap;
 use types::limits::{IO_BYTES_MAX, SYMLINK_BYTES_MAX};
 use types::{
-    AccessMask, Attr, Cred, FileId, FileKind, FsError, Mode, Name, SNAPSHOTS_NAME, SetAttr, SetTime, Time,
+    AccessMask, Attr, Cred, Device, FileId, FileKind, FsError, Mode, Name, RECYCLE_BIN_NAME, SNAPSHOTS_NAME,
+    SetAttr, SetTime, Time, right,
 };
 use vfs::*;
 
@@ -17,8 +18,6 @@ use vfs::*;
 const FILE_BYTES_MAX: u64 = IO_BYTES_MAX as u64;
 /// So is one that has been appended to in more steps.
 const APPENDS_MAX: usize = 16;
-/// Every new inode stores a copy of the ACL, so a longer one would make a batch write too much.
-const ACL_BYTES_MAX: usize = 1024;
 const MODIFY: AccessMask = AccessMask::WRITE.union(AccessMask::EXECUTE);
 
 /// Why a request has no local result.
@@ -43,32 +42,31 @@ fn allow(cred: &Cred, attr: &Attr, mask: AccessMask) -> Local<()> {
     require(access::granted(cred, &attr.into()).contains(mask))
 }
 
-/// Whether a directory has no ACL, or a POSIX default ACL. With that, the mode still decides what the owner may do,
-/// and inheritance does not depend on the cluster version.
-pub(super) fn has_local_acl(dir: &Attr) -> bool {
-    dir.acl.as_deref().is_none_or(|acl| {
-        acl.masked
-            && acl.default_mode.is_some()
-            && !acl.is_extended()
-            && acl.bytes() <= ACL_BYTES_MAX
-            && [PosixKind::Access, PosixKind::Default]
-                .into_iter()
-                .all(|kind| access::is_posix(&dir.into(), kind))
-    })
-}
-
-/// `mode` with the permission bits of `other`.
-fn with_bits(mode: Mode, other: Mode) -> Mode {
-    Mode(mode.0 & !0o777 | other.0 & 0o777)
+/// An ACL has a separate right for adding directories.
+fn allow_adding(cred: &Cred, dir: &Attr, kind: FileKind) -> Local<()> {
+    require(kind != FileKind::Directory || access::rights(cred, &dir.into()) & right::APPEND_DATA != 0)
 }
 
 fn touch(attr: &mut Attr, now: Time) {
     (attr.ctime, attr.change) = (now, now.next_change(attr.change));
+    attr.set_windows_ctime(None);
 }
 
 impl State {
     fn node(&self, file: FileId) -> Local<&Node> {
         self.nodes.get(&file).ok_or(Stop::Forward)
+    }
+
+    /// The node of an entry of `dir`, unless that is the root of another tree.
+    fn child(&self, dir: FileId, file: FileId) -> Local<&Node> {
+        let node = self.node(file)?;
+        require(node.root == self.node(dir)?.root)?;
+        Ok(node)
+    }
+
+    /// Leaves an existing root to the daemon.
+    fn require_new(&self, file: FileId) -> Local<()> {
+        require(self.trees.get(&file).is_none_or(|tree| tree.is_new))
     }
 
     fn node_mut(&mut self, file: FileId) -> Local<&mut Node> {
@@ -100,6 +98,7 @@ impl State {
             return Err(Stop::Forward);
         };
         require(name.as_bytes() != SNAPSHOTS_NAME.as_bytes())?;
+        require(!name.as_bytes().eq_ignore_ascii_case(RECYCLE_BIN_NAME.as_bytes()))?;
         allow(cred, attr, mask)?;
         Ok(entries.get(name).copied())
     }
@@ -137,8 +136,19 @@ impl State {
         let Some(file) = self.entry(&cred, (dir, name), AccessMask::EXECUTE)? else {
             return Ok(FindReply::Missing { trust: KERNEL_TTL });
         };
-        let attr = self.node(file)?.attr.clone();
+        let attr = self.child(dir, file)?.attr.clone();
         Ok(FindReply::Entry(LookupReply { attr, trust: KERNEL_TTL, name_trust: KERNEL_TTL }))
+    }
+
+    pub(super) fn access(&self, ctx: &Ctx, &Access { file, mask }: &Access) -> Local<AccessReply> {
+        let ((_, cred), attr) = (self.caller(ctx, file)?, &self.node(file)?.attr);
+        allow(&cred, attr, mask)?;
+        Ok(AccessReply { granted: mask, attr: attr.clone() })
+    }
+
+    pub(super) fn listxattr(&self, file: FileId) -> Local<ListXattrReply> {
+        self.require_new(file)?;
+        Ok(ListXattrReply { names: Vec::new() })
     }
 
     pub(super) fn readlink(&self, file: FileId) -> Local<ReadLinkReply> {
@@ -147,6 +157,7 @@ impl State {
     }
 
     pub(super) fn getxattr(&self, request: &GetXattr) -> Local<GetXattrReply> {
+        self.require_new(request.file)?;
         // The kernel asks for these by itself. Others may have to be refused.
         require(request.name.as_bytes().starts_with(b"security."))?;
         Err(Stop::Error(FsError::NoAttribute))
@@ -170,6 +181,10 @@ impl State {
                 (FileKind::Symlink, target.len() as u64, Body::Symlink(target.clone()))
             }
         };
+        let parent = &self.node(dir)?.attr;
+        allow_adding(&cred, parent, kind)?;
+        let (inherited, mode) =
+            permissions::inherit(&cred, parent, kind, asked, set.mode_before_umask).ok_or(Stop::Forward)?;
         if self.nodes.len() >= NODES_MAX {
             self.release(root);
             return Err(Stop::Forward);
@@ -182,17 +197,10 @@ impl State {
         let tree = self.tree(root)?;
         tree.numbers.pop_front();
         tree.directories.extend(Some(file).filter(|_| kind == FileKind::Directory));
-        let parent = &self.node(dir)?.attr;
-        // A default ACL takes the place of the umask.
-        let asked = with_bits(asked, set.mode_before_umask.filter(|_| parent.acl.is_some()).unwrap_or(asked));
-        let (gid, mode) = access::inherit(&cred, parent.gid, parent.mode, kind, Mode(asked.0 & 0o7777));
-        let mut attr = Attr {
+        let attr = Attr {
             file,
-            kind,
-            mode: if kind == FileKind::Symlink { Mode(0o777) } else { mode },
             links: if kind == FileKind::Directory { 2 } else { 1 },
-            uid: cred.uid,
-            gid,
+            device: Device::default(),
             size,
             used: 0,
             atime: now,
@@ -201,16 +209,10 @@ impl State {
             btime: now,
             change: 1,
             content: 1,
-            acl: None,
-            ..parent.clone()
+            ..inherited
         };
-        if let Some(change) =
-            parent.acl.as_deref().and_then(|acl| access::inherit_acl(acl, &(&attr).into(), mode))
-        {
-            (attr.acl, attr.mode) = (change.acl, with_bits(mode, change.mode));
-        }
         self.nodes.insert(file, Node { root, attr: attr.clone(), body, opens: Vec::new() });
-        let change = TreeChange::Create { dir, name: name.clone(), file, kind: new, mode: asked };
+        let change = TreeChange::Create { dir, name: name.clone(), file, kind: new, mode };
         self.log.add(root, (now, change), &[], 0);
         Ok(CreateReply { attr, dir: self.edit((dir, name), Some(file), kind, now)? })
     }
@@ -232,7 +234,7 @@ impl State {
             }
             (OpenTarget::File(file), None) => {
                 let ((_, cred), attr) = (self.caller(ctx, *file)?, &self.node(*file)?.attr);
-                require(attr.kind == FileKind::File && !truncate)?;
+                require(attr.kind == FileKind::File && !truncate && !(access.read && audits_reads(attr)))?;
                 for (is_wanted, mask) in [(access.read, AccessMask::READ), (access.write, AccessMask::WRITE)]
                 {
                     if is_wanted {
@@ -256,7 +258,7 @@ impl State {
     }
 
     pub(super) fn read(&self, &Read { file, open, offset, length }: &Read) -> Local<ReadReply> {
-        require(self.access_of(file, open)?.read)?;
+        require(self.access_of(file, open)?.read && !audits_reads(&self.node(file)?.attr))?;
         let Body::File { content: Some(content), .. } = &self.node(file)?.body else {
             return Err(Stop::Forward);
         };
@@ -314,21 +316,13 @@ impl State {
         let keeps_owners = uid.is_none_or(|uid| uid == old.uid)
             && gid.is_none_or(|gid| gid == old.gid || cred.in_group(gid));
         require(cred.uid == 0 || keeps_owners)?;
-        let after = Object {
-            uid: uid.unwrap_or(old.uid),
-            gid: gid.unwrap_or(old.gid),
-            mode: mode.unwrap_or(old.mode),
-            ..Object::from(old)
-        };
-        require(access::with_mode_entry(&after) == old.acl)?;
+        self.require_new(*file)?;
+        let has_windows_rules = self.trees.get(&root).is_some_and(|tree| tree.has_windows_rules);
+        let assigned = permissions::assign(&cred, old, set, has_windows_rules).ok_or(Stop::Forward)?;
         let now = self.begin_change(root)?;
         self.log.add(root, (now, TreeChange::SetAttr { file: *file, set: set.clone() }), &[], 0);
         let attr = &mut self.node_mut(*file)?.attr;
-        if uid.is_some() || gid.is_some() {
-            attr.mode = access::kill_privileges(&cred, attr.kind, attr.mode, attr.gid, true);
-            (attr.uid, attr.gid) = (uid.unwrap_or(attr.uid), gid.unwrap_or(attr.gid));
-        }
-        attr.mode = mode.map_or(attr.mode, |mode| access::chmod(&cred, attr.gid, mode));
+        *attr = assigned;
         let at = |time| if let SetTime::At(time) = time { time } else { now };
         (attr.atime, attr.mtime) = (atime.map_or(attr.atime, at), mtime.map_or(attr.mtime, at));
         touch(attr, now);
@@ -337,7 +331,8 @@ impl State {
 
     /// The node of `file`, if the caller may take its name out of `dir`.
     fn removable(&self, cred: &Cred, dir: FileId, file: FileId) -> Local<&Node> {
-        let (dir, node) = (&self.node(dir)?.attr, self.node(file)?);
+        let (dir, node) = (&self.node(dir)?.attr, self.child(dir, file)?);
+        require(access::may_delete(cred, &dir.into(), &(&node.attr).into()))?;
         require(access::sticky_allows(cred, dir.mode, dir.uid, node.attr.uid))?;
         Ok(node)
     }
@@ -384,6 +379,7 @@ impl State {
         let file = self.entry(&cred, from, MODIFY)?.ok_or(Stop::Forward)?;
         let replaced = self.entry(&cred, to, MODIFY)?;
         let kind = self.removable(&cred, from_dir, file)?.attr.kind;
+        allow_adding(&cred, &self.node(to_dir)?.attr, kind)?;
         require(how == RenameHow::Replace || how == RenameHow::NoReplace && replaced.is_none())?;
         // A directory changes its parent under a record in another slot.
         require(kind != FileKind::Directory || from_dir == to_dir && replaced.is_none())?;

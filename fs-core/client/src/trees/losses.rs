@@ -23,7 +23,7 @@ pub(super) struct Losses {
 impl Losses {
     pub(super) fn add(
         &mut self,
-        (entry, root): ((FileId, Name), FileId),
+        (entry, root): (Option<(FileId, Name)>, FileId),
         inodes: impl Iterator<Item = FileId>,
         error: FsError,
     ) {
@@ -31,7 +31,7 @@ impl Losses {
             (self.inodes, self.roots) = Default::default();
         }
         self.inodes.extend(inodes.chain([root]).map(|file| (file, error)));
-        self.roots.insert(entry, root);
+        self.roots.extend(entry.map(|entry| (entry, root)));
         self.latest = Some((self.latest.map_or(0, |(count, _)| count + 1), error));
         self.is_unreported = true;
     }
@@ -39,6 +39,10 @@ impl Losses {
     /// Differs after each loss.
     pub(super) fn latest(&self) -> Option<(u64, FsError)> {
         self.latest
+    }
+
+    pub(super) fn is_marked(&self, file: FileId) -> bool {
+        self.inodes.contains_key(&file)
     }
 
     /// For fsync(2).

@@ -29,7 +29,8 @@ impl Shared {
         local_find(ctx, it: Find) -> FindReply, at dir = |state| state.find(ctx, it.dir, &it.name);
         local_readlink(_, it: ReadLink) -> ReadLinkReply, at file = |state| state.readlink(it.file);
         local_getxattr(_, it: GetXattr) -> GetXattrReply, at file = |state| state.getxattr(it);
-        local_listxattr(_, it: ListXattr) -> ListXattrReply, at file = |_| Ok(ListXattrReply { names: Vec::new() });
+        local_listxattr(_, it: ListXattr) -> ListXattrReply, at file = |state| state.listxattr(it.file);
+        local_access(ctx, it: Access) -> AccessReply, at file = |state| state.access(ctx, it);
         local_read(_, it: Read) -> ReadReply, at file = |state| state.read(it);
         local_write(_, it: Write) -> WriteReply, at file = |state| state.write(it);
         local_setattr(ctx, it: SetAttrOf) -> GetAttrReply, at file = |state| state.setattr(ctx, it);
@@ -149,7 +150,8 @@ impl Shared {
                     Target::File(file) | Target::Directory(file) => files.push(*file),
                     Target::Entry(dir, name) => {
                         let is_named = |entry: &(FileId, types::Name)| entry.0 == *dir && entry.1 == *name;
-                        let named = state.trees.iter().filter(|(_, tree)| is_named(&tree.entry));
+                        let named =
+                            state.trees.iter().filter(|(_, tree)| tree.entry.as_ref().is_some_and(is_named));
                         files.extend(named.map(|(root, _)| *root));
                     }
                     Target::New(..) => {}

@@ -1,31 +1,21 @@
-//! The calls about trees: delegation, confirmation, and the tasks of the log, also during recovery.
+//! The calls about trees: confirmation, and the tasks of the log, also during recovery.
 
-use super::local::has_local_acl;
 use super::log::{Entry, Task};
-use super::{Body, IDLE_TIMEOUT, KERNEL_TTL, Node, State, Tree, later};
+use super::{IDLE_TIMEOUT, KERNEL_TTL, State};
 use crate::links::{Connected, Member, Scope, To};
 use crate::recover::restoring;
 use crate::session::{Backoff, Shared, once};
 use bytes::Bytes;
-use env::{Clock, SystemClock};
 use fabric::FabricError;
-use rpc::tree::{TreeAnswer, TreeCall, TreeGrant};
+use rpc::tree::{TreeAnswer, TreeCall};
 use rpc::wire::{Answer, Call};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Attr, FileId, Flags, FsError, Leased, Name, RequestId, Time};
-use vfs::{Close, Ctx, FsResult, Open, OpenAccess, OpenId, OpenTarget, Reply, TreeChange};
+use types::{FileId, FsError, Leased, RequestId};
+use vfs::{Close, FsResult, Open, OpenAccess, OpenId, OpenTarget, Reply, TreeChange};
 
-/// The channels of trees, one for each. They follow those of ordinary requests.
-const CHANNELS: std::ops::Range<u32> = 64..128;
-/// With more trees, the one that has been unused for longest is returned, so that a channel stays free.
-const TREES_MAX: usize = 48;
-/// A caller with more groups leaves a batch too little room in its command.
-const GROUPS_MAX: usize = 1024;
-/// How long no delegation is requested after a refusal.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 /// How long the kernel may take to receive an answer, and so to begin its TTL.
 const ANSWER_DELAY: Duration = Duration::from_millis(50);
 
@@ -48,7 +38,7 @@ pub(crate) async fn send(shared: Arc<Shared>) {
 
 impl State {
     /// The trees that have not ended, each with its last use.
-    fn live_trees(&self) -> impl Iterator<Item = (Instant, FileId)> {
+    pub(super) fn live_trees(&self) -> impl Iterator<Item = (Instant, FileId)> {
         self.trees
             .iter()
             .filter(|(root, _)| self.nodes.contains_key(root))
@@ -62,33 +52,17 @@ impl State {
         }
         self.log.due(now).into_iter().chain(idlest.map(|(idle, _)| idle)).min()
     }
-
-    /// The context for a new delegation, if one may be requested now.
-    fn begin_delegation(&mut self, ctx: &Ctx, session: u128) -> Option<Ctx> {
-        if self.refused.is_some_and(|at| at.elapsed() < REFUSAL_PAUSE) {
-            return None;
-        }
-        let idlest = self.live_trees().min().filter(|_| self.live_trees().count() >= TREES_MAX);
-        if let Some((_, root)) = idlest {
-            self.release(root);
-        }
-        let channel =
-            CHANNELS.into_iter().find(|channel| self.trees.values().all(|tree| tree.channel != *channel))?;
-        let request = RequestId { client: session, channel, sequence: self.log.next_position(), step: 0 };
-        Some(Ctx { request: Some(request), ..ctx.clone() })
-    }
-}
-
-/// The daemon's time when its answer arrives: the mount's own, unless the round trip shows that to be wrong.
-fn estimate(daemon: Time, round_trip: Duration) -> Time {
-    SystemClock::new().now().clamp(daemon, later(daemon, round_trip))
 }
 
 fn is_deferred(error: FsError) -> bool {
     matches!(error, FsError::Delay | FsError::Grace | FsError::Uncertain)
 }
 
-async fn call(client: &Member, call: Call, data: Bytes) -> Result<FsResult<TreeAnswer>, FabricError> {
+pub(super) async fn call(
+    client: &Member,
+    call: Call,
+    data: Bytes,
+) -> Result<FsResult<TreeAnswer>, FabricError> {
     match client.call(call, data, None).await?.0 {
         Answer::Tree(answer) => Ok(answer),
         _ => Err(FabricError::Protocol("unexpected reply type")),
@@ -103,55 +77,6 @@ impl Shared {
         answer.unwrap_or(Err(FsError::NotSupported))?;
         self.trees.is_enabled.store(true, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Requests the delegation of a directory that the daemon has just created at `entry`.
-    pub(crate) async fn delegate_tree(&self, ctx: &Ctx, entry: (FileId, Name), created: &Attr) {
-        if !has_local_acl(created) || created.flags != Flags::default() || ctx.cred.groups.len() > GROUPS_MAX
-        {
-            return;
-        }
-        // A recall waits for this lock, and recovery for the guard, until the grant is recorded.
-        let Ok((Connected { link, member: client }, _noting)) =
-            self.links.enter(To::File(created.file)).await
-        else {
-            return;
-        };
-        let _asking = link.asking.lock().await;
-        let Some(ctx) = self.trees.state.lock().begin_delegation(ctx, self.options.session) else { return };
-        self.trees.work.notify_one();
-        let (root, asked) = (created.file, Instant::now());
-        let ask = Call::Tree { ctx: ctx.clone(), root, call: TreeCall::Delegate };
-        let Ok(Ok(TreeAnswer::Granted(grant))) = call(&client, ask, Bytes::new()).await else {
-            self.trees.state.lock().refused = Some(Instant::now());
-            return;
-        };
-        let (TreeGrant { id, attr, cred, now, numbers }, used) = (*grant, Instant::now());
-        let clock = (estimate(now, used - asked).max(attr.ctime), used, Duration::ZERO);
-        let channel = ctx.request.map_or(0, |request| request.channel);
-        let tree = Tree {
-            id,
-            channel,
-            ctx,
-            cred,
-            entry,
-            numbers: numbers.into(),
-            directories: Vec::new(),
-            clock,
-            confirmed: asked,
-            used,
-        };
-        let is_untouched = attr == *created;
-        let mut state = self.trees.state.lock();
-        state.trees.insert(root, tree);
-        state
-            .nodes
-            .insert(root, Node { root, attr, body: Body::Directory(Default::default()), opens: Vec::new() });
-        if !is_untouched {
-            // Another client has renamed it, or given it attributes.
-            state.release(root);
-        }
-        self.trees.work.notify_one();
     }
 
     /// Asks whether the mount still has a tree, and ends it if not.
@@ -330,14 +255,16 @@ impl Shared {
 
     /// Returns a delegation once the kernel has forgotten the local answers.
     fn return_later(self: &Arc<Self>, client: &Member, root: FileId) {
-        let Some((id, used)) = self.trees.state.lock().trees.get(&root).map(|tree| (tree.id, tree.used))
+        let Some((id, used, grant)) =
+            self.trees.state.lock().trees.get(&root).map(|tree| (tree.id, tree.used, tree.ctx.request))
         else {
             return;
         };
         let (shared, client) = (self.clone(), client.clone());
         env::spawn(async move {
             tokio::time::sleep_until(used + KERNEL_TTL + ANSWER_DELAY).await;
-            shared.trees.state.lock().trees.remove(&root);
+            // After a recovery, the directory may be the root of a later tree.
+            shared.trees.state.lock().trees.retain(|_, tree| tree.ctx.request != grant);
             shared.trees.progress.notify_waiters();
             // If this call is lost, the daemon repeats the recall.
             let _ = client.call(Call::ReturnDelegation { id }, Bytes::new(), None).await;

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use types::limits::INLINE_FILE_BYTES_MAX;
-use types::{FileId, FsError, InodeId, Time};
+use types::{FileId, FsError, InodeId, Name, Time};
 use vfs::*;
 
 /// The free space below which no tree is delegated: several times what a mount buffers.
@@ -22,6 +22,12 @@ const LEAD_SECONDS_MAX: i64 = 5;
 const PATH_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Frontend {
+    /// Whether the cluster version allows trees in existing directories.
+    #[must_use]
+    pub fn buffers_in_existing(&self) -> bool {
+        self.cluster_version() >= namespace::VERSION_11
+    }
+
     /// Whether a change below `root` is unlikely to be refused. Quotas are left
     /// to [`crate::Quotas::refill_credit`].
     pub(crate) async fn may_buffer(&self, root: FileId) -> bool {
@@ -37,7 +43,28 @@ pub(crate) async fn reserve_inodes(
     root: FileId,
     extends: bool,
 ) -> FsResult<Vec<FileId>> {
-    match fe.propose(ctx, root.fs, || Ok(Action::ReserveInodes { root: root.ino, extends })).await? {
+    reserve(fe, ctx, root, Action::ReserveInodes { root: root.ino, extends }).await
+}
+
+/// Reserves the first inode numbers of a tree in an existing directory. Also returns the entry that leads to it.
+///
+/// # Errors
+/// The caller may not add to the directory, it is split, or its name is not found.
+#[env::boxed]
+pub async fn reserve_in_existing(
+    fe: &Frontend,
+    ctx: &Ctx,
+    root: FileId,
+) -> FsResult<(Vec<FileId>, (FileId, Name))> {
+    let action = Action::ReserveInExisting { root: root.ino };
+    fe.recycle_bins().refuse_additions(root.fs, &action).await?;
+    let entry = fe.audit().entry_of(root).await.ok_or(FsError::Busy)?;
+    Ok((reserve(fe, ctx, root, action).await?, entry))
+}
+
+async fn reserve(fe: &Frontend, ctx: &Ctx, root: FileId, action: Action) -> FsResult<Vec<FileId>> {
+    let extends = matches!(action, Action::ReserveInodes { extends: true, .. });
+    match fe.propose(ctx, root.fs, || Ok(action.clone())).await? {
         Reply::Reserved { reservation, .. } if reservation.root == root.ino => {
             let (first, length) = *reservation.ranges.last().ok_or(FsError::Io)?;
             // The cached reply to an earlier request would revive a tree whose inodes have moved elsewhere.

@@ -108,7 +108,8 @@ impl Quotas<'_> {
     /// The quotas that the inodes of a tree count for. `None` if a buffered chown could move them into a quota: that
     /// may need more than any credit.
     async fn quotas_of_tree(self, cred: &Cred, root: FileId) -> Option<Vec<Key>> {
-        let owners = Owners::of(&self.core.inode(root).await.ok()?);
+        // An existing root may be another user's.
+        let owners = Owners { uid: cred.uid, ..Owners::of(&self.core.inode(root).await.ok()?) };
         let books = self.state.books.lock();
         let may_move = if cred.uid == 0 {
             books.get(root.fs)?.quotas.keys().any(|it| matches!(it, Target::User(_) | Target::Group(_)))

@@ -17,6 +17,7 @@ impl ClientRecords {
     pub async fn verifier_for_new_file(&self, file: types::FileId) -> Option<vfs::Verifier> {
         let may_buffer = !self.0.quotas().apply_to(file.fs)
             && self.0.may_buffer(file).await
+            && !self.0.audit().is_audited(file.fs).await
             && !self.0.encodings().is_locked(file.fs).await;
         may_buffer.then_some(self.0.verifier)
     }

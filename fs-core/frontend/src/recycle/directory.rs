@@ -5,11 +5,8 @@ use super::{RecycleBins, is_of_file_protocol};
 use map::OrderedMap;
 use namespace::queries::directory;
 use namespace::{Action, Exists, recycle};
-use types::{Attr, Cred, FileId, FsError, FsId, InodeId, Name};
+use types::{Attr, Cred, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
 use vfs::{Ctx, Open, OpenTarget};
-
-/// The name under which a directory offers what was deleted from it. No listing shows it.
-pub const RECYCLE_BIN_NAME: &str = ".recycle-bin";
 
 impl RecycleBins<'_> {
     /// The bin of `dir`, if it has one.
@@ -111,6 +108,7 @@ impl RecycleBins<'_> {
         let gaining = match action {
             Action::Create(namespace::Create { dir, .. })
             | Action::Put(namespace::Put { dir, .. })
+            | Action::ReserveInExisting { root: dir }
             | Action::Link { dir, .. } => vec![*dir],
             Action::Rename { from_dir, to_dir, exists: Exists::Exchange | Exists::Whiteout, .. } => {
                 vec![*from_dir, *to_dir]

@@ -26,8 +26,12 @@ impl Gate {
         self.subtrees.check(&*self.vfs, session.grant.root, *root).await?;
         let (id, changes) = match call {
             // A batch that waits for a limit may come too late, and would be lost.
-            TreeCall::Delegate | TreeCall::Reserve(_) if session.is_limited() => return Err(FsError::Busy),
-            TreeCall::Delegate => return Ok(()),
+            TreeCall::Delegate | TreeCall::DelegateExisting | TreeCall::Reserve(_)
+                if session.is_limited() =>
+            {
+                return Err(FsError::Busy);
+            }
+            TreeCall::Delegate | TreeCall::DelegateExisting => return Ok(()),
             TreeCall::Reserve(id) => (id, &mut [][..]),
             TreeCall::Apply(_, changes) if changes.len() > BATCH_CHANGES_MAX => return Err(FsError::Invalid),
             TreeCall::Apply(id, changes) => (id, &mut changes[..]),
@@ -66,8 +70,13 @@ impl Session {
     }
 
     pub(super) fn seal_tree_answer(&self, answer: &mut TreeAnswer) {
+        if let TreeAnswer::GrantedExisting(grant, names) = answer {
+            names.entry.take_if(|_| grant.attr.file == self.grant.root);
+            names.entry.iter_mut().for_each(|(dir, _)| self.sealer.seal_file(dir));
+            names.entries.iter_mut().for_each(|(_, file)| self.sealer.seal_file(file));
+        }
         let numbers = match answer {
-            TreeAnswer::Granted(grant) => {
+            TreeAnswer::Granted(grant) | TreeAnswer::GrantedExisting(grant, _) => {
                 self.sealer.seal(Kind::Delegation, &mut grant.id.0);
                 self.sealer.seal_file(&mut grant.attr.file);
                 &mut grant.numbers

@@ -83,6 +83,9 @@ impl Coherent {
 
     /// This owner's part of [`Self::alone_for`].
     pub(super) async fn recall(&self, ctx: &Ctx, holder: &Ctx, recall: Recall) -> FsResult<Changing<'_>> {
+        for (dir, _) in recall.used.iter().filter(|(_, need)| *need == Need::Names) {
+            self.trees.users.note(ctx.client, *dir);
+        }
         let uncached = self.break_all(ctx, &recall.cached).await?;
         let using = self.delegating.begin(holder, &recall.used).await?;
         let replacing = self.replace(ctx, &recall.used, recall.replaces).await?;

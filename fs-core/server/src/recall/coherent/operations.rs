@@ -58,7 +58,7 @@ impl Coherent {
                         None => drop(Box::pin(self.inner.break_caching(ctx, file, cache_use(need))).await?),
                     }
                 }
-                Box::pin(self.inner.open(ctx, again)).await?
+                Box::pin(self.inner.open(ctx, again.clone())).await?
             }
             reply => reply?,
         };
@@ -76,6 +76,10 @@ impl Coherent {
             };
         }
         let outcome = async {
+            if let OpenTarget::Entry { dir, .. } = again.target {
+                // The directory may have become a tree during the open.
+                self.recall_tree(ctx, dir).await?;
+            }
             let was_cached = self.inner.caches_writes(ctx.client, reply.attr.file);
             self.inner.break_caching(ctx, reply.attr.file, cache_use(need)).await?;
             self.delegating.see(ctx, reply.attr.file, need).await?;
@@ -169,7 +173,6 @@ operations! {
     same {
         filesystem(Filesystem) -> FilesystemReply;
         statfs(StatFs) -> StatFsReply;
-        lookup_parent(LookupParent) -> LookupReply;
         readlink(ReadLink) -> ReadLinkReply;
         commit(Commit) -> CommitReply;
         grant_write(GrantWrite) -> GrantWriteReply;
@@ -289,6 +292,16 @@ operations! {
         let since = self.delegating.ends();
         let mut reply = self.read_entries(ctx, request.dir, || self.inner.lookup(ctx, request.clone())).await?;
         self.newest(ctx, since, &mut reply.attr).await?;
+        Ok(reply)
+    }
+
+    async fn lookup_parent(&self, ctx: &Ctx, request: LookupParent) -> FsResult<LookupReply> {
+        let since = self.delegating.ends();
+        let mut reply = self.inner.lookup_parent(ctx, request).await?;
+        // The parent may be the root of a tree. The server's own check of a batch must not wait for that batch.
+        if ctx.origin.is_some() {
+            self.newest(ctx, since, &mut reply.attr).await?;
+        }
         Ok(reply)
     }
 

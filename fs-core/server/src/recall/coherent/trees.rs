@@ -1,8 +1,10 @@
-//! Tree delegations: a mount buffers all changes below a directory that it has just created.
+//! Tree delegations: a mount buffers the new entries of a directory, and all changes below them.
 //!
-//! The delegation is a write-behind delegation of the tree's root. The root was empty when it was granted, so every
-//! path into the tree leads through a lookup or listing of the root, and that recalls it. The server therefore
-//! keeps nothing about the inodes below.
+//! The delegation is a write-behind delegation of the tree's root. All other inodes of the tree are created after the
+//! grant, so every path to them leads through a lookup or listing of the root, and that recalls it. The server
+//! therefore keeps nothing about them.
+
+mod existing;
 
 use super::{Coherent, NOBODY};
 use bytes::Bytes;
@@ -17,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
-use types::{Cred, Delegation, DelegationId, FileId, FsError};
+use types::{Cred, Delegation, DelegationId, FileId, FsError, Leased};
 use vfs::*;
 
 /// Batches of one client in progress. A mount sends one at a time, and again after losing its connection.
@@ -34,6 +36,7 @@ pub(super) struct Trees {
     /// How many of them belong to a recovery.
     restoring: AtomicUsize,
     applied: Notify,
+    pub(super) users: existing::Users,
 }
 
 /// A batch in progress.
@@ -134,7 +137,11 @@ impl Coherent {
             self.delegating.late(ctx.client, root, id).filter(|_| is_tree)
         };
         match call {
-            TreeCall::Delegate => Ok(TreeAnswer::Granted(Box::new(self.delegate_tree(ctx, root).await?))),
+            TreeCall::Delegate => self.delegate_tree(ctx, root, false).await,
+            TreeCall::DelegateExisting => {
+                existing::admit(self, ctx, root).await?;
+                self.delegate_tree(ctx, root, true).await
+            }
             TreeCall::Reserve(id) => {
                 let _held = hold(id).ok_or(FsError::Io)?;
                 self.inner.reserve_inodes(ctx, root, true).await.map(TreeAnswer::Reserved)
@@ -163,7 +170,7 @@ impl Coherent {
         }
     }
 
-    async fn delegate_tree(self: &Arc<Self>, ctx: &Ctx, root: FileId) -> FsResult<TreeGrant> {
+    async fn delegate_tree(self: &Arc<Self>, ctx: &Ctx, root: FileId, exists: bool) -> FsResult<TreeAnswer> {
         let client = ctx.client;
         if ctx.restores
             || !self.listeners.has(client)
@@ -178,17 +185,24 @@ impl Coherent {
             let OpenElsewhere { access, .. } = self.inner.open_elsewhere(root, client);
             let mut leases = self.leases.lock();
             let leased = leases.leased(|file| file == root);
+            // A change of the mount itself, or one with an unknown outcome, may still take effect.
+            let is_changing = leases.changes_since(Leased::Attributes(root), leases.mark()).is_none();
             access != OpenAccess::default()
+                || is_changing
                 || leased.into_iter().any(|what| leases.is_held_by_others(self.now(), client, what))
         };
         let wanted = Delegate { file: root, kind: Delegation::Behind, reclaim: false };
         let id = self.delegated(ctx, wanted, is_in_use).await.map_err(|_| FsError::Busy)?;
         let granting = async {
             self.inner.break_caching(ctx, root, CacheUse::Entries(None, None)).await?;
-            let numbers = self.inner.reserve_inodes(ctx, root, false).await?;
+            let (numbers, names) = if exists {
+                existing::reserve(self, ctx, root).await.map(|(numbers, names)| (numbers, Some(names)))?
+            } else {
+                (self.inner.reserve_inodes(ctx, root, false).await?, None)
+            };
             let attr = self.inner.getattr(ctx, GetAttr { file: root }).await?.attr;
-            // The reservation may be the cached reply to an earlier call.
-            if attr.size > 0 {
+            // The reservation may be the cached reply to an earlier call, and the directory may have grown.
+            if attr.size != names.as_ref().map_or(0, |names| names.entries.len() as u64) {
                 return Err(FsError::NotEmpty);
             }
             let quotas = self.frontend()?.quotas();
@@ -199,7 +213,12 @@ impl Coherent {
             if let Some(credit) = credit {
                 env::spawn(keep_credit(Arc::downgrade(self), (client, root, id), credit));
             }
-            Ok(TreeGrant { id, attr, cred: ctx.cred.clone(), now: SystemClock::new().now(), numbers })
+            let now = SystemClock::new().now();
+            let grant = Box::new(TreeGrant { id, attr, cred: ctx.cred.clone(), now, numbers });
+            Ok(match names {
+                Some(names) => TreeAnswer::GrantedExisting(grant, names),
+                None => TreeAnswer::Granted(grant),
+            })
         };
         let grant = granting.await.inspect_err(|_| self.delegating.give_back(id))?;
         let mut trees = self.trees.granted.lock();
@@ -214,6 +233,7 @@ impl Coherent {
 
     /// Recalls the tree below `dir`, if another client has it.
     pub(super) async fn recall_tree(&self, ctx: &Ctx, dir: FileId) -> FsResult<()> {
+        self.trees.users.note(ctx.client, dir);
         if self.is_others_tree(ctx, dir) {
             Box::pin(self.delegating.clear(ctx, &[(dir, Need::Change)])).await?;
         }
