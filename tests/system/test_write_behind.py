@@ -4,6 +4,7 @@ import contextlib
 import errno
 import fcntl
 import itertools
+import json
 import os
 import random
 import re
@@ -15,6 +16,7 @@ import sys
 import tempfile
 import threading
 import time
+from datetime import datetime
 from pathlib import Path
 
 from harness import PASSWORD, form_cluster, long_run, requires, wait_for
@@ -89,6 +91,18 @@ class BufferedCase(TreeCase):
             return sum(counter(daemon, "write_behind_batches") for daemon in daemons) > before and path
 
         return wait_for("a delegation", attempt)
+
+    def fill_until_delegated(self, daemon, directory: Path) -> None:
+        before = counter(daemon, "write_behind_batches")
+
+        def attempt() -> bool:
+            for _ in range(5):
+                (directory / "probe").touch(exist_ok=False)
+                (directory / "probe").unlink()
+            sync(directory)
+            return counter(daemon, "write_behind_batches") > before
+
+        wait_for("a delegation", attempt)
 
     def assert_numbered(self, top, count):
         self.assertEqual(sorted(int(name) for name in os.listdir(top) if name != "new"), list(range(count)))
@@ -233,6 +247,89 @@ class Others(BufferedCase):
         self.assertEqual([shown(tree), shown(other / tree.name)], [shown(other)] * 2)
         self.assertIn("user:1000:rwx", shown(tree)[1])
         self.assertGreaterEqual(counter(daemon, "write_behind_changes") - before, 8)
+
+    def test_a_windows_acl_is_inherited_as_without_buffering(self) -> None:
+        daemon = self.daemon(size="512M")
+        top, other = self.buffered(daemon), self.fuse(daemon)
+        daemon.plexus("user", "create", "ann", "--uid", "1000", "--gid", "1000", "--password-stdin", stdin=PASSWORD)
+        (other / "share").mkdir()
+        os.chown(other / "share", 1000, 1000)
+        entries = "ACL:S-1-22-2-60:1/3/0x2,ACL:S-1-22-1-1000:0/3/0x1f01ff,ACL:S-1-1-0:0/3/0x1200a9"
+        self.samba("smbcacls", daemon, "default", "share", "--numeric", "--set", entries)
+        names = ["sub", "sub/file", "sub/program", "sub/given"]
+
+        def make(tree: Path) -> list[int]:
+            (tree / "sub").mkdir()
+            for name, mode in zip(names[1:], [0o666, 0o777, 0o600], strict=True):
+                (tree / name).touch(mode)
+            os.chown(tree / "sub/given", 1000, 2000)
+            (tree / "sub/given").chmod(0o444)
+            return [(tree / name).stat().st_mode for name in names]
+
+        def stored(path: str) -> list[str]:
+            return [self.samba("smbcacls", daemon, "default", f"{path}/{name}", "--numeric") for name in names]
+
+        expected = make(other / "share")
+        tree, before = self.tree([daemon], top / "share"), counter(daemon, "write_behind_changes")
+        tree.chmod(0o775)
+        self.assertEqual(make(tree), expected)
+        self.assertEqual(stored(f"share/{tree.name}"), stored("share"))
+        self.assertGreaterEqual(counter(daemon, "write_behind_changes") - before, 7)
+
+    def test_each_change_is_audited_with_its_time_and_path(self) -> None:
+        daemon, audit = self.daemon(size="512M"), self.scratch / "audit"
+        daemon.plexus("audit", "set", "default", "--file", audit)
+        tree = self.tree([daemon], self.buffered(daemon))
+        (tree / "a").mkdir()
+        sync(tree)
+        (tree / "a/file").write_bytes(b"data")
+        (tree / "a").rename(tree / "b")
+        (tree / "b/file").chmod(0o600)
+        changed = (tree / "b/file").stat().st_ctime
+        (tree / "b/file").unlink()
+        (tree / "b").rmdir()
+        (tree / "last").mkdir()
+        wait_for("the records", lambda: f"{tree.name}/last" in (text := audit.read_text()) and text.endswith("\n"))
+        records = [json.loads(line) for line in audit.read_text().splitlines()][-7:-1]
+        self.assertEqual(
+            [f"{it['operation']} {it['path'].removeprefix(f'/{tree.name}/')}" for it in records],
+            ["create a/file", "write a/file", "rename a", "setattr b/file", "remove b/file", "remove b"],
+        )
+        self.assertEqual(records[2]["new_path"], f"/{tree.name}/b")
+        self.assertAlmostEqual(datetime.fromisoformat(records[3]["time"]).timestamp(), changed, delta=1e-5)
+
+    def test_an_existing_directory(self) -> None:
+        daemon = self.daemon(size="512M")
+        top, s3 = self.buffered(daemon), daemon.s3(daemon.s3_key())
+        s3.create_bucket(Bucket="bucket")
+        s3.put_object(Bucket="bucket", Key="dir/old", Body=b"old")
+        directory = top / "buckets/bucket/dir"
+        os.setxattr(directory, "user.kept", b"1")
+        self.fill_until_delegated(daemon, directory)
+        before = counter(daemon, "write_behind_changes")
+        self.assertEqual((directory / "old").read_bytes(), b"old")
+        self.assertIn("user.kept", os.listxattr(directory))
+        (directory / "sub").mkdir()
+        numbered(directory / "sub", range(10))
+        (directory / "new").write_bytes(b"new")
+        self.assertEqual(s3.get_object(Bucket="bucket", Key="dir/new")["Body"].read(), b"new")
+        self.assertGreaterEqual(counter(daemon, "write_behind_changes") - before, 33)
+        self.assert_numbered(directory / "sub", 10)
+        daemon.plexus("fsck")
+
+    def test_two_mounts_do_not_take_a_directory_from_each_other(self) -> None:
+        daemon = self.daemon(size="512M")
+        (self.fuse(daemon) / "shared").mkdir()
+        both = [self.buffered(daemon) / "shared" for _ in range(2)]
+        self.fill_until_delegated(daemon, both[0])
+        os.listdir(both[1])
+        before = counter(daemon, "write_behind_batches")
+        # This outlasts the pause after a recall, and each mount asks more than once.
+        for number in range(60):
+            (both[number // 5 % 2] / str(number)).write_bytes(content(number))
+            time.sleep(0.05)
+        self.assert_numbered(both[0], 60)
+        self.assertEqual(counter(daemon, "write_behind_batches"), before)
 
     def test_an_encrypted_filesystem(self):
         daemon = self.daemon(size="512M")

@@ -62,11 +62,56 @@ async fn delegated(vfs: &VfsClient, ctx: &Ctx, dir: FileId) -> FileId {
     root
 }
 
+/// Whether the mount answers for `file` itself, which shows in the short time for which the answer holds.
+async fn is_local(vfs: &VfsClient, ctx: &Ctx, file: FileId) -> bool {
+    vfs.getattr(ctx, GetAttr { file }).await.unwrap().trust == Duration::from_millis(100)
+}
+
+async fn touch(vfs: &VfsClient, ctx: &Ctx, dir: FileId, text: &str) -> FileId {
+    let OpenReply { open, attr, .. } = vfs.open(ctx, creating(dir, text, 0o644)).await.unwrap();
+    vfs.close(ctx, Close { open }).await.unwrap();
+    attr.file
+}
+
+/// Creates files in an existing directory until it is delegated. Images leave them out.
+async fn fill_until_delegated(vfs: &VfsClient, ctx: &Ctx, dir: FileId) {
+    let mut count = 0;
+    eventually("the directory is delegated", async || {
+        count += 1;
+        is_local(vfs, ctx, touch(vfs, ctx, dir, &format!("old-{count}")).await).await
+    })
+    .await;
+}
+
+/// Gives `dir` inheritable Windows entries: everything for everyone, except these rights for user 7.
+async fn set_windows_acl(cluster: &Cluster, dir: FileId, denied: u32, sacl: Option<&Sacl>) {
+    let flags = Ace::FILE_INHERIT | Ace::DIRECTORY_INHERIT;
+    let entries = [Ace::deny(Who::User(7), denied), Ace::allow(Who::Everyone, right::ALL)];
+    let entries = entries.into_iter().map(|ace| Ace { flags, ..ace }).collect();
+    let mut acl = Acl { entries, control: Acl::AUTO_INHERIT, ..Acl::default() };
+    acl.set_sacl(sacl);
+    let set =
+        SetAttr { acl: Some(AclChange { acl: Some(Arc::new(acl)), mode: Mode(0) }), ..SetAttr::default() };
+    let request = SetAttrOf { file: dir, open: None, set, if_ctime: None };
+    cluster.files().setattr(&Ctx::new(Cred::root()), request).await.unwrap();
+}
+
+/// Where a workload runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Root {
+    New,
+    /// A directory of another user, with entries and a Windows ACL.
+    Existing,
+}
+
 async fn read_image(vfs: &dyn Vfs, ctx: &Ctx, root: FileId) -> Image {
     let (mut image, mut dirs) = (Image::new(), vec![root]);
     while let Some(dir) = dirs.pop() {
         let listing = ReadDir { dir, after: Cookie::START, limit: 1024, attrs: true };
         for DirEntry { name, file, kind, attr, .. } in vfs.readdir(ctx, listing).await.unwrap().entries {
+            if name.as_bytes().starts_with(b"old-") {
+                continue;
+            }
             let mut content = Vec::new();
             match kind {
                 FileKind::Directory => dirs.push(file),
@@ -98,6 +143,26 @@ impl Workload {
     async fn start(vfs: VfsClient, ctx: Ctx, dir: FileId, seed: u64) -> Workload {
         vfs.buffer_metadata().await.unwrap();
         let root = delegated(&vfs, &ctx, dir).await;
+        Workload::in_tree(vfs, ctx, root, seed).await
+    }
+
+    async fn start_at(root: Root, cluster: &Cluster, link: &watch::Sender<Link>, seed: u64) -> Workload {
+        let vfs = connect(cluster, link).await;
+        if root == Root::New {
+            return Workload::start(vfs, user(0), cluster.root, seed).await;
+        }
+        let dir = cluster.directory(cluster.root, "existing").await;
+        set_windows_acl(cluster, dir, right::WRITE_DATA, None).await;
+        Workload::in_existing(vfs, user(5), dir, seed).await
+    }
+
+    async fn in_existing(vfs: VfsClient, ctx: Ctx, root: FileId, seed: u64) -> Workload {
+        vfs.buffer_metadata().await.unwrap();
+        fill_until_delegated(&vfs, &ctx, root).await;
+        Workload::in_tree(vfs, ctx, root, seed).await
+    }
+
+    async fn in_tree(vfs: VfsClient, ctx: Ctx, root: FileId, seed: u64) -> Workload {
         let attr = vfs.getattr(&ctx, GetAttr { file: root }).await.unwrap().attr;
         let image = Image::from([((root, Vec::new()), (attr, Vec::new()))]);
         Workload { vfs, ctx, root, random: SeededRandom::new(seed), history: vec![image.clone()], image }
@@ -148,7 +213,8 @@ impl Workload {
             (5, Some(old)) => {
                 let attr = &self.image[&old].0;
                 let mtime = Some(SetTime::At(Time { seconds: 5, nanoseconds: 6 }));
-                let (mode, uid, atime) = (Some(Mode(0o750)), Some(attr.uid), Some(SetTime::Now));
+                let (mode, uid, atime) =
+                    (Some(Mode([0o750, 0o644][self.history.len() % 2])), Some(attr.uid), Some(SetTime::Now));
                 let set = SetAttr { mode, uid, atime, mtime, ..SetAttr::default() };
                 vfs.setattr(ctx, SetAttrOf { file: attr.file, open: None, set, if_ctime: None })
                     .await
@@ -183,8 +249,17 @@ impl Workload {
 
 #[tokio::test]
 async fn another_client_sees_exactly_what_the_mount_has_shown() {
+    recall(Root::New).await;
+}
+
+#[tokio::test]
+async fn another_client_sees_the_same_in_an_existing_directory() {
+    recall(Root::Existing).await;
+}
+
+async fn recall(root: Root) {
     let (cluster, link) = (Cluster::of_three_owners().await, watch::Sender::new(Link::Up));
-    let mut work = Workload::start(connect(&cluster, &link).await, user(0), cluster.root, 1).await;
+    let mut work = Workload::start_at(root, &cluster, &link, 1).await;
     // More inodes than the first reservation has.
     work.run(450).await;
     assert_same(&work.seen_elsewhere(&cluster).await, &work.image);
@@ -194,10 +269,19 @@ async fn another_client_sees_exactly_what_the_mount_has_shown() {
 
 #[tokio::test]
 async fn a_crash_of_the_mount_leaves_a_prefix_with_all_that_was_synced() {
+    crash(Root::New).await;
+}
+
+#[tokio::test]
+async fn a_crash_leaves_a_prefix_in_an_existing_directory() {
+    crash(Root::Existing).await;
+}
+
+async fn crash(root: Root) {
     let (mut cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
     cluster.client_lease = Duration::from_millis(500);
     cluster.fail_over().await;
-    let mut work = Workload::start(connect(&cluster, &link).await, user(0), cluster.root, 2).await;
+    let mut work = Workload::start_at(root, &cluster, &link, 2).await;
     work.run(40).await;
     work.vfs.sync_directory(work.root).await.unwrap();
     work.run(250).await;
@@ -208,9 +292,18 @@ async fn a_crash_of_the_mount_leaves_a_prefix_with_all_that_was_synced() {
 
 #[tokio::test]
 async fn a_batch_whose_reply_is_lost_takes_effect_once() {
+    lose_reply(Root::New).await;
+}
+
+#[tokio::test]
+async fn a_batch_in_an_existing_directory_takes_effect_once() {
+    lose_reply(Root::Existing).await;
+}
+
+async fn lose_reply(root: Root) {
     for fails_over in [false, true] {
         let (mut cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
-        let mut work = Workload::start(connect(&cluster, &link).await, user(0), cluster.root, 3).await;
+        let mut work = Workload::start_at(root, &cluster, &link, 3).await;
         work.run(60).await;
         let OpenReply { open, attr, .. } =
             work.vfs.open(&work.ctx, creating(work.root, "open", 0o444)).await.unwrap();
@@ -315,4 +408,95 @@ async fn a_tree_under_a_quota_survives_a_fail_over_and_a_lower_limit() {
     cluster.fail_over().await;
     work.vfs.flush().await.unwrap();
     assert_same(&work.seen_elsewhere(&cluster).await, &work.image);
+}
+
+#[tokio::test]
+async fn the_directory_of_a_token_is_buffered_over_a_fail_over() {
+    let mut cluster = Cluster::of_three_owners().await;
+    let dir = cluster.directory(cluster.root, "shared").await;
+    let (vfs, dir) = cluster.mount(cluster.token(dir, MountUser::Fixed { uid: 5, gid: 6 }, false)).await;
+    let mut work = Workload::in_existing(vfs, user(0), dir, 6).await;
+    work.run(120).await;
+    cluster.fail_over().await;
+    work.vfs.flush().await.unwrap();
+    assert_same(&read_image(&work.vfs, &work.ctx, work.root).await, &work.image);
+}
+
+#[tokio::test]
+async fn a_client_with_a_handle_of_an_existing_directory_meets_its_buffered_entries() {
+    let (cluster, link) = (Cluster::of_three_owners().await, watch::Sender::new(Link::Up));
+    let (vfs, ctx, node) = (connect(&cluster, &link).await, user(0), cluster.node(100).await);
+    vfs.buffer_metadata().await.unwrap();
+    cluster.file(cluster.root, "outside", (0, 0), 0o644).await;
+    for way in ["lookup", "getattr", "mkdir", "rename", "unlink"] {
+        let dir = cluster.directory(cluster.root, way).await;
+        fill_until_delegated(&vfs, &ctx, dir).await;
+        let file = touch(&vfs, &ctx, dir, "new").await;
+        let (other, theirs, new) = (&node.vfs, of(1), name("new"));
+        match way {
+            "lookup" => {
+                assert_eq!(other.lookup(&theirs, Lookup { dir, name: new }).await.unwrap().attr.file, file)
+            }
+            "getattr" => {
+                let shown = vfs.getattr(&ctx, GetAttr { file: dir }).await.unwrap().attr;
+                assert_eq!(other.getattr(&theirs, GetAttr { file: dir }).await.unwrap().attr, shown);
+                continue;
+            }
+            "mkdir" => {
+                assert_eq!(other.mkdir(&theirs, making(dir, "new")).await.err(), Some(FsError::Exists))
+            }
+            "rename" => {
+                let (from_dir, from_name, how) = (cluster.root, name("outside"), RenameHow::NoReplace);
+                let rename = Rename { from_dir, from_name, to_dir: dir, to_name: new, how };
+                assert_eq!(other.rename(&theirs, rename).await.err(), Some(FsError::Exists));
+            }
+            _ => drop(other.unlink(&theirs, Unlink { dir, name: new }).await.unwrap()),
+        }
+        assert!(!is_local(&vfs, &ctx, dir).await, "{way}");
+    }
+    vfs.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn earlier_entries_and_nested_trees_take_the_ordinary_path() {
+    let (cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
+    let (vfs, ctx) = (connect(&cluster, &link).await, user(0));
+    vfs.buffer_metadata().await.unwrap();
+    let dir = cluster.directory(cluster.root, "outer").await;
+    let (moved, kept) = (cluster.directory(dir, "moved").await, cluster.directory(dir, "kept").await);
+    for root in [moved, kept, dir] {
+        fill_until_delegated(&vfs, &ctx, root).await;
+    }
+    let (from_name, to_name, how) = (name("moved"), name("renamed"), RenameHow::Replace);
+    vfs.rename(&ctx, Rename { from_dir: dir, from_name, to_dir: dir, to_name, how }).await.unwrap();
+    assert!(!is_local(&vfs, &ctx, dir).await && !is_local(&vfs, &ctx, moved).await);
+    touch(&vfs, &ctx, kept, "new").await;
+    assert_eq!(vfs.open(&ctx, creating(kept, "old-1", 0o644)).await.err(), Some(FsError::Exists));
+    assert_eq!(read_image(&*cluster.node(100).await.vfs, &of(1), dir).await.len(), 4);
+    vfs.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn refusals_and_audited_reads_below_a_windows_acl_reach_the_daemon() {
+    let (cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
+    let (vfs, ctx) = (connect(&cluster, &link).await, user(7));
+    vfs.buffer_metadata().await.unwrap();
+    let flags = SystemAce::SUCCESS | Ace::FILE_INHERIT;
+    let entry = SystemAce { is_label: false, flags, mask: right::READ_DATA, who: Who::Everyone };
+    let sacl = Sacl { control: 0, entries: vec![entry] };
+    for denied in [right::APPEND_DATA, right::DELETE | right::DELETE_CHILD] {
+        let dir = cluster.directory(cluster.root, &denied.to_string()).await;
+        set_windows_acl(&cluster, dir, denied, Some(&sacl)).await;
+        fill_until_delegated(&vfs, &ctx, dir).await;
+        let file = touch(&vfs, &ctx, dir, "read").await;
+        vfs.open(&ctx, opening(file, READ_WRITE)).await.unwrap();
+        assert!(!is_local(&vfs, &ctx, file).await);
+        touch(&vfs, &ctx, dir, "kept").await;
+        let error = match denied {
+            right::APPEND_DATA => vfs.mkdir(&ctx, making(dir, "sub")).await.err(),
+            _ => vfs.unlink(&ctx, Unlink { dir, name: name("kept") }).await.err(),
+        };
+        assert_eq!(error, Some(FsError::AccessDenied));
+    }
+    vfs.flush().await.unwrap();
 }
