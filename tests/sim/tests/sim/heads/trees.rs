@@ -500,3 +500,15 @@ async fn refusals_and_audited_reads_below_a_windows_acl_reach_the_daemon() {
     }
     vfs.flush().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_directory_that_is_moved_in_leads_to_no_buffered_parent() {
+    let (cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
+    let Workload { vfs, ctx, root, .. } = Workload::start_at(Root::New, &cluster, &link, 7).await;
+    cluster.directory(cluster.root, "known").await;
+    let upper = vfs.mkdir(&ctx, making(root, "upper")).await.unwrap().attr.file;
+    let to_dir = vfs.mkdir(&ctx, making(upper, "lower")).await.unwrap().attr.file;
+    let (from_name, to_name, how) = (name("known"), name("known"), RenameHow::Replace);
+    vfs.rename(&ctx, Rename { from_dir: cluster.root, from_name, to_dir, to_name, how }).await.unwrap();
+    assert!(!is_local(&vfs, &ctx, upper).await);
+}
