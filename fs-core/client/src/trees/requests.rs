@@ -145,6 +145,16 @@ impl Shared {
             if let Request::CloneRange(clone) = request {
                 files.push(clone.from);
             }
+            if let Request::Rename(Rename { from_dir, to_dir, how, .. }) = request
+                && from_dir != to_dir
+            {
+                // Another client may know a directory that enters a tree, and its ".." would lead past the root.
+                let entered = state.trees.iter().filter(|(_, tree)| {
+                    let [has_from, has_to] = [from_dir, to_dir].map(|dir| tree.directories.contains(dir));
+                    has_from != has_to && (has_to || *how == RenameHow::Exchange)
+                });
+                files.extend(entered.map(|(root, _)| *root));
+            }
             for place in places {
                 match place {
                     Target::File(file) | Target::Directory(file) => files.push(*file),
