@@ -155,6 +155,25 @@ def signals_end_waits(top, daemon):
     assert (top / "moved").stat().st_size > 0
 
 
+def a_signal_ends_a_lock_that_the_mount_has_not_received(top, mount):
+    program = (
+        "import fcntl, os, signal, sys\n"
+        "signal.signal(signal.SIGUSR1, lambda *_: os._exit(7))\n"
+        "file = open(sys.argv[1]); print(flush=True); sys.stdin.read(); fcntl.flock(file, fcntl.LOCK_EX)"
+    )
+    command = [sys.executable, "-c", program, top / "locked"]
+    with (top / "locked").open("w") as holder:
+        fcntl.flock(holder, fcntl.LOCK_EX)
+        waiter = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        waiter.stdout.readline()
+        with stopped(mount):
+            waiter.stdin.close()
+            wait_for("the waiter", lambda: is_waiting(waiter.pid))
+            waiter.send_signal(signal.SIGUSR1)
+            wait_for("the signal", lambda: "State:\tD" in Path(f"/proc/{waiter.pid}/status").read_text())
+        assert waiter.wait(TIMEOUT_SECONDS) == 7
+
+
 def a_killed_mount_releases_its_callers(top, mount):
     try:
         with blocked_lock(top / "other") as waiter:
@@ -175,6 +194,7 @@ def run(scratch, daemon):
             (concurrent_writers,),
             (a_burst_of_blocked_locks_delays_no_other_request, mount),
             (signals_end_waits, daemon),
+            (a_signal_ends_a_lock_that_the_mount_has_not_received, mount),
         ]:
             print(step.__name__, flush=True)
             step(top, *arguments)
