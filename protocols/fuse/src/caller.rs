@@ -74,6 +74,15 @@ pub(crate) fn is_killed(pid: u32) -> bool {
     status_of(pid).and_then(|status| pending_in(&status)).is_some_and(|pending| pending & SIGKILL != 0)
 }
 
+/// Whether a signal has interrupted the caller's wait for a reply. The state tells this from a signal that another
+/// thread is about to take: the caller sleeps uninterruptibly only after its first signal.
+pub(crate) fn is_interrupted(pid: u32) -> bool {
+    status_of(pid).is_some_and(|status| {
+        field(&status, "State").is_some_and(|state| state.starts_with('D'))
+            && pending_in(&status).is_some_and(|pending| pending != 0)
+    })
+}
+
 /// Whether two threads are known to belong to different processes.
 pub(crate) fn are_of_different_processes(threads: [u32; 2]) -> bool {
     let process = |thread| -> Option<u32> { field(&status_of(thread)?, "Tgid")?.parse().ok() };

@@ -1,5 +1,6 @@
 //! Requests about locks.
 
+use crate::caller::is_interrupted;
 use crate::head::{Head, NONSENSE};
 use crate::interrupts::Interruptible;
 use crate::lockers::Lockers;
@@ -7,6 +8,7 @@ use crate::status;
 use crate::wire::{NodeId, Reply, Request};
 use rustix::io::Errno;
 use std::sync::Arc;
+use std::time::Duration;
 use types::{ByteRange, FsError};
 use vfs::{Ctx, FsResult, Lock, LockKind, LockSpace, OpenId, ReleaseOwner, TestLock, Vfs};
 
@@ -16,6 +18,8 @@ const F_WRLCK: u32 = 1;
 const F_UNLCK: u32 = 2;
 /// The last byte that a lock can cover; the kernel sends it for "to the end".
 const OFFSET_MAX: u64 = i64::MAX as u64;
+/// How long a lock waits before procfs is checked for a signal that the kernel has not reported.
+const SIGNAL_CHECK_DELAY: Duration = Duration::from_millis(100);
 
 impl Head {
     pub(crate) fn owner(&self, owner: u64) -> vfs::LockOwner {
@@ -113,7 +117,7 @@ pub(crate) fn set(
             return reply.error(Errno::NOLCK);
         }
         let interruptible = head.interrupts.register(request.unique);
-        head.desk.answer_at_leisure(reply, attempt.wait(interruptible), |reply, ()| reply.ok());
+        head.desk.answer_at_leisure(reply, attempt.wait(interruptible, pid), |reply, ()| reply.ok());
     } else {
         head.desk.answer(pid, reply, attempt.at_once(), |reply, ()| reply.ok());
     }
@@ -154,11 +158,17 @@ impl Attempt {
     }
 
     /// Waits until the lock is granted or the caller gets a signal.
-    async fn wait(self, interruptible: Interruptible) -> FsResult<()> {
+    async fn wait(self, interruptible: Interruptible, caller: u32) -> FsResult<()> {
+        // Over io_uring the kernel sends no interrupt for a signal that precedes the request's delivery.
+        let was_signalled = async move {
+            tokio::time::sleep(SIGNAL_CHECK_DELAY).await;
+            is_interrupted(caller)
+        };
         tokio::select! {
             biased;
             granted = self.send_across_closes() => granted,
             () = interruptible.interrupted() => Err(FsError::Interrupted),
+            true = was_signalled => Err(FsError::Interrupted),
         }
     }
 
