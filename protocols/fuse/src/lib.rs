@@ -67,7 +67,6 @@ mod wire {
     pub(crate) use init::{Features, negotiate};
     pub(crate) use reply::{CACHE_DIR, DIRECT_IO, Dirents, KEEP_CACHE, Reply, Stat};
     pub(crate) use request::{Args, Handler, NodeId, Request};
-    pub(crate) use threads::Threads;
 }
 
 pub use abandoned::Watched;

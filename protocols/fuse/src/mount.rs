@@ -3,7 +3,7 @@
 use crate::abandoned::Watched;
 use crate::head::Head;
 use crate::options::MountOptions;
-use crate::wire::{Device, Handler, Threads, negotiate};
+use crate::wire::{Device, Handler, negotiate};
 use crate::{fusermount, kernel};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -83,10 +83,10 @@ impl Mount {
 
     fn serve(self, device: Arc<Device>, path: &Path) -> io::Result<Session> {
         let Mount { vfs, root, options, runtime } = self;
-        let features = negotiate(&device, &options)?;
+        let (features, transport) = negotiate(&device, &options)?;
         let (head, orders) = Head::new(vfs.clone(), root, options.clone(), features, runtime.clone());
         let (numbers, trusted) = (head.numbers, head.trusted.clone());
-        let threads = Threads::start(&device, &(Arc::new(head) as Arc<dyn Handler>), &options)?;
+        let threads = transport.start(&device, &(Arc::new(head) as Arc<dyn Handler>))?;
         {
             let _entered = runtime.enter();
             let (attributes, names) = (device.clone(), device.clone());

@@ -3,8 +3,10 @@
 use super::device::{BUFFER_BYTES, Device};
 use super::reply::Message;
 use super::request::opcode;
+use super::threads::Transport;
 use crate::options::MountOptions;
 use std::io;
+use std::sync::Arc;
 use types::limits::IO_BYTES_MAX;
 
 const MAJOR: u32 = 7;
@@ -74,8 +76,8 @@ pub(crate) struct Features {
     pub(crate) maps_uncached: bool,
 }
 
-/// Answers the first request. With `io_uring`, the kernel then holds all others until every queue is registered.
-pub(crate) fn negotiate(device: &Device, options: &MountOptions) -> io::Result<Features> {
+/// Answers the first request. With io_uring, the kernel then holds all others until every queue is registered.
+pub(crate) fn negotiate(device: &Arc<Device>, options: &MountOptions) -> io::Result<(Features, Transport)> {
     let mut buffer = vec![0; BUFFER_BYTES];
     let first = device.receive(&mut buffer)?.filter(|(request, _)| request.opcode == opcode::INIT);
     let (request, mut args) = first.ok_or_else(|| io::Error::other("the kernel sent no FUSE_INIT"))?;
@@ -98,15 +100,19 @@ pub(crate) fn negotiate(device: &Device, options: &MountOptions) -> io::Result<F
         }
         flags |= if is_asked { flag } else { 0 };
     }
+    let transport =
+        if options.io_uring { Transport::rings(device)? } else { Transport::device(options.threads) };
+    flags |= if transport.has_rings() { OVER_IO_URING } else { 0 };
     let pages = (IO_BYTES_MAX / getpagesize() as usize) as u16;
     let mut message = Message::new();
     message.u32s([MAJOR, MINOR, readahead, flags as u32]).u16s([BACKGROUND_MAX, CONGESTION_THRESHOLD]);
     // The largest write, and the granularity of times in nanoseconds.
     message.u32s([IO_BYTES_MAX as u32, 1]).u16s([pages, 0]).u32s([(flags >> 32) as u32]).u32s([0; 7]);
     device.send(request.unique, 0, &message.0)?;
-    Ok(Features {
+    let features = Features {
         names_expire: flags & HAS_EXPIRE_ONLY != 0,
         marks_setid_kills: flags & HANDLE_KILLPRIV_V2 != 0,
         maps_uncached: flags & DIRECT_IO_ALLOW_MMAP != 0,
-    })
+    };
+    Ok((features, transport))
 }

@@ -34,9 +34,25 @@ const WAKE: u64 = u64::MAX;
 
 /// The number of queues that the kernel expects.
 pub(crate) fn queue_count() -> io::Result<u16> {
-    const POSSIBLE: &str = "/sys/devices/system/cpu/possible";
-    let count = fs::read_to_string(POSSIBLE).ok().and_then(|list| count_cpus(&list));
-    count.ok_or_else(|| io::Error::other(format!("the option 'io_uring' needs the CPU list in {POSSIBLE}")))
+    cpu_count("possible")
+}
+
+fn cpu_count(state: &str) -> io::Result<u16> {
+    let path = format!("/sys/devices/system/cpu/{state}");
+    let count = fs::read_to_string(&path).ok().and_then(|list| count_cpus(&list));
+    count.ok_or_else(|| io::Error::other(format!("cannot read the CPU list in {path}")))
+}
+
+/// Fails if seccomp forbids submissions, or a security module forbids commands to the device.
+fn check_commands(device: &Device) -> io::Result<()> {
+    let mut ring = IoUring::new(1)?;
+    // FUSE itself rejects a command of this size at once, with EINVAL.
+    let command = io_uring::opcode::UringCmd16::new(io_uring::types::Fd(device.raw_fd()), 0).build();
+    // SAFETY: the command refers to no buffer.
+    unsafe { ring.submission().push(&command) }.map_err(io::Error::other)?;
+    ring.submit()?;
+    let error = ring.completion().next().map(|entry| io::Error::from_raw_os_error(-entry.result()));
+    error.filter(|error| error.kind() == io::ErrorKind::PermissionDenied).map_or(Ok(()), Err)
 }
 
 /// Counts a list such as `0-3,8`.
@@ -137,8 +153,11 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Moves the thread to the queue's CPU, and registers the entries.
-    pub(crate) fn register(device: Arc<Device>, mailbox: Arc<Mailbox>) -> io::Result<Queue> {
+    /// Moves the thread to the queue's CPU, and creates the ring. This does not affect the connection.
+    pub(crate) fn new(device: Arc<Device>, mailbox: Arc<Mailbox>) -> io::Result<Queue> {
+        if mailbox.number == 0 {
+            check_commands(&device)?;
+        }
         let (cpu, mut cpus) = (usize::from(mailbox.number), CpuSet::new());
         if cpu < CpuSet::MAX_CPU {
             cpus.set(cpu);
@@ -150,14 +169,18 @@ impl Queue {
         builder.setup_single_issuer().setup_defer_taskrun().setup_submit_all();
         let ring = builder.build(SUBMISSIONS)?;
         let (entries, wakes, completed, arguments) = Default::default();
-        let mut queue = Queue { ring, entries, wakes, mailbox, device, completed, arguments };
-        queue.grow(DEPTH)?;
-        queue.read_wakes()?;
-        queue.enter(0)?;
+        Ok(Queue { ring, entries, wakes, mailbox, device, completed, arguments })
+    }
+
+    /// Registers the entries, once the connection is initialized.
+    pub(crate) fn register(&mut self) -> io::Result<()> {
+        self.grow(DEPTH)?;
+        self.read_wakes()?;
+        self.enter(0)?;
         // A refused registration completes at once.
-        match queue.completed.iter().find(|(_, result)| *result < 0) {
+        match self.completed.iter().find(|(_, result)| *result < 0) {
             Some((_, result)) => Err(io::Error::from_raw_os_error(-result)),
-            None => Ok(queue),
+            None => Ok(()),
         }
     }
 
