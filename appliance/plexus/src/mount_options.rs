@@ -19,7 +19,7 @@ pub(crate) struct Options {
     pub(crate) relatime: bool,
     /// Idmapped bind mounts can be made.
     pub(crate) idmap: bool,
-    /// Requests come through io_uring.
+    /// Requests must come through io_uring.
     pub(crate) io_uring: bool,
     pub(crate) no_prefetch: bool,
     /// Changes below new directories are buffered.

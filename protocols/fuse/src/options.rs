@@ -32,7 +32,7 @@ pub struct MountOptions {
     pub relatime: bool,
     /// Allow idmapped bind mounts. The server must accept this client's root as root.
     pub idmap: bool,
-    /// Receive requests through io_uring, with a thread for each CPU instead of `threads`.
+    /// Fail where io_uring is unavailable, instead of reading /dev/fuse with `threads`.
     pub io_uring: bool,
     /// Fetch attributes and small files ahead in directories that have been listed.
     pub prefetch: bool,

@@ -100,8 +100,16 @@ pub(crate) fn negotiate(device: &Arc<Device>, options: &MountOptions) -> io::Res
         }
         flags |= if is_asked { flag } else { 0 };
     }
-    let transport =
-        if options.io_uring { Transport::rings(device)? } else { Transport::device(options.threads) };
+    let transport = if options.io_uring {
+        Transport::rings(device)?
+    } else if offered & OVER_IO_URING == 0 {
+        Transport::device(options.threads)
+    } else {
+        super::ring::check_limits().and_then(|()| Transport::rings(device)).unwrap_or_else(|error| {
+            tracing::info!(%error, "io_uring is unavailable: receiving requests through /dev/fuse");
+            Transport::device(options.threads)
+        })
+    };
     flags |= if transport.has_rings() { OVER_IO_URING } else { 0 };
     let pages = (IO_BYTES_MAX / getpagesize() as usize) as u16;
     let mut message = Message::new();

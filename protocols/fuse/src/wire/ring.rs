@@ -18,7 +18,8 @@ use super::ring_entry::{self, PAYLOAD_BYTES, RingEntry};
 use io_uring::{IoUring, cqueue, squeue};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
-use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+use rustix::process::{Resource, getrlimit};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,6 +42,21 @@ fn cpu_count(state: &str) -> io::Result<u16> {
     let path = format!("/sys/devices/system/cpu/{state}");
     let count = fs::read_to_string(&path).ok().and_then(|list| count_cpus(&list));
     count.ok_or_else(|| io::Error::other(format!("cannot read the CPU list in {path}")))
+}
+
+/// Fails if the process has limits under which /dev/fuse serves it better.
+pub(crate) fn check_limits() -> io::Result<()> {
+    // The threads would escape an affinity mask. Outside a cpuset, a queue can park only few requests.
+    if sched_getaffinity(None)?.count() < u32::from(cpu_count("online")?) {
+        return Err(io::Error::other("the mount may not run on every CPU"));
+    }
+    // These limits also count the pages of the buffers that are never used.
+    if [Resource::As, Resource::Data].into_iter().any(|resource| getrlimit(resource).current.is_some())
+        || fs::read_to_string("/proc/sys/vm/overcommit_memory").is_ok_and(|mode| mode.trim() == "2")
+    {
+        return Err(io::Error::other("the mount's virtual memory is limited"));
+    }
+    Ok(())
 }
 
 /// Fails if seccomp forbids submissions, or a security module forbids commands to the device.

@@ -188,7 +188,7 @@ def a_killed_mount_releases_its_callers(top, mount):
 def run(scratch, daemon):
     with mounted(scratch) as (top, mount):
         threads = [(it / "comm").read_text() for it in Path(f"/proc/{mount.pid}/task").iterdir()]
-        assert ("fuse-ring-0\n" in threads) == ("io_uring" in OPTIONS), threads
+        assert "fuse-ring-0\n" in threads or "io_uring" not in OPTIONS, threads
         for step, *arguments in [
             (every_kind_of_request,),
             (concurrent_writers,),
