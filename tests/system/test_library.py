@@ -1,6 +1,7 @@
 """The client library through its C interface and its Python package. Needs root."""
 
 import errno
+import gc
 import json
 import multiprocessing
 import os
@@ -81,6 +82,10 @@ class Interfaces(LibraryCase):
         self.check_files(fs, mount)
         self.check_links(fs, mount)
         self.check_token(node, fs, mount)
+        self.check_names(fs)
+        self.check_directory_move(fs)
+        self.check_collected_file(fs)
+        self.check_threads(fs)
         self.check_forks(fs)
         impatient = connect(timeout=5)
         node.kill()
@@ -149,6 +154,36 @@ class Interfaces(LibraryCase):
         self.assert_fails(errno.EACCES, limited.cat_file, "file")
         self.assertRaisesRegex(PermissionError, "revoked", connect, token=token)
 
+    def check_names(self, fs: Any) -> None:
+        """As a pattern, the first name matches only the second."""
+        files = store(fs, {"/names/a[1]": b"brackets", "/names/a1": b"plain", "/names/d[1]/b": b"below"})
+        self.assertEqual(fs.cat(fs.find("names")), files)
+        self.assertEqual(fs.cat(tuple(files)), files)
+        self.assertEqual(fs.cat("names/d[1]", recursive=True), {"/names/d[1]/b": b"below"})
+        fs.mv("names/a[1]", "names/a[12]")
+        self.assertEqual(fs.cat("names/a[12]"), b"brackets")
+        fs.rm(["names/a[12]", "names/d[1]"], recursive=True)
+        self.assertEqual(fs.cat("names/a[1]"), {"/names/a1": b"plain"})
+
+    def check_directory_move(self, fs: Any) -> None:
+        fs.pipe("old/file", b"")
+        fs.mv("old/", "new/", recursive=True)
+        self.assertEqual(fs.find("new"), ["/new/file"])
+
+    def check_collected_file(self, fs: Any) -> None:
+        """The collector finalises the client before the file."""
+        file = connect(timeout=100).open("unclosed", "wb")
+        file.write(b"buffered")
+        file.cycle = file
+        del file
+        gc.collect()
+        self.assertEqual(fs.cat("unclosed"), b"buffered")
+
+    def check_threads(self, fs: Any) -> None:
+        """fsspec keeps an instance for each thread, which must not cost a connection."""
+        with ThreadPoolExecutor() as pool:
+            self.assertIs(pool.submit(type(fs)).result()._client, fs._client)
+
     def check_forks(self, fs: Any) -> None:
         """Other threads are in calls at each fork."""
         files, stop = store(fs, {"/forked": os.urandom(300 * KIB)}), threading.Event()
@@ -177,7 +212,8 @@ class Interfaces(LibraryCase):
         self.run_forked(lambda: (file := fs.open("file"), file.read(), signal.raise_signal(signal.SIGKILL)), -9)
         node.kill()
         node.start()
-        fs = connect()
+        # Another timeout gives a new client.
+        fs = connect(timeout=100)
         begun = time.monotonic()
         fs.pipe("file", b"new")
         self.assertEqual(fs.cat("file"), b"new")
@@ -196,8 +232,9 @@ class Cluster(LibraryCase):
         files = store(fs, {f"/data/{number % 16}/{number}": os.urandom(100 * KIB) for number in range(256)})
         names = random.sample(list(files), len(files))
         entries = fs.find("data", detail=True)
-        for wanted in [names, [entries[name] for name in names]]:
-            reader = connect()
+        for timeout, wanted in [(100, names), (101, [entries[name] for name in names])]:
+            # Another timeout gives a new client, which knows no file's owner.
+            reader = connect(timeout=timeout)
             before = self.calls()
             self.assertTrue(reader.cat_ranges(wanted, None, None) == [files[name] for name in names])
             calls = self.calls() - before
