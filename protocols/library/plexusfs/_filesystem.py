@@ -130,6 +130,19 @@ class PlexusFileSystem(AbstractFileSystem):
         on_error = options.setdefault("_on_error", on_error or raise_unless_absent)
         return super().walk(path, maxdepth, topdown, on_error, **options)
 
+    def _is_pattern(self, path: str) -> bool:
+        return has_magic(self._strip_protocol(path)) and not self.exists(path)
+
+    def _expand(self, path: Any, recursive: bool = False, **options: Any) -> list[str]:
+        """Like `expand_path`, which would take an existing "a[1]" for a pattern, and return "a1"."""
+        names = self._strip_protocol([path] if isinstance(path, str | os.PathLike) else list(path))
+        literal = {name for name in names if has_magic(name) and not self._is_pattern(name)}
+        others = [name for name in names if name not in literal]
+        found = self.expand_path(others, recursive=recursive, **options) if others else []
+        for name in literal:
+            found += self.find(name, **options) if recursive else [name]
+        return sorted(set(found))
+
     def read_into(self, ranges: Iterable[tuple[str | Info, int, Any]]) -> list[int]:
         """Reads each (file, offset, buffer), and returns the lengths, which are short only at the end of a file.
 
@@ -177,8 +190,8 @@ class PlexusFileSystem(AbstractFileSystem):
 
     def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
         start, end = options.pop("start", None), options.pop("end", None)
-        paths = self.expand_path(path, recursive=recursive, **options)
-        if paths == [self._strip_protocol(path)]:
+        paths = self._expand(path, recursive=recursive, **options)
+        if isinstance(path, str | os.PathLike) and paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0], start, end)
         return {
             name: unwrap(content) if on_error == "raise" else content
@@ -256,7 +269,7 @@ class PlexusFileSystem(AbstractFileSystem):
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Removes links, not their targets."""
-        for name in reversed(self.expand_path(path, maxdepth=maxdepth) if path != [] else []):
+        for name in reversed(self._expand(path, maxdepth=maxdepth)):
             self._remove(name, (maxdepth or float("inf")) if recursive else 0)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any) -> None:
@@ -265,8 +278,8 @@ class PlexusFileSystem(AbstractFileSystem):
             raise NotImplementedError("a directory is moved as a whole")
         if isinstance(path1, list) and isinstance(path2, list):
             sources, targets = path1, path2
-        elif isinstance(path1, list) or has_magic(str(path1)) or str(path2).endswith("/") or self.isdir(path2):
-            sources, into = self.expand_path(path1), self._strip_protocol(path2)
+        elif isinstance(path1, list) or self._is_pattern(path1) or str(path2).endswith("/") or self.isdir(path2):
+            sources, into = self._expand(path1), self._strip_protocol(path2)
             targets = [it if it == into else posixpath.join(into, posixpath.basename(it)) for it in sources]
         else:
             sources, targets = [path1], [path2]
