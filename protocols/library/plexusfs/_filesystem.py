@@ -276,9 +276,10 @@ class PlexusFileSystem(AbstractFileSystem):
         """Renames, as the command `mv` does: several sources go into a directory. Two lists are taken in pairs."""
         if maxdepth is not None:
             raise NotImplementedError("a directory is moved as a whole")
+        names_parent = str(path2).endswith("/") and not str(path1).endswith("/")
         if isinstance(path1, list) and isinstance(path2, list):
             sources, targets = path1, path2
-        elif isinstance(path1, list) or self._is_pattern(path1) or str(path2).endswith("/") or self.isdir(path2):
+        elif isinstance(path1, list) or self._is_pattern(path1) or names_parent or self.isdir(path2):
             sources, into = self._expand(path1), self._strip_protocol(path2)
             targets = [it if it == into else posixpath.join(into, posixpath.basename(it)) for it in sources]
         else:
