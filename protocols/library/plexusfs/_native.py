@@ -80,6 +80,7 @@ class Client:
         self.handle, self.close = c.c_void_p(), LIBRARY.plexus_close
         if not 1 <= timeout * 1000 < 1 << 32:
             raise ValueError(f"timeout out of range: {timeout}")
+        self.arguments = (cluster, token, timeout)
         timeout_ms = c.c_uint32(int(timeout * 1000))
         checked(LIBRARY.plexus_connect(c_text(cluster), c_text(token), timeout_ms, c.byref(self.handle)))
 
@@ -120,7 +121,9 @@ class Client:
         return bytes(file).hex()
 
     def write(self, file: str, offset: int, data: bytes, path: str) -> None:
-        checked(LIBRARY.plexus_write(self.handle, c_id(file), c_offset(offset), data, c.c_size_t(len(data))), path)
+        # The garbage collector may finalise the client before a file that still has buffered data.
+        client = self if self.handle else Client(*self.arguments)
+        checked(LIBRARY.plexus_write(client.handle, c_id(file), c_offset(offset), data, c.c_size_t(len(data))), path)
 
     def mkdir(self, path: str) -> None:
         checked(LIBRARY.plexus_mkdir(self.handle, c_text(path)), path)
