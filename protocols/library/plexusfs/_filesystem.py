@@ -11,6 +11,7 @@ from datetime import datetime, timezone
 from glob import has_magic
 from pathlib import Path
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from fsspec import AbstractFileSystem
 
@@ -20,6 +21,8 @@ from ._native import Attr, Client, error
 Info = dict[str, Any]
 T = TypeVar("T")
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
+# fsspec keeps an instance for each thread that has used a URL, and a cluster has few connections for tokens.
+CLIENTS: WeakValueDictionary[tuple[object, ...], Client] = WeakValueDictionary()
 
 
 def describe(path: str, attr: Attr) -> Info:
@@ -76,7 +79,9 @@ class PlexusFileSystem(AbstractFileSystem):
             if not token_file:
                 raise ValueError("give a mount token with the option token or token_file, or with PLEXUS_TOKEN_FILE")
             token = Path(token_file).read_text()
-        self._client = Client(cluster, token, timeout)
+        key = (cluster, token, timeout, os.geteuid(), os.getegid(), *os.getgroups())
+        # Connecting checks the token, even if the new client is then dropped.
+        self._client = CLIENTS.setdefault(key, Client(cluster, token, timeout))
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
