@@ -7,7 +7,7 @@ use rpc::wire::{Answer, Call, RequestNote, STEPS_MAX, Step};
 use server::MountUser;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use types::{Cred, FileId, FsError, Mode, SetAttr, SetTime, Time};
+use types::{Cred, Delegation, FileId, FsError, Mode, SetAttr, SetTime, Time};
 use vfs::WriteOffset::At;
 use vfs::*;
 
@@ -70,6 +70,23 @@ async fn a_local_open_survives_while_its_mount_is_cut_off() {
         .await;
     }
     tokio::join!(run(false), run(true));
+}
+
+/// The writer's flush recalls the open lease, and so waits for this report.
+#[tokio::test]
+async fn the_report_of_a_local_open_waits_for_no_flush() {
+    let cluster = Cluster::start().await;
+    let (heads, mount) = (cluster.node(100).await, cluster.registered_mount(7).await);
+    let owner = cluster.coherent.lock().clone().unwrap();
+    let file = local_open(&*heads.vfs, &*mount.vfs, cluster.root).await;
+    // This writer answers no callback, so a request that waits for it revokes its delegation.
+    let wanted = Delegate { file: file.id, kind: Delegation::Behind, reclaim: false };
+    owner.delegate(&of(8), wanted).await.unwrap();
+    // The mount reports an open before it changes it.
+    mount.vfs.reopen(&of(7), Reopen { open: file.open, access: READ, deny: NONE }).await.unwrap();
+    let holders = owner.list_holders(&of(1), ListHolders { file: file.id }).await.unwrap();
+    assert!(holders.opens.iter().any(|open| open.client == ClientId(7)));
+    assert_eq!(holders.delegations.len(), 1);
 }
 
 #[tokio::test]
