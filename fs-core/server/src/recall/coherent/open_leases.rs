@@ -17,8 +17,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, Leased, right};
 use vfs::{
-    Backend, ClientId, Close, Ctx, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget, Read, Reopen,
-    Vfs,
+    Backend, CacheUse, ClientId, Close, Ctx, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget, Read,
+    Reopen, Vfs,
 };
 
 /// How long a lookup waits for content, which may be in an object store.
@@ -143,8 +143,13 @@ async fn sweep(weak: Weak<Coherent>) {
 pub(crate) async fn reported(this: &Coherent, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
     let OpenTarget::File(file) = request.target else { return Err(FsError::Invalid) };
     let is_leased = this.open_leases.0.lock().leases.contains_key(&(file, ctx.client));
-    let ctx = if is_leased { as_root(ctx.client) } else { ctx.clone() };
-    this.open(&ctx, reading(file)).await
+    if !is_leased {
+        return this.open(ctx, reading(file)).await;
+    }
+    // Another mount's flush may be waiting for this report, so the attributes in the reply can lack its writes.
+    let ctx = as_root(ctx.client);
+    let _uncached = this.inner.break_caching(&ctx, file, CacheUse::Read).await?;
+    this.inner.open(&ctx, reading(file)).await
 }
 
 /// Ends the lease that a mount returns with this acknowledgement, if it is an open lease.
