@@ -512,3 +512,29 @@ async fn a_directory_that_is_moved_in_leads_to_no_buffered_parent() {
     vfs.rename(&ctx, Rename { from_dir: cluster.root, from_name, to_dir, to_name, how }).await.unwrap();
     assert!(!is_local(&vfs, &ctx, upper).await);
 }
+
+#[tokio::test]
+async fn the_reservation_of_an_earlier_tree_is_useless_in_a_later_one() {
+    let cluster = Cluster::start().await;
+    let dir = cluster.directory(cluster.root, "shared").await;
+    let raw = cluster.raw(cluster.token(dir, MountUser::Any, false)).await;
+    raw.call(Call::Hello { client: MOUNT, mounted: None, listens: true }).await.unwrap();
+    let dir = raw.root;
+    let call = async |channel, sequence, call| {
+        let request = Some(RequestId { client: MOUNT.0, channel, sequence, step: 0 });
+        match raw.call(Call::Tree { ctx: Ctx { request, ..user(0) }, root: dir, call }).await.unwrap() {
+            Answer::Tree(answer) => answer,
+            _ => panic!("not an answer about a tree"),
+        }
+    };
+    let Ok(TreeAnswer::Granted(old)) = call(64, 1, TreeCall::Delegate).await else { panic!("no grant") };
+    let file = old.numbers[0];
+    let create = TreeChange::Create { dir, name: name("old"), file, kind: NewInode::File, mode: Mode(0o600) };
+    assert!(call(64, 2, TreeCall::Apply(old.id, vec![(old.now, create)])).await.is_ok());
+    raw.call(Call::ReturnDelegation { id: old.id }).await.unwrap();
+    let Ok(TreeAnswer::GrantedExisting(new, _)) = call(65, 3, TreeCall::DelegateExisting).await else {
+        panic!("no grant")
+    };
+    let remove = TreeChange::Remove { dir, name: name("old"), file, is_directory: false };
+    assert_eq!(call(64, 4, TreeCall::Apply(new.id, vec![(new.now, remove)])).await.err(), Some(FsError::Io));
+}
