@@ -27,10 +27,17 @@ const BATCHES_MAX: usize = 4;
 /// How often a tree under a quota is checked for its end, and for requests that need its credit.
 const CREDIT_POLL: Duration = Duration::from_millis(100);
 
+/// The replay record that holds a tree's reservation: a client and one of its channels.
+type Channel = Option<(u128, u32)>;
+
+fn channel_of(ctx: &Ctx) -> Channel {
+    ctx.request.map(|request| (request.client, request.channel))
+}
+
 #[derive(Default)]
 pub(super) struct Trees {
     /// The delegations that were granted for trees, by root. Some may have ended.
-    granted: Mutex<HashMap<FileId, DelegationId>>,
+    granted: Mutex<HashMap<FileId, (DelegationId, Channel)>>,
     /// The client of each batch in progress. A batch recalls no leases, so no other client may overtake it.
     applying: Mutex<Vec<ClientId>>,
     /// How many of them belong to a recovery.
@@ -133,7 +140,8 @@ impl Coherent {
             return Err(FsError::Invalid);
         }
         let hold = |id| {
-            let is_tree = self.trees.granted.lock().get(&root) == Some(&id);
+            // Another channel may still have the reservation of an earlier tree, whose inodes others now use.
+            let is_tree = self.trees.granted.lock().get(&root) == Some(&(id, channel_of(ctx)));
             self.delegating.late(ctx.client, root, id).filter(|_| is_tree)
         };
         match call {
@@ -227,7 +235,7 @@ impl Coherent {
             let left = trees.len();
             trees.reserve(left);
         }
-        trees.insert(root, id);
+        trees.insert(root, (id, channel_of(ctx)));
         Ok(grant)
     }
 
