@@ -45,11 +45,6 @@ impl Users {
     }
 }
 
-/// The context for reads that no program has asked for, and that get no audit record.
-fn unaudited(ctx: &Ctx) -> Ctx {
-    Ctx { origin: None, request: None, ..ctx.clone() }
-}
-
 /// Refuses what is known to fail, before other clients are disturbed.
 pub(super) async fn admit(this: &Coherent, ctx: &Ctx, root: FileId) -> FsResult<()> {
     if !this.frontend()?.buffers_in_existing() {
@@ -62,7 +57,9 @@ pub(super) async fn admit(this: &Coherent, ctx: &Ctx, root: FileId) -> FsResult<
     // Another mount may have yet to replay its batches in this directory.
     this.all_are_back(ctx).await?;
     let access = Access { file: root, mask: AccessMask::ALL };
-    let AccessReply { granted, attr } = this.inner.access(&unaudited(ctx), access).await?;
+    // No program has asked for this, so it gets no audit record.
+    let unaudited = Ctx { origin: None, request: None, ..ctx.clone() };
+    let AccessReply { granted, attr } = this.inner.access(&unaudited, access).await?;
     let is_fit = granted == AccessMask::ALL && attr.kind == FileKind::Directory && may_be_root(&attr);
     if is_fit { Ok(()) } else { Err(FsError::Busy) }
 }
@@ -73,7 +70,8 @@ pub(super) async fn reserve(this: &Coherent, ctx: &Ctx, root: FileId) -> FsResul
     drop(this.change(ctx.client, vec![Leased::Attributes(root)], &[]).await);
     let (numbers, entry) = frontend::reserve_in_existing(this.frontend()?, ctx, root).await?;
     let listing = ReadDir { dir: root, after: Cookie::START, limit: ENTRIES_MAX, attrs: false };
-    let listed = this.inner.readdir(&unaudited(ctx), listing).await?;
+    // The mount learns the names, so an audit entry for listings applies.
+    let listed = this.inner.readdir(&Ctx { request: None, ..ctx.clone() }, listing).await?;
     let entries = listed.entries.into_iter().map(|entry| (entry.name, entry.file)).collect();
     Ok((numbers, RootNames { entry: Some(entry), entries }))
 }
