@@ -18,7 +18,8 @@ use super::ring_entry::{self, PAYLOAD_BYTES, RingEntry};
 use io_uring::{IoUring, cqueue, squeue};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
-use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+use rustix::process::{Resource, getrlimit};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,9 +35,40 @@ const WAKE: u64 = u64::MAX;
 
 /// The number of queues that the kernel expects.
 pub(crate) fn queue_count() -> io::Result<u16> {
-    const POSSIBLE: &str = "/sys/devices/system/cpu/possible";
-    let count = fs::read_to_string(POSSIBLE).ok().and_then(|list| count_cpus(&list));
-    count.ok_or_else(|| io::Error::other(format!("the option 'io_uring' needs the CPU list in {POSSIBLE}")))
+    cpu_count("possible")
+}
+
+fn cpu_count(state: &str) -> io::Result<u16> {
+    let path = format!("/sys/devices/system/cpu/{state}");
+    let count = fs::read_to_string(&path).ok().and_then(|list| count_cpus(&list));
+    count.ok_or_else(|| io::Error::other(format!("cannot read the CPU list in {path}")))
+}
+
+/// Fails if the process has limits under which /dev/fuse serves it better.
+pub(crate) fn check_limits() -> io::Result<()> {
+    // The threads would escape an affinity mask. Outside a cpuset, a queue can park only few requests.
+    if sched_getaffinity(None)?.count() < u32::from(cpu_count("online")?) {
+        return Err(io::Error::other("the mount may not run on every CPU"));
+    }
+    // These limits also count the pages of the buffers that are never used.
+    if [Resource::As, Resource::Data].into_iter().any(|resource| getrlimit(resource).current.is_some())
+        || fs::read_to_string("/proc/sys/vm/overcommit_memory").is_ok_and(|mode| mode.trim() == "2")
+    {
+        return Err(io::Error::other("the mount's virtual memory is limited"));
+    }
+    Ok(())
+}
+
+/// Fails if seccomp forbids submissions, or a security module forbids commands to the device.
+fn check_commands(device: &Device) -> io::Result<()> {
+    let mut ring = IoUring::new(1)?;
+    // FUSE itself rejects a command of this size at once, with EINVAL.
+    let command = io_uring::opcode::UringCmd16::new(io_uring::types::Fd(device.raw_fd()), 0).build();
+    // SAFETY: the command refers to no buffer.
+    unsafe { ring.submission().push(&command) }.map_err(io::Error::other)?;
+    ring.submit()?;
+    let error = ring.completion().next().map(|entry| io::Error::from_raw_os_error(-entry.result()));
+    error.filter(|error| error.kind() == io::ErrorKind::PermissionDenied).map_or(Ok(()), Err)
 }
 
 /// Counts a list such as `0-3,8`.
@@ -137,8 +169,11 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Moves the thread to the queue's CPU, and registers the entries.
-    pub(crate) fn register(device: Arc<Device>, mailbox: Arc<Mailbox>) -> io::Result<Queue> {
+    /// Moves the thread to the queue's CPU, and creates the ring. This does not affect the connection.
+    pub(crate) fn new(device: Arc<Device>, mailbox: Arc<Mailbox>) -> io::Result<Queue> {
+        if mailbox.number == 0 {
+            check_commands(&device)?;
+        }
         let (cpu, mut cpus) = (usize::from(mailbox.number), CpuSet::new());
         if cpu < CpuSet::MAX_CPU {
             cpus.set(cpu);
@@ -150,14 +185,18 @@ impl Queue {
         builder.setup_single_issuer().setup_defer_taskrun().setup_submit_all();
         let ring = builder.build(SUBMISSIONS)?;
         let (entries, wakes, completed, arguments) = Default::default();
-        let mut queue = Queue { ring, entries, wakes, mailbox, device, completed, arguments };
-        queue.grow(DEPTH)?;
-        queue.read_wakes()?;
-        queue.enter(0)?;
+        Ok(Queue { ring, entries, wakes, mailbox, device, completed, arguments })
+    }
+
+    /// Registers the entries, once the connection is initialized.
+    pub(crate) fn register(&mut self) -> io::Result<()> {
+        self.grow(DEPTH)?;
+        self.read_wakes()?;
+        self.enter(0)?;
         // A refused registration completes at once.
-        match queue.completed.iter().find(|(_, result)| *result < 0) {
+        match self.completed.iter().find(|(_, result)| *result < 0) {
             Some((_, result)) => Err(io::Error::from_raw_os_error(-result)),
-            None => Ok(queue),
+            None => Ok(()),
         }
     }
 
