@@ -26,7 +26,8 @@ def eventually(holds):
 
 with open("smb/leased", "wb", buffering=0) as held:
     held.write(b"only in the cache of cifs")
-    assert read("nfs/leased") == "only in the cache of cifs"
+    seen = read("nfs/leased")
+    assert seen == "only in the cache of cifs", repr(seen)
 
 assert read("smb/leased") == "only in the cache of cifs"
 with open("nfs/leased", "w") as file:

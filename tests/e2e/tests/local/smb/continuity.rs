@@ -26,6 +26,26 @@ fn the_kernels_cifs_and_nfs_clients_see_what_the_other_caches() {
 }
 
 #[test]
+fn an_acknowledgement_does_not_overtake_the_writes_before_it() {
+    let fixture = Fixture::start("");
+    export(&fixture.daemon);
+    OverS3::new(&fixture.daemon);
+    let mut holder = Smb::connect(format!("127.0.0.1:{}", fixture.port).parse().unwrap());
+    let (mut reader, text) = (OverNfs::new(&fixture.daemon), "forty bytes that a lease has held so far");
+    for round in 0..10 {
+        let name = format!("flushed-{round}");
+        let (handle, _) = holder.lease(&smb_path(&name), READ_WRITE, sharing::ALL);
+        std::thread::scope(|scope| {
+            let reading = scope.spawn(|| reader.read(&name));
+            let (key, kept) = holder.next_break();
+            holder.write_and_acknowledge(handle, text, &key, kept);
+            assert_eq!(reading.join().unwrap().as_deref(), Ok(text));
+        });
+        holder.close(handle).unwrap();
+    }
+}
+
+#[test]
 fn a_copy_with_a_persistent_handle_survives_a_kill_and_a_restart() {
     let (scratch, port) = (TempDir::new().unwrap(), free_port("127.0.0.1").unwrap());
     let configuration = format!("smb.listen = \"127.0.0.1:{port}\"");

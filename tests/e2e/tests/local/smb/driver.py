@@ -6,6 +6,7 @@ array: the NT status and the function's result.
 
 import json
 import queue
+import socket
 import struct
 import sys
 import uuid
@@ -97,6 +98,16 @@ class Acknowledgement:
 
 def acknowledge(key, kept):
     exchange(Acknowledgement(key, kept))
+
+
+def write_and_acknowledge(handle, text, key, kept):
+    """Sends a WRITE for each byte and then the acknowledgement, in one segment and without waiting, as Linux can."""
+    writes = [HANDLES[handle].write(bytes([byte]), at, send=False)[0] for at, byte in enumerate(text.encode())]
+    CONNECTION.transport._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+    sent = [CONNECTION.send(it, SESSION.session_id, TREE.tree_connect_id) for it in [*writes, Acknowledgement(key, kept)]]
+    CONNECTION.transport._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
+    for request in sent:
+        CONNECTION.receive(request)
 
 
 def close(handle):

@@ -94,6 +94,11 @@ impl Smb {
         self.call(&json!(["acknowledge", key, kept])).map(drop)
     }
 
+    /// Acknowledges a break before the writes of `text` have been answered.
+    pub(crate) fn write_and_acknowledge(&mut self, handle: Handle, text: &str, key: &str, kept: u8) {
+        self.call(&json!(["write_and_acknowledge", handle, text, key, kept])).unwrap();
+    }
+
     /// Opens a name for its attributes and closes it.
     pub(crate) fn probe(&mut self, path: &str) -> SmbResult<()> {
         let handle = self.create(path, access::READ_ATTRIBUTES, sharing::ALL, OPEN, 0)?;
