@@ -34,6 +34,8 @@ pub(crate) struct Compound {
     pub(crate) encrypted_by: Option<Arc<Session>>,
     /// Its cost in credits.
     pub(crate) weight: usize,
+    /// Holds back the acknowledgements of the lease that it writes under.
+    pub(crate) writing: Option<OwnedRwLockReadGuard<()>>,
 }
 
 /// What a related request inherits from the request before it.
@@ -53,7 +55,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Compound {
-    pub(crate) async fn run(self, server: &Server, connection: &Connection) {
+    pub(crate) async fn run(mut self, server: &Server, connection: &Connection) {
         let mut replies = Vec::new();
         let mut before: Option<Inherited> = None;
         let mut related = Related::default();
@@ -145,6 +147,7 @@ impl Compound {
                 self.send(connection, std::mem::take(&mut replies)).await;
             }
         }
+        self.writing = None;
         if self.is_refused_write(&replies) {
             replies = connection.refused_writes.collect(replies, || connection.is_idle()).await;
         }

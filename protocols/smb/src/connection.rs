@@ -11,15 +11,16 @@ use crate::crypto::{Keys, PreauthHash, Suite};
 use crate::refused_writes::RefusedWrites;
 use crate::server::Server;
 use crate::session::{PendingLogon, Session};
+use crate::tree::Handle;
 use crate::{ops, transport};
 use bytes::Bytes;
 use env::SpawnIn;
 use parking_lot::Mutex;
 use serve::Shutdown;
-use smb_wire::Header;
 use smb_wire::flags::{command, header};
 use smb_wire::header::{Transform, split_compound};
 use smb_wire::negotiate::{Dialect, Offer, SMB1_MAGIC, Terms, smb1_offers_202, smb1_offers_smb2};
+use smb_wire::{Header, Request};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedRwLockReadGuard, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -316,5 +317,16 @@ fn admit(connection: &Connection, mut frame: Vec<u8>) -> io::Result<Option<Compo
         members.push(Member { header: head, message, waiter });
     }
     let weight = charge.max(size_weight).min(CREDITS_MAX as usize);
-    Ok((!members.is_empty()).then_some(Compound { members, encrypted_by, weight }))
+    let writing = members.first().filter(|_| alone).and_then(|member| begin_write(connection, member));
+    Ok((!members.is_empty()).then_some(Compound { members, encrypted_by, weight, writing }))
+}
+
+/// Notes a WRITE at the lease of its handle. Tasks start in any order, so this cannot be left to the request's own.
+fn begin_write(connection: &Connection, member: &Member) -> Option<OwnedRwLockReadGuard<()>> {
+    let head = Some(&member.header).filter(|head| head.command == command::WRITE)?;
+    let Ok(Request::OnHandle(id, _)) = Request::decode(head.command, &member.message) else { return None };
+    let tree = connection.session(head.session_id)?.tree(head.tree_id).ok()?;
+    let Ok(Handle::File(open)) = tree.handle(id) else { return None };
+    // This fails only for a write that follows the acknowledgement.
+    open.continuity.lease()?.writes.clone().try_read_owned().ok()
 }

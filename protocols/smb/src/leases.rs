@@ -24,6 +24,9 @@ pub(crate) struct Lease {
     /// Shared from the core's grant until its reply is sent. A break takes it alone, and so never overtakes that
     /// reply.
     pub(crate) order: Arc<RwLock<()>>,
+    /// Shared by each WRITE from its arrival to its end. An acknowledgement takes it alone, and so never overtakes
+    /// the data that the client has flushed.
+    pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) view: Mutex<View>,
     /// Notified when a break is acknowledged, or an open closes or reconnects.
     pub(crate) changed: Notify,
@@ -57,8 +60,8 @@ impl Leases {
     pub(crate) fn find_or_add(&self, key: CacheKey) -> Arc<Lease> {
         let mut table = self.0.lock();
         table.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let (order, view, changed) = (Arc::default(), Mutex::default(), Notify::new());
-            let lease = Arc::new(Lease { key, order, view, changed, table: self.0.clone() });
+            let (order, writes, view, changed) = Default::default();
+            let lease = Arc::new(Lease { key, order, writes, view, changed, table: self.0.clone() });
             table.insert(key, Arc::downgrade(&lease));
             lease
         })

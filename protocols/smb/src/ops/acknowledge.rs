@@ -52,6 +52,8 @@ async fn finish(
     kept: impl FnOnce(Caching) -> SmbResult<Caching>,
     body: impl FnOnce(Caching) -> Vec<u8>,
 ) -> SmbResult<Option<Reply>> {
+    // If Linux may keep its read cache, it acknowledges without waiting for the replies to its writes.
+    drop(lease.writes.write().await);
     // The next step of the break follows the reply.
     let order = lease.order.clone().read_owned().await;
     let kept = {
