@@ -512,3 +512,20 @@ async fn a_directory_that_is_moved_in_leads_to_no_buffered_parent() {
     vfs.rename(&ctx, Rename { from_dir: cluster.root, from_name, to_dir, to_name, how }).await.unwrap();
     assert!(!is_local(&vfs, &ctx, upper).await);
 }
+
+#[tokio::test]
+async fn another_user_of_the_mount_finds_no_name_whose_removal_is_buffered() {
+    let (cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
+    let Workload { vfs, ctx, root: dir, .. } = Workload::start_at(Root::New, &cluster, &link, 8).await;
+    let other = user(5);
+    // Lookups are cached only once the heartbeat has begun.
+    for round in 0..20 {
+        let text = format!("file-{round}");
+        let find = Find { dir, name: name(&text) };
+        touch(&vfs, &ctx, dir, &text).await;
+        vfs.sync_directory(dir).await.unwrap();
+        assert!(matches!(vfs.find(&other, find.clone()).await, Ok(FindReply::Entry(_))));
+        vfs.unlink(&ctx, Unlink { dir, name: name(&text) }).await.unwrap();
+        assert!(matches!(vfs.find(&other, find).await, Ok(FindReply::Missing { .. })));
+    }
+}
