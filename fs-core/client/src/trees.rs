@@ -200,6 +200,18 @@ impl Trees {
         self.state.lock().losses.take(file)
     }
 
+    /// Whether the log may hold a change of this entry. The mount's caches learn of that only when it has been sent.
+    pub(crate) fn may_have_changed(&self, (dir, name): &(FileId, Name)) -> bool {
+        if !self.is_enabled() {
+            return false;
+        }
+        let state = self.state.lock();
+        let Some(Node { body: Body::Directory(entries), root, .. }) = state.nodes.get(dir) else {
+            return state.removed.contains(dir);
+        };
+        entries.get(name).is_none_or(|file| state.nodes.get(file).is_some_and(|node| node.root == *root))
+    }
+
     /// Whether the daemon has yet to learn of this open.
     pub(crate) fn has_open(&self, open: OpenId) -> bool {
         self.is_enabled() && self.state.lock().opens.contains_key(&open)

@@ -80,7 +80,9 @@ impl VfsClient {
     async fn find_at_daemon(&self, ctx: &Ctx, request: Find) -> FsResult<FindReply> {
         let place = (request.dir, request.name.clone());
         let is_written = |file| self.shared.behind.knows(file);
-        if let Some(known) = self.shared.known.find(&ctx.cred, &place, is_written) {
+        if !self.shared.trees.may_have_changed(&place)
+            && let Some(known) = self.shared.known.find(&ctx.cred, &place, is_written)
+        {
             return Ok(FindReply::Entry(known));
         }
         small_files::find(&self.shared, ctx, request, self.shared.small_files.spend()).await
