@@ -538,3 +538,20 @@ async fn the_reservation_of_an_earlier_tree_is_useless_in_a_later_one() {
     let remove = TreeChange::Remove { dir, name: name("old"), file, is_directory: false };
     assert_eq!(call(64, 4, TreeCall::Apply(new.id, vec![(new.now, remove)])).await.err(), Some(FsError::Io));
 }
+
+#[tokio::test]
+async fn another_user_of_the_mount_finds_no_name_whose_removal_is_buffered() {
+    let (cluster, link) = (Cluster::start().await, watch::Sender::new(Link::Up));
+    let Workload { vfs, ctx, root: dir, .. } = Workload::start_at(Root::New, &cluster, &link, 8).await;
+    let other = user(5);
+    // Lookups are cached only once the heartbeat has begun.
+    for round in 0..20 {
+        let text = format!("file-{round}");
+        let find = Find { dir, name: name(&text) };
+        touch(&vfs, &ctx, dir, &text).await;
+        vfs.sync_directory(dir).await.unwrap();
+        assert!(matches!(vfs.find(&other, find.clone()).await, Ok(FindReply::Entry(_))));
+        vfs.unlink(&ctx, Unlink { dir, name: name(&text) }).await.unwrap();
+        assert!(matches!(vfs.find(&other, find).await, Ok(FindReply::Missing { .. })));
+    }
+}
