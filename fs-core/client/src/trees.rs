@@ -285,7 +285,10 @@ impl State {
     /// A batch has failed: drops it and the tree's later ones, records the loss, and ends the tree.
     fn fail(&mut self, root: FileId, error: FsError) {
         let changes = self.log.drop_batches(root);
-        tracing::error!(%error, %root, changes = changes.len(), "write-behind failed: buffered changes below a directory are lost");
+        tracing::error!(
+            %error, %root, changes = changes.len(),
+            "write-behind failed: buffered changes below a directory are lost; renames there fail until `sync DIRECTORY`"
+        );
         let files: HashSet<FileId> =
             changes.iter().flat_map(|change| change.inodes()).chain([root]).collect();
         // These opens stay unknown to the daemon, so every use of them fails.
