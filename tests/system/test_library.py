@@ -84,6 +84,7 @@ class Interfaces(LibraryCase):
         self.check_token(node, fs, mount)
         self.check_names(fs)
         self.check_directory_move(fs)
+        self.check_lines(fs)
         self.check_collected_file(fs)
         self.check_threads(fs)
         self.check_forks(fs)
@@ -164,6 +165,11 @@ class Interfaces(LibraryCase):
         self.assertEqual(fs.cat("names/a[12]"), b"brackets")
         fs.rm(["names/a[12]", "names/d[1]"], recursive=True)
         self.assertEqual(fs.cat("names/a[1]"), {"/names/a1": b"plain"})
+
+    def check_lines(self, fs: Any) -> None:
+        fs.pipe("lines", b"01234\n56\n7")
+        with fs.open("lines") as file:
+            self.assertEqual([file.readline(it) for it in [0, 3, 5, -1, 9, 9]], [b"", b"012", b"34\n", b"56\n", b"7", b""])
 
     def check_directory_move(self, fs: Any) -> None:
         fs.pipe("old/file", b"")

@@ -17,6 +17,14 @@ class PlexusFile(AbstractBufferedFile):
         [count] = self.fs.read_into([(self.details, start, buffer)])
         return bytes(buffer[:count])
 
+    def readline(self, size: int | None = -1) -> bytes:
+        """The base class lacks the argument of `io.IOBase`."""
+        if size is None or size < 0:
+            return bytes(super().readline())
+        line, end, rest = self.read(size).partition(b"\n")
+        self.seek(self.tell() - len(rest))
+        return bytes(line + end)
+
     def flush(self, force: bool = False) -> None:
         """Makes what was written durable. The base class would keep less than a block."""
         super().flush(force)
