@@ -43,7 +43,7 @@ pub struct ReplicaPlacement {
     pub since: u64,
 }
 
-/// Shards of a new cluster. The number allows for more cores and machines than today's; docs/performance.md
+/// Shards of a new cluster. The number allows for more cores and machines than today's; docs/reference/measurements.md
 /// has its cost on a small machine.
 pub const SHARDS: u16 = 16;
 
