@@ -50,3 +50,27 @@ pub fn join_stores(store: &StripeStore, owners: &Owners) {
         async move { Ok(store.serve_sibling(call).await.map_err(|error| error.to_string())) }
     });
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+    use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme};
+    use types::DriveId;
+    use vfs::{OwnerId, OwnerMap};
+
+    #[tokio::test]
+    async fn a_first_owner_that_ends_right_after_joining_is_freed() {
+        let info = |n| DriveInfo { id: DriveId(n), domain: DomainId(n), weight: 1, state: DriveState::Up };
+        let random = Arc::new(env::SeededRandom::new(1));
+        let config = data::StripeStoreConfig {
+            map: ClusterMap::create([1; 16], Scheme::new(2, 1).unwrap(), (0..3).map(info).collect()).unwrap(),
+            peers: Default::default(),
+            writer: drive::Writer { id: 1, epoch: 1 },
+            random: random.clone(),
+        };
+        let map = OwnerMap::new(vec![1, 2], vec![(Slot(0), OwnerId(0)), (Slot(9), OwnerId(1))]).unwrap();
+        let _ = join_stores(&StripeStore::open(config).unwrap(), &Owners::in_process(&map)[0]);
+        assert_eq!(Arc::strong_count(&random), 1);
+    }
+}
