@@ -1,7 +1,7 @@
 //! Connects the stripe stores of all owners, so that all of them follow a move of cells.
 
 use data::{DataError, SiblingCall, SiblingFuture, Siblings, StripePlace, StripeStore};
-use frontend::{OwnerCall, Owners, Topic};
+use frontend::{Answering, OwnerCall, Owners, Topic};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use types::Slot;
@@ -35,9 +35,12 @@ impl Siblings for OtherOwners {
 }
 
 /// Every owner calls this before it uses its store. The first one's rebuilds and moves wait until the others have.
-pub fn join_stores(store: &StripeStore, owners: &Owners) {
+///
+/// The store and `owners` hold each other until the result is dropped. Keep it for the whole tenure.
+#[must_use]
+pub fn join_stores(store: &StripeStore, owners: &Owners) -> Answering {
     if owners.is_alone() {
-        return;
+        return owners.answering();
     }
     store.list_only(owners.map().runs_of(owners.own()));
     match owners.is_first() {
@@ -49,6 +52,7 @@ pub fn join_stores(store: &StripeStore, owners: &Owners) {
         let store = store.clone();
         async move { Ok(store.serve_sibling(call).await.map_err(|error| error.to_string())) }
     });
+    owners.answering()
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ async fn serve(
     let Context { config, node, random, .. } = &*context;
     let ownership =
         Arc::new(Ownership::begin(node.clone(), tenure.clone(), config.cluster_replace_after).await?);
-    repair::join_stores(ownership.store(), ownership.owners());
+    let _answering = repair::join_stores(ownership.store(), ownership.owners());
     let of_plane = node.clone();
     let plane = DataPlane::start(ownership.store().clone(), Arc::new(move || of_plane.metadata_room())).await;
     let of_plane = node.clone();
@@ -168,7 +168,6 @@ async fn serve(
         None => plane.waiting_out_outages(OUTAGE_MAX).granting(node.direct_host(config.cluster_direct_io)),
     };
     let owners = ownership.owners();
-    let _answering = owners.answering();
     let handover = if owners.is_first() { context.handover.borrow().clone() } else { Handover::default() };
     let files = start_frontend(
         (shards, owners.clone()),

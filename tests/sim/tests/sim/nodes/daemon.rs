@@ -149,9 +149,8 @@ async fn own(shared: Arc<Shared>, tenure: Tenure) -> Result<(), repair::Failure>
     let (Shared { machine, settings, .. }, node) = (&*shared, shared.node.get().unwrap());
     let ownership = Arc::new(Ownership::begin(node.clone(), tenure.clone(), settings.replace_after).await?);
     let (owners, of_plane) = (ownership.owners(), node.clone());
-    repair::join_stores(ownership.store(), owners);
+    let _answering = repair::join_stores(ownership.store(), owners);
     let plane = DataPlane::start(ownership.store().clone(), Arc::new(move || of_plane.metadata_room())).await;
-    let _answering = owners.answering();
     let options = Options {
         grace: LEASE,
         // Every read is to come from the drives.
