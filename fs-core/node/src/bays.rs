@@ -347,6 +347,12 @@ impl DriveSettings {
         })
     }
 
+    /// Closes a drive and unlocks its bay, whatever references to it remain. Their reads fail from then on, so no
+    /// client may depend on them.
+    pub(crate) async fn release(&self, open: Arc<OpenDrive>) {
+        open.close().await;
+    }
+
     /// Erases the files of a drive of this cluster for which `gone` is true. Nothing else is touched.
     pub(crate) async fn clear(&self, bay: u16, gone: impl Fn(DriveId) -> bool) -> Result<(), BayError> {
         let path = self.path(bay);
@@ -437,6 +443,42 @@ mod tests {
         let next = next_generation(DriveId(1)).unwrap();
         assert_eq!((next, drive_number(next)), (DriveId(100_001), 1));
         assert_eq!(next_generation(DriveId(u32::MAX - 1)), None);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn stale_references_neither_lock_a_bay_nor_touch_its_next_drive() {
+        let dir = tempfile::tempdir().unwrap();
+        let (ours, changes) = (settings(dir.path(), 1), map::WriteSet::default());
+        let fill = |open: &OpenDrive, mark: &[u8]| {
+            [0, 1].map(|shard| {
+                let store = open.map.create(ShardId(shard), 1).unwrap();
+                store.commit(&changes, mark).unwrap();
+                store.persist().unwrap();
+                store
+            })
+        };
+        let old = ours.create(0, DriveId(0)).await.unwrap().open.unwrap();
+        let stale = fill(&old, b"old");
+        let view = stale[0].snapshot();
+        stale[0].commit(&changes, b"in memory").unwrap();
+        // The files of a deleted store stay while it is in use.
+        old.map.delete(ShardId(1), 1).unwrap();
+        ours.release(old.clone()).await;
+        ours.clear(0, |_| true).await.unwrap();
+
+        let new = ours.create(0, DriveId(100_000)).await.unwrap().open.unwrap();
+        drop(fill(&new, b"new"));
+        assert!(view.mark().is_err());
+        assert!(stale[0].commit(&changes, b"late").is_err() && stale[0].persist().is_err());
+        assert!(old.map.create(ShardId(2), 1).is_err() && old.map.delete(ShardId(0), 1).is_err());
+        drop((view, stale, old));
+        ours.release(new).await;
+
+        let found = DriveMap::open(&ours.path(0).join("map"), &Default::default()).unwrap();
+        assert_eq!(found.shards(), [ShardId(0), ShardId(1)]);
+        for shard in found.shards() {
+            assert_eq!(found.newest(shard).unwrap().unwrap().mark().unwrap().unwrap(), "new");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -360,7 +360,8 @@ impl ClusterNode {
             bay.close_failed().await;
         }
         if let Some(Ok(open)) = bay.map(|bay| bay.open) {
-            let closing = self.runtime.spawn_boxed(async move { open.close().await });
+            let settings = self.settings.clone();
+            let closing = self.runtime.spawn_boxed(async move { settings.release(open).await });
             if timeout(DRIVE_TIMEOUT, closing).await.is_err() {
                 tracing::warn!(bay = number, "the drive does not close; going on without it");
             }
