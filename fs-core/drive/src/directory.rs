@@ -312,7 +312,7 @@ impl DriveDirectory {
         DriveLog::open_giving_way(&self.path.join("log"), options, self.headroom())
     }
 
-    /// The maps, which keep the drive locked as long as anything of them is in use. Blocks on the disk.
+    /// The maps, which keep the drive locked until they are released or dropped. Blocks on the disk.
     ///
     /// # Errors
     /// Those of [`DriveMap::open`].

@@ -46,7 +46,8 @@ pub struct ChunkStore {
 }
 
 struct Shared {
-    file: SharedBlockFile,
+    /// `None` after [`ChunkStore::release`].
+    file: Mutex<Option<SharedBlockFile>>,
     layout: Superblock,
     state: Mutex<State>,
     headers: Mutex<HeaderCache>,
@@ -192,6 +193,14 @@ impl ChunkStore {
         }
     }
 
+    /// Gives up the file, whose space the next drive needs, and the drive's lock. Call it after
+    /// [`ChunkStore::close`] has returned. Blocks on the disk.
+    pub fn release(&self) {
+        let file = self.shared.file.lock().take();
+        drop(file);
+        *self.shared.lock.lock() = None;
+    }
+
     /// Keeps the drive's lock as long as anything of the store is at work.
     pub(crate) fn keep_lock(&self, lock: Arc<FileLock>) {
         *self.shared.lock.lock() = Some(lock);
@@ -210,6 +219,10 @@ async fn send(commits: &mpsc::Sender<Commit>, change: Change) -> Result<(), Driv
 }
 
 impl Shared {
+    fn file(&self) -> Result<SharedBlockFile, DriveError> {
+        self.file.lock().clone().ok_or(DriveError::Closed)
+    }
+
     fn data_units(&self) -> u64 {
         self.layout.data_end() - self.layout.data_at()
     }

@@ -350,7 +350,20 @@ impl DriveSettings {
     /// Closes a drive and unlocks its bay, whatever references to it remain. Their reads fail from then on, so no
     /// client may depend on them.
     pub(crate) async fn release(&self, open: Arc<OpenDrive>) {
-        open.close().await;
+        let log = open.log.lock().take();
+        if let Some(log) = log {
+            log.release().await;
+        }
+        open.chunks.close().await;
+        // A thread of its own, because this blocks, and for ever if the disk hangs.
+        let releasing = self.platform.workers().start("drive-release", async move {
+            open.map.release();
+            open.chunks.release();
+        });
+        match releasing {
+            Ok(running) => running.ended().await,
+            Err(error) => tracing::warn!(%error, "cannot start a thread; the closed drive may stay locked"),
+        }
     }
 
     /// Erases the files of a drive of this cluster for which `gone` is true. Nothing else is touched.

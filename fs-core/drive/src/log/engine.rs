@@ -32,6 +32,8 @@ pub(super) trait Store: Send + Sync {
     fn mark(&self, shard: ShardId, mark: Mark) -> Result<Option<Bytes>, LogError>;
     fn shards(&self) -> Vec<ShardId>;
     fn bytes(&self) -> u64;
+    /// Creates, renames and deletes no file from now on.
+    fn freeze(&self) {}
 }
 
 /// Tells the engine where a record keeps its index.
@@ -339,6 +341,10 @@ impl<F: FileSystem> Store for Files<F> {
 
     fn bytes(&self) -> u64 {
         self.engine.get_used_size() as u64
+    }
+
+    fn freeze(&self) {
+        self.failed.set("the log is closed".to_owned());
     }
 }
 

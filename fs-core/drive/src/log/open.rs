@@ -153,6 +153,16 @@ impl DriveLog {
             let _ = closed.await;
         }
     }
+
+    /// Closes the log so that another can take its directory while [`ShardLog`]s remain. The engine renames its
+    /// spare files when the last of those is dropped, and by then the names may belong to the other log.
+    pub async fn release(self) {
+        let store = self.store.clone();
+        self.close().await;
+        if Arc::strong_count(&store) > 1 {
+            store.freeze();
+        }
+    }
 }
 
 /// The files of each of the engine's two queues.

@@ -335,3 +335,27 @@ async fn a_voter_tells_a_damaged_last_record_from_a_torn_one() {
         assert_eq!(drive.shard(ShardId(1)).mark(Mark::Incomplete).unwrap().as_deref(), Some(expected));
     }
 }
+
+#[tokio::test]
+async fn the_last_handle_of_a_released_log_renames_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = || -> std::collections::BTreeSet<_> {
+        std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+    };
+    let drive = DriveLog::open(dir.path(), SMALL).unwrap();
+    let log = drive.shard(ShardId(1));
+    // Until a purge has left spare files.
+    for index in 2..100 {
+        let before = drive.disk_bytes();
+        let entries = vec![record(index, 1, 40 << 10)];
+        log.write_durably(LogWrite { entries, ..LogWrite::default() }).await.unwrap();
+        log.write_durably(LogWrite { purge_to: Some(index - 1), ..LogWrite::default() }).await.unwrap();
+        if drive.disk_bytes() < before {
+            break;
+        }
+    }
+    drive.release().await;
+    let before = names();
+    drop(log);
+    assert_eq!(names(), before);
+}

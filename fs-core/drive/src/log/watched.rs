@@ -32,6 +32,10 @@ impl Failed {
         self.0.get().cloned()
     }
 
+    pub(super) fn set(&self, reason: String) {
+        let _ = self.0.set(reason);
+    }
+
     fn has_not(&self) -> Result<()> {
         self.reason().map_or(Ok(()), |reason| Err(Error::other(reason)))
     }

@@ -20,6 +20,9 @@ pub(super) trait Copies: Send + Sync {
     /// Deletes a copy. What it takes goes with its last user.
     fn delete(&self, shard: ShardId, generation: u64) -> Result<(), MapOpenError>;
 
+    /// See [`super::DriveMap::release`].
+    fn release(&self) {}
+
     /// Whether a write has failed, after which none is taken.
     fn has_failed(&self) -> bool;
 

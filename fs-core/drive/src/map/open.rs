@@ -116,6 +116,12 @@ impl DriveMap {
         Ok(ShardMap::new(self.copies.open(shard, generation)?, generation, pass))
     }
 
+    /// Waits for the operations in progress, closes all files and gives up the locks. Remaining handles and snapshots
+    /// never touch the directory again. What was not persisted is lost. Blocks on the disk.
+    pub fn release(&self) {
+        self.copies.release();
+    }
+
     /// The shards that have a map here.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardId> {

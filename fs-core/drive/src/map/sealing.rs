@@ -86,7 +86,7 @@ pub(super) fn convert_some(tree: &Arc<Tree>) -> Result<bool, MapError> {
             if !changes.is_empty() {
                 let mark = raw.mark()?.ok_or_else(|| MapError::Broken("keys without a mark".to_owned()))?;
                 drop(tree.sealing.plain_readers.write());
-                in_memory = tree.commit(&changes, &mark);
+                in_memory = tree.commit(&changes, &mark)?;
             }
             drop((raw, one));
             if next.is_none() || in_memory >= TABLE_BYTES {
@@ -99,6 +99,7 @@ pub(super) fn convert_some(tree: &Arc<Tree>) -> Result<bool, MapError> {
         }
         Conversion::Rewritten(at) if tree.first_moment() < *at => std::thread::sleep(READER_PAUSE),
         Conversion::Rewritten(_) => {
+            let _open = tree.engine()?;
             tree.merge_all()?;
             std::fs::File::create(tree.path().join(MARKER)).map_err(|e| MapError::Broken(e.to_string()))?;
             *conversion = Conversion::Done;
@@ -133,9 +134,9 @@ impl Cells for SealingCells {
             Some(cipher) => {
                 let sealed = Sealed { raw: &Moment::of(self.0.tree.clone()), cipher }.write(changes)?;
                 drop(self.0.tree.sealing.plain_readers.write());
-                self.0.tree.commit(&sealed, mark)
+                self.0.tree.commit(&sealed, mark)?
             }
-            None => self.0.tree.commit(changes, mark),
+            None => self.0.tree.commit(changes, mark)?,
         };
         // What follows may wait for merges, whose thread takes this lock.
         drop(one);

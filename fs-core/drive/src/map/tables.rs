@@ -3,7 +3,7 @@
 use super::cells::{Cells, Copies, Stored};
 use super::dead::Last;
 use super::sealing::SealingCells;
-use super::tree::{self, LATEST, Moment, Tree};
+use super::tree::{self, CLOSED, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
 use super::{MapOpenError, MapOptions, StoreDamage, verify};
 use crate::directory::Keeper;
@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use types::ShardId;
 
 /// The folder of all copies, in a map's; the number is the version of what is in them. Each has a folder of its shard and generation.
@@ -41,6 +41,8 @@ type Trees = BTreeMap<(ShardId, u64), Arc<Tree>>;
 pub(super) struct Tables {
     dir: PathBuf,
     copies: Arc<Mutex<Trees>>,
+    /// The deleted trees that may still be in use.
+    deleted: Mutex<Vec<Weak<Tree>>>,
     workers: Arc<Workers>,
     common: Arc<Common>,
 }
@@ -56,6 +58,12 @@ pub(super) struct Common {
     failed: AtomicBool,
     /// The first damage found in each tree, by its directory.
     damage: Mutex<BTreeMap<PathBuf, String>>,
+    /// `None` once the store is released.
+    locks: Mutex<Option<Arc<Locks>>>,
+}
+
+/// The locks of the store and its drive. All code that uses a path in the drive holds them meanwhile.
+pub(super) struct Locks {
     _lock: FileLock,
     drive: Option<Arc<Keeper>>,
 }
@@ -91,7 +99,8 @@ impl Common {
     pub(super) fn leave_space(&self) {
         // Others may write one at the same time.
         let bytes = TABLE_BYTES + self.in_memory.load(Ordering::Relaxed);
-        let left = self.drive.as_ref().map(|drive| drive.headroom.leave(bytes));
+        let Some(locks) = self.locks.lock().clone() else { return };
+        let left = locks.drive.as_ref().map(|drive| drive.headroom.leave(bytes));
         if let Some(Err(error)) = left {
             tracing::debug!(%error, "cannot release headroom for the metadata store");
         }
@@ -132,11 +141,16 @@ impl Tables {
             memtable_bytes: options.memtable_bytes,
             failed: AtomicBool::new(false),
             damage: Mutex::default(),
-            _lock,
-            drive,
+            locks: Mutex::new(Some(Arc::new(Locks { _lock, drive }))),
         });
         let workers = Arc::new(Workers::start().map_err(io(dir))?);
-        let tables = Tables { dir: dir.to_path_buf(), copies: Arc::default(), workers, common };
+        let tables = Tables {
+            dir: dir.to_path_buf(),
+            copies: Arc::default(),
+            deleted: Mutex::default(),
+            workers,
+            common,
+        };
         let (copies, workers) = (Arc::downgrade(&tables.copies), Arc::downgrade(&tables.workers));
         // An order starts the conversion.
         cluster_key::on_install(move || {
@@ -188,9 +202,11 @@ impl Tables {
         if let Some(tree) = copies.get(&(shard, generation)) {
             return Ok(tree.clone());
         }
+        let locks =
+            self.common.locks.lock().clone().ok_or_else(|| MapOpenError::Engine(CLOSED.to_owned()))?;
         let path = self.dir.join(COPIES).join(format!("{}.{generation}", shard.0));
         // The engine panics where it meets what it holds for impossible.
-        let opened = catch_unwind(AssertUnwindSafe(|| Tree::open(path.clone(), self.common.clone())));
+        let opened = catch_unwind(AssertUnwindSafe(|| Tree::open(path.clone(), self.common.clone(), locks)));
         let opened = opened.map_err(|_| verify::damaged(&path, "the engine panicked"))?;
         let tree = Arc::new(opened.map_err(|error| verify::classify(&path, &error))?);
         copies.insert((shard, generation), tree.clone());
@@ -242,12 +258,22 @@ impl Copies for Tables {
         let mut copies = self.copies.lock();
         if let Some(tree) = copies.get(&(shard, generation)) {
             tree.delete().map_err(io(&self.dir))?;
+            let mut deleted = self.deleted.lock();
+            deleted.retain(|tree| tree.strong_count() > 0);
+            deleted.push(Arc::downgrade(tree));
         }
         let gone = copies.remove(&(shard, generation));
         // Its files may go with it.
         drop(copies);
         drop(gone);
         Ok(())
+    }
+
+    fn release(&self) {
+        *self.common.locks.lock() = None;
+        let mut trees: Vec<_> = self.copies.lock().values().cloned().collect();
+        trees.extend(self.deleted.lock().iter().filter_map(Weak::upgrade));
+        trees.iter().for_each(|tree| tree.close());
     }
 
     fn has_failed(&self) -> bool {

@@ -7,7 +7,7 @@ use super::dead::Dead;
 use super::recent::Recent;
 use super::sealing::Sealing;
 use super::shard::{KEY_BYTES_MAX, MARK_KEY};
-use super::tables::Common;
+use super::tables::{Common, Locks};
 use super::verify;
 use bytes::Bytes;
 use env::durable;
@@ -21,7 +21,7 @@ use lsm_tree::{
     AbstractTree, AnyTree, CompressionType, Config, Guard, Memtable, SeqNo, SequenceNumberCounter,
 };
 use map::{MapError, Visit, WriteSet};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
@@ -51,8 +51,13 @@ const DELETED: &str = "deleted";
 /// The engine's directory of tables.
 const TABLES: &str = "tables";
 
+pub(super) const CLOSED: &str = "the drive is closed";
+
 pub(super) struct Tree {
-    engine: AnyTree,
+    /// `None` once closed. The engine uses files by path, even when it is dropped, so the locks go after it.
+    open: RwLock<Option<(AnyTree, Arc<Locks>)>>,
+    /// Keeps new operations from delaying [`Tree::close`].
+    is_closing: AtomicBool,
     path: PathBuf,
     numbers: SequenceNumberCounter,
     /// Held by a commit: it goes to one table as a whole.
@@ -67,7 +72,6 @@ pub(super) struct Tree {
     in_memory: AtomicU64,
     is_deleted: AtomicBool,
     pub(super) sealing: Sealing,
-    // Last: the drive's lock goes when nothing can write into its folder any more.
     pub(super) common: Arc<Common>,
 }
 
@@ -92,7 +96,7 @@ pub(super) fn has_lost_current(path: &Path) -> io::Result<bool> {
 
 impl Tree {
     /// Opens the copy in the folder `path`, or makes one there.
-    pub(super) fn open(path: PathBuf, common: Arc<Common>) -> lsm_tree::Result<Tree> {
+    pub(super) fn open(path: PathBuf, common: Arc<Common>, locks: Arc<Locks>) -> lsm_tree::Result<Tree> {
         let (numbers, is_new) = (SequenceNumberCounter::default(), !is_whole(&path)?);
         // The engine would let a moment begin in the midst of a commit, so it has a counter for that which nobody reads.
         let engine = Config::new(&path, numbers.clone(), SequenceNumberCounter::default())
@@ -116,7 +120,8 @@ impl Tree {
         let now = engine.get_highest_seqno().unwrap_or_default() + 1;
         numbers.fetch_max(now);
         Ok(Tree {
-            engine,
+            open: RwLock::new(Some((engine, locks))),
+            is_closing: AtomicBool::new(false),
             sealing: Sealing::open(&path, is_new)?,
             path,
             numbers,
@@ -132,27 +137,35 @@ impl Tree {
         })
     }
 
+    /// The drive stays locked while the result is held. Calls may be nested.
+    pub(super) fn engine(&self) -> Result<MappedRwLockReadGuard<'_, AnyTree>, MapError> {
+        let open = (!self.is_closing.load(Ordering::Relaxed)).then(|| self.open.read_recursive());
+        open.and_then(|open| RwLockReadGuard::try_map(open, |open| open.as_ref().map(|it| &it.0)).ok())
+            .ok_or_else(|| MapError::Broken(CLOSED.to_owned()))
+    }
+
     /// Has `changes` and the mark in memory; says how many bytes the copy has there now.
-    pub(super) fn commit(&self, changes: &WriteSet, mark: &[u8]) -> u64 {
+    pub(super) fn commit(&self, changes: &WriteSet, mark: &[u8]) -> Result<u64, MapError> {
+        let engine = self.engine()?;
         let (mut added, mut removed) = (0, 0);
         let _alone = self.writing.lock();
         let number = self.numbers.next();
         for (key, change) in changes.iter() {
             added += match change {
-                Some(value) => self.engine.insert(key, cell::seal(key, value), number).0,
+                Some(value) => engine.insert(key, cell::seal(key, value), number).0,
                 None => {
                     removed += 1;
-                    self.engine.remove(key, number).0
+                    engine.remove(key, number).0
                 }
             };
         }
-        let (last, own) = self.engine.insert(MARK_KEY, cell::seal(MARK_KEY, mark), number);
+        let (last, own) = engine.insert(MARK_KEY, cell::seal(MARK_KEY, mark), number);
         self.recent.lock().committed(changes, number + 1);
         self.moments.lock().now = number + 1;
         self.dead.removed(removed);
         self.in_memory.fetch_add(added + last, Ordering::Relaxed);
         self.common.in_memory.fetch_add(added + last, Ordering::Relaxed);
-        own
+        Ok(own)
     }
 
     /// # Errors
@@ -166,23 +179,27 @@ impl Tree {
 
     /// Whether what was removed makes reads slow that a new table would make fast.
     pub(super) fn wants_table(&self) -> bool {
-        self.dead.takes_turn(|| (self.engine.sealed_memtable_count() == 0).then(|| self.engine.disk_space()))
+        self.dead.takes_turn(|| {
+            let engine = self.engine().ok()?;
+            (engine.sealed_memtable_count() == 0).then(|| engine.disk_space())
+        })
     }
 
     /// What is in memory is to go to a table; later commits go elsewhere.
     pub(super) fn seal(&self) -> Option<Arc<Memtable>> {
         let _alone = self.writing.lock();
         self.dead.written();
-        self.engine.rotate_memtable()
+        self.engine().ok()?.rotate_memtable()
     }
 
     /// Waits while tables are written or merged too slowly for what comes.
     pub(super) fn keep_pace(&self) -> Result<(), MapError> {
         let is_behind = || {
-            self.engine.sealed_memtable_count() >= SEALED_MAX || self.engine.l0_run_count() >= OVERLAPPING_MAX
+            self.engine()
+                .map(|it| it.sealed_memtable_count() >= SEALED_MAX || it.l0_run_count() >= OVERLAPPING_MAX)
         };
         let mut turn = self.turn.lock();
-        while is_behind() {
+        while is_behind()? {
             self.check()?;
             self.went_on.wait_for(&mut turn, PATIENCE);
         }
@@ -196,9 +213,10 @@ impl Tree {
 
     /// Writes what was sealed to synced tables.
     pub(super) fn write_table(&self) -> Result<(), MapError> {
-        let turn = self.engine.get_flush_lock();
+        let engine = self.engine()?;
+        let turn = engine.get_flush_lock();
         self.common.check()?;
-        let written = self.engine.flush(&turn, self.first_moment()).map_err(engine);
+        let written = engine.flush(&turn, self.first_moment()).map_err(broken);
         // Nobody writes after an error, not even who waits for the turn.
         let bytes = written.inspect_err(|error| self.common.fail(error))?.unwrap_or_default();
         drop(turn);
@@ -213,21 +231,22 @@ impl Tree {
         if self.check().is_err() {
             return Ok(false);
         }
+        let engine = self.engine()?;
         // Held meanwhile, so that the files of what was merged go here, and not on the thread of a reader.
-        let before = self.engine.current_version();
-        let merged = self.engine.compact(Arc::new(Leveled::default()), self.first_moment());
+        let before = engine.current_version();
+        let merged = engine.compact(Arc::new(Leveled::default()), self.first_moment());
         let merged = merged.map_err(|error| self.unreadable(&error));
         merged.inspect_err(|error| self.common.fail(error))?;
         self.forget();
         self.go_on();
-        Ok(self.engine.current_version().id() != before.id())
+        Ok(engine.current_version().id() != before.id())
     }
 
     /// Rewrites all tables, without the versions that no reader sees any more.
     pub(super) fn merge_all(&self) -> Result<(), MapError> {
         self.common.leave_space();
         self.forget();
-        let merged = self.engine.major_compact(MERGED_TABLE_BYTES, self.first_moment());
+        let merged = self.engine()?.major_compact(MERGED_TABLE_BYTES, self.first_moment());
         merged.map_err(|error| self.unreadable(&error)).inspect_err(|error| self.common.fail(error))?;
         self.forget();
         self.go_on();
@@ -240,13 +259,14 @@ impl Tree {
 
     /// Forgets what only moments have seen that nobody looks at any more. Says whether that is all there was.
     pub(super) fn forget(&self) -> bool {
+        let Ok(engine) = self.engine() else { return true };
         {
             // The engine has taken numbers for its tables; without a commit no moment would come after them.
             let _alone = self.writing.lock();
             self.moments.lock().now = self.numbers.get();
         }
         let first = self.first_moment();
-        let mut versions = self.engine.get_version_history_lock();
+        let mut versions = engine.get_version_history_lock();
         if let Err(error) = versions.maintenance(&self.path, first) {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove all old tables of the metadata store");
         }
@@ -261,6 +281,7 @@ impl Tree {
 
     /// Deletes the copy as soon as nobody uses it.
     pub(super) fn delete(&self) -> io::Result<()> {
+        let _open = self.engine().map_err(|_| io::Error::other(CLOSED))?;
         let mark = self.path.join(DELETED);
         std::fs::File::create(&mark)?;
         self.is_deleted.store(true, Ordering::Relaxed);
@@ -298,7 +319,9 @@ impl Tree {
     }
 
     fn stored(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
-        let Some(cell) = self.engine.get(key, at).map_err(|e| self.unreadable(&e))? else { return Ok(None) };
+        let Some(cell) = self.engine()?.get(key, at).map_err(|e| self.unreadable(&e))? else {
+            return Ok(None);
+        };
         let value = self.value(key, &cell)?;
         if value.len() < SHARED_BYTES_MIN {
             return Ok(Some(Bytes::copy_from_slice(value)));
@@ -316,7 +339,8 @@ impl Tree {
         visit: &mut Visit<'_>,
     ) -> Result<(), MapError> {
         let Some(range) = range(from, to) else { return Ok(()) };
-        let mut cells = self.engine.range::<&[u8], _>(range, at, None);
+        let engine = self.engine()?;
+        let mut cells = engine.range::<&[u8], _>(range, at, None);
         let (begun, mut found) = (Instant::now(), 0);
         while let Some(guard) = if is_back { cells.next_back() } else { cells.next() } {
             found += 1;
@@ -328,21 +352,28 @@ impl Tree {
         self.dead.scanned(begun, found);
         Ok(())
     }
+
+    /// Waits for the operations in progress and drops the engine. Removes the files of a deleted tree.
+    pub(super) fn close(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+        let open = self.open.write().take();
+        let Some((engine, _)) = &open else { return };
+        self.common.in_memory.fetch_sub(self.in_memory.load(Ordering::Relaxed), Ordering::Relaxed);
+        // The engine keeps files open, and with them their space.
+        for table in engine.current_version().iter_tables() {
+            self.common.files.remove_for_table(&(engine.id(), table.id()).into());
+        }
+        if self.is_deleted.load(Ordering::Relaxed)
+            && let Err(error) = remove(&self.path)
+        {
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a deleted metadata store replica; will retry at the next start");
+        }
+    }
 }
 
 impl Drop for Tree {
     fn drop(&mut self) {
-        self.common.in_memory.fetch_sub(*self.in_memory.get_mut(), Ordering::Relaxed);
-        if !*self.is_deleted.get_mut() {
-            return;
-        }
-        // The engine keeps files open, and with them their space.
-        for table in self.engine.current_version().iter_tables() {
-            self.common.files.remove_for_table(&(self.engine.id(), table.id()).into());
-        }
-        if let Err(error) = remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove a deleted metadata store replica; will retry at the next start");
-        }
+        self.close();
     }
 }
 
@@ -401,6 +432,6 @@ fn range<'a>(from: &'a [u8], to: &'a [u8]) -> Option<Bounds<'a>> {
     (!is_empty).then_some((lower, upper))
 }
 
-fn engine(error: lsm_tree::Error) -> MapError {
+fn broken(error: lsm_tree::Error) -> MapError {
     MapError::Broken(error.to_string())
 }

@@ -166,7 +166,7 @@ async fn persist(
     }
     if replaces {
         // The old chunk must not be given up before the new one is whole.
-        shared.file.sync().await?;
+        shared.file().map_err(|_| BlockError::Gone)?.sync().await?;
     }
     journal.append(records, shared).await
 }

@@ -123,7 +123,7 @@ impl ChunkStore {
             failed: None,
         };
         let shared = Arc::new(Shared {
-            file,
+            file: Mutex::new(Some(file)),
             layout,
             state: Mutex::new(state),
             headers: Mutex::new(HeaderCache::default()),

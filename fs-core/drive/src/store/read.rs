@@ -58,9 +58,10 @@ async fn read_once(shared: &Shared, key: ChunkKey, first: u16, count: u16) -> Re
 
 async fn fetch(shared: &Shared, chunk: &Located, first: u16, end: u16) -> Result<ChunkData, DriveError> {
     let cached = shared.headers.lock().get(&chunk.info.key, chunk.unit);
+    let file = shared.file()?;
     let blocks = |from: u64, to: u64| {
         let offset = (chunk.unit + from) * BLOCK_BYTES as u64;
-        shared.file.read_at(offset, (to - from) as usize * BLOCK_BYTES)
+        file.read_at(offset, (to - from) as usize * BLOCK_BYTES)
     };
     let (begin, stop) = (u64::from(first) + 1, u64::from(end) + 1);
     let (header, data) = match cached {

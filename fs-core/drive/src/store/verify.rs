@@ -20,7 +20,7 @@ impl ChunkStore {
         let found = self.shared.state.lock().index.get(&key);
         let chunk = found.ok_or(DriveError::NotFound)?;
         match self.verify_pieces(chunk.info).await {
-            Err(DriveError::Failed(why)) if self.shared.file.read_at(0, BLOCK_BYTES).await.is_ok() => {
+            Err(DriveError::Failed(why)) if self.shared.file()?.read_at(0, BLOCK_BYTES).await.is_ok() => {
                 Err(DriveError::Corrupt(why))
             }
             verified => verified,

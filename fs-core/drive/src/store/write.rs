@@ -21,6 +21,7 @@ pub(super) async fn write(
     }
     let blocks = (write.data.len() / BLOCK_BYTES) as u32 + 1;
     let budget = shared.writes.clone().acquire_many_owned(blocks).await.map_err(|_| DriveError::Closed)?;
+    let file = shared.file()?;
     let (header, fence) = place(shared, &write)?;
     let shared = shared.clone();
     // A task of its own: what has begun ends, also when the asker gives up.
@@ -30,9 +31,11 @@ pub(super) async fn write(
         let change = Change::Put { header: header.clone(), replace: write.replace, fence };
         let at = header.unit * BLOCK_BYTES as u64;
         let written = match write.purpose {
-            Purpose::Promised => shared.file.write_at(at, buffer),
-            Purpose::Ordinary | Purpose::Essential => shared.file.write_aside(at, buffer),
+            Purpose::Promised => file.write_at(at, buffer),
+            Purpose::Ordinary | Purpose::Essential => file.write_aside(at, buffer),
         };
+        // The file must not outlive `shared`, which has the lock.
+        drop(file);
         if let Err(error) = written.await {
             shared.state.lock().undo(&change);
             return Err(shared.device(error));
