@@ -63,11 +63,11 @@ impl Sealing {
         };
         Ok(Sealing { writing: Mutex::new(()), plain_readers: RwLock::new(()), conversion: conversion.into() })
     }
-}
 
-impl Drop for Sealing {
-    fn drop(&mut self) {
-        if !matches!(self.conversion.get_mut(), Conversion::Done) {
+    /// Stops counting a tree that has been closed.
+    pub(super) fn close(&self) {
+        let before = std::mem::replace(&mut *self.conversion.lock(), Conversion::Done);
+        if !matches!(before, Conversion::Done) {
             UNCONVERTED.fetch_sub(1, Ordering::Relaxed);
         }
     }

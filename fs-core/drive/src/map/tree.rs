@@ -358,6 +358,7 @@ impl Tree {
         self.is_closing.store(true, Ordering::Relaxed);
         let open = self.open.write().take();
         let Some((engine, _)) = &open else { return };
+        self.sealing.close();
         self.common.in_memory.fetch_sub(self.in_memory.load(Ordering::Relaxed), Ordering::Relaxed);
         // The engine keeps files open, and with them their space.
         for table in engine.current_version().iter_tables() {
