@@ -8,12 +8,14 @@ use crate::platform::SystemPlatform;
 use crate::{headrooms, shards};
 use control::cluster_map::{self, SHARDS};
 use control::data_directory::DataDirectory;
-use drive::Writer;
+use drive::{ChunkStore, Incarnation, Writer};
 use env::SystemRandom;
+use env::sim::SimDisk;
 use metadata::Member;
 use namespace::NEWEST_VERSION;
 use std::sync::Arc;
 use tempfile::TempDir;
+use types::DriveId;
 
 async fn start(drives: u16, parity: u8) -> (TempDir, DriveManager) {
     let (dir, shape) = (tempfile::tempdir().unwrap(), (drives, 1 + parity, parity));
@@ -79,4 +81,22 @@ async fn a_drive_that_cannot_be_fenced_is_left_out() {
     current.fence(Writer { id: 1, epoch: 9 }).await.unwrap();
     assert_eq!(current.peers().len(), 4);
     assert!(current.fence(Writer { id: 1, epoch: 8 }).await.is_err(), "a later epoch has fenced the drives");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_drive_whose_writes_fail_is_replaced_at_the_first_attempt() {
+    let (_dir, manager) = start(5, 1).await;
+    let disk = SimDisk::new(1, 64 << 20);
+    ChunkStore::format(&disk.file(), DriveId(4), Incarnation([1; 16]), &SystemRandom).await.unwrap();
+    let broken = ChunkStore::open(disk.file(), &SystemRandom).await.unwrap();
+    disk.cut_power();
+    assert!(broken.fence(Writer { id: 1, epoch: 1 }).await.is_err());
+    {
+        let mut current = manager.current.write();
+        let open = Arc::make_mut(&mut *current).bays[4].open.as_mut().unwrap();
+        Arc::get_mut(open).unwrap().chunks = Arc::new(broken);
+    }
+    manager.replace(4, false).await.unwrap();
+    assert!(manager.current().bays[4].serves());
+    manager.close().await.unwrap();
 }
