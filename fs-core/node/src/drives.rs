@@ -419,22 +419,25 @@ impl DriveManager {
             }
             self.fail_one(number, false, is_readable).await?;
         }
-        let info = current.layout.map.drive(bay.drive).ok_or(DriveChangeError::NoSuchDrive(number))?;
+        let info = *current.layout.map.drive(bay.drive).ok_or(DriveChangeError::NoSuchDrive(number))?;
+        let bay = bay.number;
+        // It may refer to the old drive, which would keep the bay locked.
+        drop(current);
         let id = next_generation(info.id).ok_or(DriveChangeError::IdsExhausted(number))?;
-        self.check_erasable(bay.drive, Erasure::Replace).await?;
+        self.check_erasable(info.id, Erasure::Replace).await?;
         find(&self.current(), number)?.close_failed().await;
-        self.settings.clear(bay.number, failed).await?;
+        self.settings.clear(bay, failed).await?;
         let share = info.weight;
         let bytes =
             if share == weight(self.settings.bytes) { self.settings.bytes } else { u64::from(share) << 20 };
-        let fresh = DriveSettings { bytes, ..self.settings.clone() }.create(bay.number, id).await?;
+        let fresh = DriveSettings { bytes, ..self.settings.clone() }.create(bay, id).await?;
         if let Ok(open) = &fresh.open {
             open.peer.call(DriveRequest::Fence { writer: self.writer }).await?;
         }
         let mut next = DriveSet::clone(&self.current());
         next.layout.map.add_drive(DriveInfo {
             id,
-            domain: DomainId(u32::from(bay.number)),
+            domain: DomainId(number),
             weight: share,
             state: DriveState::Up,
         })?;
