@@ -138,12 +138,12 @@ pub struct Config {
     pub encryption_key_file: Option<PathBuf>,
     /// Whether a single node switches to the newest cluster version when it starts.
     pub upgrade_automatic: bool,
-    /// Bytes for cached metadata.
-    pub memory_cache: Size,
+    /// Bytes for cached metadata; `None` follows the memory limit.
+    pub memory_cache: Option<Size>,
     /// Bytes for data that were read, for who reads them again; an eighth of the machine's memory where nothing is said.
     pub memory_data: Option<Size>,
-    /// Bytes for data that are written and not yet durable.
-    pub memory_dirty: Size,
+    /// Bytes for data that are written and not yet durable; `None` follows the memory limit.
+    pub memory_dirty: Option<Size>,
     /// How long a file must not have changed before its small writes are destaged into stripes.
     pub destage_age: Duration,
     /// Entries from which on a directory is split over shards; zero is never.

@@ -61,7 +61,7 @@ const DAY_SECONDS: u64 = 86_400;
 const YEAR_SECONDS: u64 = 365 * DAY_SECONDS;
 
 const LISTEN_FITS: &str = "an address and a port such as \"127.0.0.1:12049\" or \"[::]:2049\", or \"none\"; the only host name is localhost";
-const MEMORY_FITS: &str = "a size from 16M to 16T, such as \"256M\"";
+const MEMORY_FITS: &str = "\"auto\", or a size from 16M to 16T, such as \"256M\"";
 
 fn listen(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
@@ -117,9 +117,9 @@ impl Default for Config {
             cluster_direct_io: None,
             encryption_key_file: None,
             upgrade_automatic: true,
-            memory_cache: Size(128 << 20),
+            memory_cache: None,
             memory_data: None,
-            memory_dirty: Size(64 << 20),
+            memory_dirty: None,
             destage_age: Duration::from_secs(10),
             directory_split: 1_000_000,
             scrub_period: Duration::from_secs(7 * 86_400),
@@ -459,16 +459,18 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
     OptionSpec {
         key: "memory.cache",
         flag: None,
-        default: "\"128M\"",
+        default: "\"auto\"",
         unit: "bytes",
-        meaning: "The size of the metadata cache, for all drives of the daemon together.",
+        meaning: "The size of the metadata cache, for all drives of the daemon together. \
+                  \"auto\" is 128M, and less in proportion with under 4 GiB of memory.",
         fits: MEMORY_FITS,
         reload: Reload::Cold,
         read: |config, value| {
-            config.memory_cache = size_in(value, MEMORY_MIN, MEMORY_MAX)?;
+            config.memory_cache =
+                if value.is("auto") { None } else { Some(size_in(value, MEMORY_MIN, MEMORY_MAX)?) };
             Some(())
         },
-        show: |config| format!("\"{}\"", config.memory_cache),
+        show: |config| config.memory_cache.map_or("\"auto\"".to_owned(), |size| format!("\"{size}\"")),
     },
     OptionSpec {
         key: "memory.data",
@@ -495,16 +497,18 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
     OptionSpec {
         key: "memory.dirty",
         flag: None,
-        default: "\"64M\"",
+        default: "\"auto\"",
         unit: "bytes",
-        meaning: "The limit on dirty data (written but not yet durable); writers block when it is reached.",
+        meaning: "The limit on dirty data (written but not yet durable); writers block when it is reached. \
+                  \"auto\" is 64M, and less in proportion with under 4 GiB of memory.",
         fits: MEMORY_FITS,
         reload: Reload::Cold,
         read: |config, value| {
-            config.memory_dirty = size_in(value, MEMORY_MIN, MEMORY_MAX)?;
+            config.memory_dirty =
+                if value.is("auto") { None } else { Some(size_in(value, MEMORY_MIN, MEMORY_MAX)?) };
             Some(())
         },
-        show: |config| format!("\"{}\"", config.memory_dirty),
+        show: |config| config.memory_dirty.map_or("\"auto\"".to_owned(), |size| format!("\"{size}\"")),
     },
     OptionSpec {
         key: "destage.age",

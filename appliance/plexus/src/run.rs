@@ -14,6 +14,7 @@ use std::process::ExitCode;
 
 /// Runs the command; the code is 0, or 1 when fsck finds damage.
 pub(crate) fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
+    env::share::adopt();
     let mut builder = match arguments.command {
         Command::Mount { .. } | Command::Import(_) => tokio::runtime::Builder::new_multi_thread(),
         _ => tokio::runtime::Builder::new_current_thread(),

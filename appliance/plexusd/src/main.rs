@@ -7,7 +7,6 @@
 mod args;
 mod cluster_mode;
 mod console;
-mod memory;
 mod restart;
 mod setup;
 mod shape;
@@ -30,6 +29,7 @@ const BLOCKED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    env::share::adopt();
     let arguments = Arguments::parse();
     if let Some(Command::Openapi) = arguments.command {
         println!("{:#}", admin::complete_openapi());

@@ -204,7 +204,7 @@ impl AttrCache {
     pub(crate) fn add_content(&self, asked: Asked, cred: &Cred, file: FileId, content: Bytes) {
         let mut state = self.state.lock();
         state.content_bytes += content.len();
-        if state.content_bytes > CONTENT_BYTES_MAX {
+        if state.content_bytes > env::share::budget(CONTENT_BYTES_MAX) {
             state.files.values_mut().for_each(|entry| entry.content = None);
             state.content_bytes = content.len();
         }

@@ -67,7 +67,7 @@ impl ClientOptions {
     pub fn new(session: u128) -> ClientOptions {
         ClientOptions {
             session,
-            retained_bytes: 64 << 20,
+            retained_bytes: env::share::budget(64 << 20).max(32 << 20) as u64,
             commit_after: Duration::from_secs(5),
             patience: Duration::from_secs(120),
             holding: None,

@@ -275,7 +275,7 @@ impl State {
     }
 
     fn trim_cache(&mut self) {
-        while (self.cached_bytes > CACHED_BYTES_MAX || self.cached.len() > NODES_MAX)
+        while (self.cached_bytes > env::share::budget(CACHED_BYTES_MAX) || self.cached.len() > NODES_MAX)
             && let Some(oldest) = self.cached.pop_front()
         {
             self.evict(oldest);

@@ -46,7 +46,7 @@ pub trait Host: Send + Sync + 'static {
 
 /// Offers the drives of `host` to the holders of grants, until the registration is dropped.
 pub fn serve(port: &Port, host: Arc<dyn Host>) -> Registration {
-    let memory = [(); 2].map(|()| Arc::new(Semaphore::new(READ_BYTES_MAX)));
+    let memory = [(); 2].map(|()| Arc::new(Semaphore::new(env::share::budget(READ_BYTES_MAX))));
     let service = ChunkService { host, used: Mutex::default(), guests: Guests::default(), memory };
     port.register(wire::SERVICE, Access::Anyone, Arc::new(service), wire::limits())
 }

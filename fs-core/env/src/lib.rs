@@ -11,6 +11,7 @@ pub mod local;
 mod memory;
 pub mod process;
 pub mod random;
+pub mod share;
 pub mod sim;
 pub mod space;
 pub mod started;

@@ -4,6 +4,7 @@
 //! pages of 4 KiB, and one or two in huge pages. And to get pages from the kernel and zero them costs more than to read them from a
 //! drive's memory.
 
+use crate::share::budget;
 use parking_lot::Mutex;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -24,7 +25,7 @@ const SLAB_BYTES: usize = 8 << 20;
 const HUGE_PAGE: usize = 2 << 20;
 /// What stays here though nobody uses it. The rest goes back to the kernel when nobody has used it for so long.
 const FREE_BYTES_KEPT: usize = 32 << 20;
-const UNUSED: Duration = Duration::from_secs(5);
+const UNUSED_MS: usize = 5000;
 
 static POOL: Mutex<Pool> = Mutex::new(Pool::new());
 /// Not from `parking_lot`, which may hand a lock to a waiting thread that a forked child does not have.
@@ -123,7 +124,7 @@ impl Pool {
     /// Takes out what nobody has used since the last look, beyond what stays: whole slabs, and where there are none any more single pieces,
     /// each with the place of its size.
     fn take_unused(&mut self) -> (Vec<Piece>, Vec<(usize, Piece)>) {
-        let stays = self.free_bytes - self.least.saturating_sub(FREE_BYTES_KEPT);
+        let stays = self.free_bytes - self.least.saturating_sub(budget(FREE_BYTES_KEPT));
         let (mut slabs, mut single) = (Vec::new(), Vec::new());
         while self.free_bytes >= stays + SLAB_BYTES
             && let Some(slab) = self.take_slab()
@@ -155,14 +156,14 @@ impl Pool {
 fn watch() {
     loop {
         // What somebody needs in this time stays.
-        thread::sleep(UNUSED);
+        thread::sleep(Duration::from_millis(budget(UNUSED_MS) as u64));
         let _trimming = pause_trimming();
         let (slabs, single) = POOL.lock().take_unused();
         slabs.iter().for_each(|slab| forget(*slab, SLAB_BYTES));
         single.iter().for_each(|(at, piece)| forget(*piece, size(*at)));
         let mut pool = POOL.lock();
         pool.put_without_memory(slabs, single);
-        if pool.free_bytes < FREE_BYTES_KEPT + SLAB_BYTES {
+        if pool.free_bytes < budget(FREE_BYTES_KEPT) + SLAB_BYTES {
             pool.is_watched = false;
             return;
         }
@@ -249,7 +250,7 @@ impl Drop for Memory {
         };
         let mut pool = POOL.lock();
         pool.give_back(at, self.start);
-        if pool.free_bytes >= FREE_BYTES_KEPT + SLAB_BYTES && !pool.is_watched {
+        if pool.free_bytes >= budget(FREE_BYTES_KEPT) + SLAB_BYTES && !pool.is_watched {
             pool.least = pool.free_bytes;
             // Without a thread it stays, until there is one.
             pool.is_watched = crate::threads::spawn("memory", watch).is_ok();

@@ -9,6 +9,8 @@ use std::time::Duration;
 pub struct Options {
     /// Limit on bytes written but not yet durable, over all files. Writers block above it.
     pub dirty_bytes_max: u64,
+    /// The same limit at an owner with more memory, if that can be higher.
+    pub peer_dirty_bytes_max: u64,
     /// Size of the read cache in bytes; 0 disables it.
     pub read_cache_bytes: u64,
     /// Dirty bytes in one file that trigger write-back.
@@ -43,6 +45,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             dirty_bytes_max: 256 << 20,
+            peer_dirty_bytes_max: 0,
             read_cache_bytes: 0,
             dirty_file_bytes: 16 << 20,
             dirty_age: Duration::from_secs(1),

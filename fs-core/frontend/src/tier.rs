@@ -195,7 +195,7 @@ impl Default for TierState {
             read_ahead: read::ReadAhead::default(),
             numbering: AsyncMutex::default(),
             probing: AsyncMutex::default(),
-            uploads: Semaphore::new(UPLOADS_MAX),
+            uploads: Semaphore::new(env::share::budget(UPLOADS_MAX)),
             uploading: Mutex::default(),
             wake: Arc::default(),
             is_starved: AtomicBool::new(false),

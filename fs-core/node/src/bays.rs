@@ -31,7 +31,7 @@ use types::{DriveId, ShardId};
 
 /// Limits on the applied commands whose effects all shards together keep in memory before flushing to tables:
 /// in bytes, and as the fraction of the headroom that the flush may need.
-const APPLIED_BYTES: u64 = 32 << 20;
+const APPLIED_BYTES: usize = 32 << 20;
 const APPLIED_HEADROOM_DIVISOR: u64 = 4;
 const QUARANTINED: [&str; 2] = ["log.damaged", "map.damaged"];
 /// Attempts, and the pause between them, to lock a bay whose previous drive is still closing.
@@ -262,7 +262,7 @@ pub(crate) fn next_generation(last: DriveId) -> Option<DriveId> {
 
 /// Bytes of applied commands whose effects all shards together may keep in memory, given a drive's headroom.
 pub(crate) fn applied_bytes(headroom: &Headroom) -> u64 {
-    (headroom.whole / APPLIED_HEADROOM_DIVISOR).min(APPLIED_BYTES)
+    (headroom.whole / APPLIED_HEADROOM_DIVISOR).min(env::share::budget(APPLIED_BYTES) as u64)
 }
 
 impl DriveSettings {

@@ -88,8 +88,10 @@ pub(crate) struct Prefetch {
 
 impl Prefetch {
     pub(crate) fn new(is_enabled: bool, numbers: Numbers, trusted: Arc<Trusted>) -> Prefetch {
-        let (memory, in_flight) =
-            (Arc::new(Semaphore::new(BUDGET_BYTES)), Arc::new(Semaphore::new(IN_FLIGHT_MAX)));
+        let (memory, in_flight) = (
+            Arc::new(Semaphore::new(env::share::budget(BUDGET_BYTES))),
+            Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+        );
         let changes = Arc::new(OwnChanges::new());
         Prefetch { is_enabled, numbers, trusted, changes, state: Mutex::default(), memory, in_flight }
     }

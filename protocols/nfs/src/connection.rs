@@ -108,6 +108,7 @@ async fn read_requests(
         if link.line.take(&record) {
             continue;
         }
+        let ticket = link.line.admission.admit(record.len()).await;
         let shared = Arc::clone(shared);
         let link = link.clone();
         let replies = replies.clone();
@@ -115,7 +116,7 @@ async fn read_requests(
         let alarm = Alarm(Arc::clone(broken));
         let light = record.len() <= LIGHT_BYTES && reader.buffer().is_empty();
         let work = async move {
-            let _alarm = alarm;
+            let (_alarm, _ticket) = (alarm, ticket);
             if let Some(pieces) = answer(&shared, link, record).await
                 && shared.is_replying.load(Ordering::Acquire)
             {

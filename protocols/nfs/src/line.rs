@@ -25,6 +25,8 @@ pub(crate) struct Line {
     pub(crate) is_recorded: AtomicBool,
     /// Ends the connection, because a request gets no reply.
     pub(crate) broken: Arc<Notify>,
+    /// Counts the memory of large requests and replies.
+    pub(crate) admission: env::share::Admission,
     /// `None` after the end of the connection.
     waiting: Mutex<Option<HashMap<u32, oneshot::Sender<Bytes>>>>,
 }
@@ -51,6 +53,7 @@ impl Line {
             next: AtomicU32::new(1),
             is_recorded: AtomicBool::new(false),
             broken: Arc::default(),
+            admission: env::share::Admission::default(),
             waiting,
         })
     }

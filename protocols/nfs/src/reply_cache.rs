@@ -69,7 +69,7 @@ struct Table {
 impl Table {
     fn trim(&mut self, now: Instant) {
         while let Some(&(key, at)) = self.order.front()
-            && (self.bytes > BUDGET_BYTES || now.duration_since(at) > TTL)
+            && (self.bytes > env::share::budget(BUDGET_BYTES) || now.duration_since(at) > TTL)
         {
             self.order.pop_front();
             if let Some(Entry::Done(reply)) = self.entries.remove(&key) {

@@ -21,7 +21,7 @@ pub(crate) struct Budget(Arc<Semaphore>);
 
 impl Default for Budget {
     fn default() -> Budget {
-        Budget(Arc::new(Semaphore::new(LARGE_STEPS)))
+        Budget(Arc::new(Semaphore::new(env::share::budget(LARGE_STEPS))))
     }
 }
 

@@ -219,6 +219,7 @@ async fn read_requests(
     let mut reader = BufReader::new(reader);
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let notifications = Arc::new(Semaphore::new(NOTIFICATIONS_MAX));
+    let admission = env::share::Admission::default();
     loop {
         let logged_on = connection.has_session();
         let bytes_max = if logged_on { FRAME_BYTES_MAX } else { LOGON_FRAME_BYTES_MAX };
@@ -242,11 +243,19 @@ async fn read_requests(
         } else {
             in_flight.clone().acquire_many_owned(compound.weight as u32).await
         };
+        let credits: usize = compound
+            .members
+            .iter()
+            .map(|member| member.header)
+            .filter(|head| [command::READ, command::WRITE].contains(&head.command))
+            .map(|head| usize::from(head.charge()))
+            .sum();
+        let ticket = admission.admit(credits.min(compound.weight) * CREDIT_BYTES).await;
         let watches = compound.members.iter().any(|member| member.header.command == command::CHANGE_NOTIFY);
         let (server, connection) = (server.clone(), connection.clone());
         tasks.spawn_boxed(async move {
             compound.run(&server, &connection).await;
-            drop(permit);
+            drop((permit, ticket));
         });
         if watches {
             // Lets it take its place before the next request does: the runtime would start the newer task first.

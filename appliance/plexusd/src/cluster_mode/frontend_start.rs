@@ -1,6 +1,5 @@
 //! Starts a tenure's frontend with the configured options.
 
-use crate::memory;
 use config::Config;
 use env::{Clock, Random};
 use frontend::{DataPlane, Frontend, Options, Owners};
@@ -9,6 +8,9 @@ use operations::filesystem_owner;
 use settings::DEFAULT_FILESYSTEM;
 use std::sync::Arc;
 use types::FsError;
+
+/// The full default of `memory.dirty`.
+const DIRTY_BYTES: usize = 64 << 20;
 
 /// Starts the frontend. The first owner creates the default filesystem if it is missing.
 pub(crate) async fn start_frontend(
@@ -23,8 +25,10 @@ pub(crate) async fn start_frontend(
     let nodes: Vec<u32> = owners.map().owners().map(|(_, node)| node).collect();
     let groups = nodes.iter().filter(|node| **node == nodes[usize::from(owners.own().0)]).count() as u64;
     let options = Options {
-        dirty_bytes_max: config.memory_dirty.0,
-        read_cache_bytes: config.memory_data.map_or_else(|| memory::bytes() / 8, |size| size.0) / groups,
+        dirty_bytes_max: config.memory_dirty.map_or(env::share::budget(DIRTY_BYTES) as u64, |size| size.0),
+        peer_dirty_bytes_max: config.memory_dirty.map_or(DIRTY_BYTES as u64, |size| size.0),
+        read_cache_bytes: config.memory_data.map_or_else(|| env::share::memory_bytes() / 8, |size| size.0)
+            / groups,
         grace: config.nfs_grace,
         destage_age: config.destage_age,
         split_entries: config.directory_split,

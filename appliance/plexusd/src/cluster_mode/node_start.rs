@@ -14,6 +14,9 @@ use settings::options::NodeOptions;
 use std::error::Error;
 use std::sync::Arc;
 
+/// The full default of `memory.cache`.
+const CACHE_BYTES: usize = 128 << 20;
+
 /// A node whose drives and voter are open.
 pub(super) struct Started {
     pub(super) node: Arc<ClusterNode>,
@@ -39,6 +42,10 @@ pub(super) async fn start(
     }
 }
 
+fn cache_bytes(config: &Config) -> u64 {
+    config.memory_cache.map_or(env::share::budget(CACHE_BYTES) as u64, |size| size.0)
+}
+
 async fn member(
     config: &mut Config,
     options: &Options,
@@ -48,7 +55,7 @@ async fn member(
     let node = ClusterNode::start(
         &config.data,
         config.cluster_listen,
-        config.memory_cache.0,
+        cache_bytes(config),
         shape::given_drive_bytes(config, options),
         StorageRoles { compute, drive },
         random,
@@ -77,7 +84,7 @@ async fn standalone(
     shape::settle(&mut directory, config, options)?;
     let of_node = StandaloneOptions {
         listen: config.cluster_listen,
-        cache_bytes: config.memory_cache.0,
+        cache_bytes: cache_bytes(config),
         drive_bytes: config.drive_size.0,
         upgrades: config.upgrade_automatic,
     };

@@ -42,7 +42,7 @@ struct Run {
 
 impl Default for Uploads {
     fn default() -> Uploads {
-        Uploads { files: Mutex::default(), memory: Arc::new(Semaphore::new(BYTES_MAX)) }
+        Uploads { files: Mutex::default(), memory: Arc::new(Semaphore::new(env::share::budget(BYTES_MAX))) }
     }
 }
 

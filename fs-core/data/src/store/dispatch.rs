@@ -175,7 +175,8 @@ impl Dispatcher {
         running: impl Future<Output = Result<Outcome, E>>,
     ) -> Result<Outcome, E> {
         let new = || {
-            let slots = Semaphore::new(TASKS_PER_NODE);
+            // At least two, so that one slow task does not stop the node.
+            let slots = Semaphore::new(env::share::budget(TASKS_PER_NODE).max(2));
             Arc::new(Lane { slots, next_start: Mutex::new(Instant::now()), work: Mutex::default() })
         };
         let lane = self.0.lanes.lock().entry(node).or_insert_with(new).clone();

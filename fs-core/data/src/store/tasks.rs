@@ -6,6 +6,7 @@
 use super::{StripeStore, moves};
 use crate::peer::{ChunkPeer, PeerFuture};
 use crate::{DataError, RepairReport, StripePlace};
+use cluster::CellState;
 use drive::{ChunkInfo, DriveError, DriveRequest, Purpose};
 use serde::{Deserialize, Serialize};
 use types::DriveId;
@@ -54,10 +55,26 @@ impl StripeStore {
     /// Those of reading and writing stripes.
     #[env::boxed]
     pub async fn perform(&self, task: Task) -> Result<Outcome, DataError> {
+        if let Some(bytes) = self.deferrable_bytes(task) {
+            env::share::yield_to_applications(bytes).await;
+        }
         match task {
             Task::Repair(place) => self.repair(&place).await.map(Outcome::Repaired),
             Task::Copy { chunk, from, to } => moves::copy_chunk(&self.inner, chunk, from, to).await,
             Task::Reencode(old, purpose) => self.reencode(purpose, &old).await.map(Outcome::Reencoded),
+        }
+    }
+
+    /// The bytes that a task handles. `None` if it is urgent: one more failure could lose its stripe.
+    fn deferrable_bytes(&self, task: Task) -> Option<u64> {
+        match task {
+            Task::Repair(place) => {
+                let cells = place.cells(&self.inner.view().map).ok()?;
+                let missing = cells.iter().filter(|cell| cell.state != CellState::Serving).count();
+                (missing < place.scheme.parity()).then(|| place.stored_bytes())
+            }
+            Task::Copy { chunk, .. } => Some(moves::stored_bytes(&chunk)),
+            Task::Reencode(old, _) => Some(old.stored_bytes()),
         }
     }
 }

@@ -217,7 +217,7 @@ impl<'a> Maintenance<'a> {
         mut after: Option<StripeAt>,
     ) -> Result<(Leaving, Option<StripeAt>), FsError> {
         let (mut found, mut tables) = (Leaving::new(), 0);
-        while found.len() < STRIPES && tables < TABLE_BYTES {
+        while found.len() < STRIPES && tables < env::share::budget(TABLE_BYTES) {
             let page = self.core.query_stale(|map| pending::live_in(map, slot, after, LOOK)).await?;
             let Some((last, _)) = page.last() else { return Ok((found, None)) };
             after = Some(*last);

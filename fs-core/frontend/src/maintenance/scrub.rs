@@ -125,6 +125,7 @@ async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, 
                 drop(this);
                 let share = Duration::from_secs_f64(record.stored_bytes() as f64 / rate);
                 tokio::time::sleep(share.saturating_sub(took).max(took)).await;
+                env::share::yield_to_applications(record.stored_bytes()).await;
             }
         }
     }

@@ -210,7 +210,7 @@ impl Tier<'_> {
     /// Returns whether the filesystem has a policy.
     async fn release_own(self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<bool, TierError> {
         stripes.retain(|place| !self.core.write_back().in_flight.has(place.stripe));
-        match self.move_out(fs, stripes).await {
+        match self.move_out(fs, stripes, true).await {
             Err(TierError::NoPolicy) => Ok(false),
             moved => moved.map(|()| true),
         }

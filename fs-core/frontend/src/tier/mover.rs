@@ -112,6 +112,7 @@ impl Tier<'_> {
         }
         // Every owner frees its part, in as many passes as it takes.
         excess = excess.div_ceil(self.core.owners().map().count() as u64);
+        let is_urgent = excess > 0;
         let mut chosen: BTreeMap<FsId, Vec<PlacedStripe>> = BTreeMap::new();
         for (fs, place, is_old) in candidates.into_values() {
             if is_old || excess > 0 {
@@ -120,7 +121,7 @@ impl Tier<'_> {
             }
         }
         for (fs, stripes) in chosen {
-            if let Err(error) = self.move_out(fs, stripes).await {
+            if let Err(error) = self.move_out(fs, stripes, is_urgent).await {
                 schedule.scans.remove(&fs);
                 result = result.and(Err(error));
             }

@@ -77,11 +77,16 @@ fn bundles(mut stripes: Vec<PlacedStripe>, object_bytes: u64) -> Vec<Vec<PlacedS
 
 impl Tier<'_> {
     /// Moves stripes whose records are in `fs`, as far as its capacity allows. Those that have died or moved since are
-    /// left out. After an error no further object is begun.
-    pub(super) async fn move_out(self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
+    /// left out. After an error no further object is begun. Unless it is urgent, it yields to applications.
+    pub(super) async fn move_out(
+        self,
+        fs: FsId,
+        mut stripes: Vec<PlacedStripe>,
+        is_urgent: bool,
+    ) -> Result<(), TierError> {
         let owners = self.core.owners().map().count() as u64;
         if owners == 1 {
-            return self.move_share(fs, stripes).await;
+            return self.move_share(fs, stripes, is_urgent).await;
         }
         // The other owners use the same capacity, so check it again after each share.
         stripes.sort_unstable_by_key(|place| place.stripe);
@@ -94,14 +99,19 @@ impl Tier<'_> {
                 bytes > share
             };
             let end = stripes.iter().position(is_beyond).map_or(stripes.len(), |at| at.max(1));
-            self.move_share(fs, stripes.drain(..end).collect()).await?;
+            self.move_share(fs, stripes.drain(..end).collect(), is_urgent).await?;
             if stripes.is_empty() {
                 return Ok(());
             }
         }
     }
 
-    async fn move_share(self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
+    async fn move_share(
+        self,
+        fs: FsId,
+        mut stripes: Vec<PlacedStripe>,
+        is_urgent: bool,
+    ) -> Result<(), TierError> {
         let policy = self.state.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
         if self.state.outages.lock().contains_key(&policy.store) {
             // Each failed upload leaves a record until the store is back.
@@ -121,6 +131,10 @@ impl Tier<'_> {
                 && result.is_ok()
                 && let Some(bundle) = bundles.next()
             {
+                if !is_urgent {
+                    let bytes: u64 = bundle.iter().map(|place| u64::from(place.length)).sum();
+                    env::share::yield_to_applications(bytes).await;
+                }
                 let (this, policy) = (self.core.clone(), policy.clone());
                 running.spawn_boxed(async move { this.tier().move_bundle(fs, &policy, bundle).await });
             }

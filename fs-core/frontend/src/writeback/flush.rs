@@ -337,7 +337,7 @@ impl WriteBack<'_> {
         let mut batches = VecDeque::new();
         let mut failed = None;
         let stripe_bytes = self.core.stripes.stripe_bytes_max();
-        let at_once = (BYTES_AT_ONCE / stripe_bytes).clamp(1, STRIPES_AT_ONCE_MAX);
+        let at_once = (env::share::budget(BYTES_AT_ONCE) / stripe_bytes).clamp(1, STRIPES_AT_ONCE_MAX);
         let mut packed = pack(stretches, stripe_bytes).into_iter();
         loop {
             while failed.is_none()

@@ -16,6 +16,7 @@ pub(super) async fn read_plus(c: &mut Compound<'_>, args: ReadPlusArgs) -> Resul
     let open = c.io(args.stateid, file.file, Need::Read)?;
     let ctx = c.ctx(&file)?;
     let length = args.count.min(IO_BYTES_MAX as u32);
+    let ticket = c.caller.line.admission.admit(length as usize).await;
     // Reading comes first: it decides on the right to read, and its bytes are true in any case.
     let request = Read { file: file.file, open, offset: args.offset, length };
     let reply = c.vfs().read(&ctx, request).await.or_status()?;
@@ -35,6 +36,6 @@ pub(super) async fn read_plus(c: &mut Compound<'_>, args: ReadPlusArgs) -> Resul
             return Ok(ReadPlusOk { eof: reply.end, contents: List(vec![ReadPlusContent::Hole(hole)]) });
         }
     }
-    let run = DataRun { offset: args.offset, data: Opaque(reply.data) };
+    let run = DataRun { offset: args.offset, data: Opaque(ticket.attach(reply.data)) };
     Ok(ReadPlusOk { eof: reply.end, contents: List(vec![ReadPlusContent::Data(run)]) })
 }

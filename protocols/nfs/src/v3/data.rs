@@ -65,11 +65,17 @@ impl Procedure<'_> {
     pub(super) async fn read(&self, args: &RangeArgs) -> Result<ReadOk, Status> {
         let file = self.enter(&args.file).await?;
         let (ctx, length) = (context(&file), args.count.min(IO_BYTES_MAX as u32));
+        let ticket = self.caller.line.admission.admit(length as usize).await;
         let read = |open| self.vfs().read(&ctx, Read { file: file.file, open, offset: args.offset, length });
         let reply = self.stateless(&file, READ, read).await.or_status()?;
         telemetry::NFS.read(reply.data.len());
         let attrs = self.post_op(&file).await;
-        Ok(ReadOk { attrs, count: reply.data.len() as u32, eof: reply.end, data: reply.data.into() })
+        Ok(ReadOk {
+            attrs,
+            count: reply.data.len() as u32,
+            eof: reply.end,
+            data: ticket.attach(reply.data).into(),
+        })
     }
 
     pub(super) async fn write(&self, args: &WriteArgs) -> Result<WriteOk, Status> {

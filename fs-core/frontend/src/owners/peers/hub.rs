@@ -140,7 +140,8 @@ impl Peers<'_> {
     }
 
     fn supply(self, resource: Resource) -> Supply {
-        let (stripes, dirty_max) = (&self.core.stripes, self.core.options.dirty_bytes_max);
+        let (stripes, options) = (&self.core.stripes, &self.core.options);
+        let dirty_max = options.dirty_bytes_max.max(options.peer_dirty_bytes_max);
         let of_quota = |key, at: usize, replay_max| {
             let (left, is_exact) = self.core.quotas().left_in(key);
             Supply { left: left[at], is_exact, replay_max }
