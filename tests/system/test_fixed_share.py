@@ -16,6 +16,8 @@ PEAK_MAX = 700 * MIB
 ROOT = Path("/sys/fs/cgroup")
 CLIENTS = 16
 FILE_BYTES = 24 * MIB
+# libnfs 4.0 cannot encode a large WRITE of version 4.
+NFS3 = 'nfs.version3 = "on"\nnfs.rpcbind = "none"\n'
 FIO_ROWS = [
     "--rw=write --bs=1M --end_fsync=1",
     "--rw=read --bs=1M --loops=2",
@@ -74,7 +76,7 @@ class Limited(Daemon):
 
 class FixedShare(Case):
     def limited(self, options, size):
-        self.node, self.peaks = Limited(self.scratch / "node-1", options, size), {}
+        self.node, self.peaks = Limited(self.scratch / "node-1", NFS3 + options, size), {}
         self.node.cgroups = []
         for parent, limits in group_limits().items():
             group = parent / f"plexus-test-{os.getpid()}"
@@ -120,7 +122,8 @@ class FixedShare(Case):
         smb = ["smbclient", "-s", "/dev/null", "-t", 300, "-p", node.ports["smb."], "-U", f"ann%{PASSWORD}", "//127.0.0.1/home"]
 
         def nfs(number):
-            return f"nfs://127.0.0.1/home/nfs-{number}?version=4&nfsport={node.ports['nfs.']}&uid=1000&gid=1000"
+            port = node.ports["nfs."]
+            return f"nfs://127.0.0.1/home/nfs-{number}?nfsport={port}&mountport={port}&uid=1000&gid=1000"
 
         def names(number):
             directory = mount / f"names-{number}"
