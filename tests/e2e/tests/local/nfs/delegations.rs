@@ -1,6 +1,7 @@
 //! Files are delegated to clients that can be called, and asked back before others see or do anything that would make them wrong.
 
 mod directories;
+mod fencing;
 mod names;
 
 use crate::nfs::client::*;
