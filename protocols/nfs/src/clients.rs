@@ -63,6 +63,8 @@ pub(crate) struct ClientState {
     former_sessions: Vec<SessionId>,
     next_ordinal: u32,
     peers: Peers,
+    /// The addresses from which it has used its lease in this run, the oldest first.
+    pub(crate) sources: Vec<std::net::IpAddr>,
     /// For administrators: its latest connection, and when this server first saw it.
     address: Option<std::net::SocketAddr>,
     since: Instant,
@@ -181,6 +183,7 @@ impl ClientState {
             former_sessions: Vec::new(),
             next_ordinal: 0,
             peers: Peers::default(),
+            sources: Vec::new(),
             address: None,
             since: now,
             reclaimed: false,

@@ -315,6 +315,7 @@ impl Compound<'_> {
             return Err(Status::TooManyOps);
         }
         let begin = session.begin(args, digest)?;
+        session.client.note_source(self.caller.ip());
         if self.shared.config.records_peers
             && !session.is_former()
             && !self.caller.line.is_recorded.swap(true, Ordering::Relaxed)

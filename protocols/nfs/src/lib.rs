@@ -19,6 +19,7 @@ mod connection;
 mod delegations;
 mod dispatch;
 mod exports;
+mod fencing;
 mod first_mode;
 mod groups;
 mod gss;

@@ -169,7 +169,7 @@ mod tests {
         let (now, lease) = (Instant::now(), Duration::from_secs(90));
         owners.named(&table, (OwnerKind::Open, b"busy"), now, lease).unwrap();
         let opened = Opened { id: OpenId(1), access: OpenAccess::default(), deny: OpenAccess::default() };
-        let (stateid, _) = table.opened(&Bytes::from_static(b"busy"), FileId::root(FsId(1)), opened);
+        let (stateid, _) = table.opened(&Bytes::from_static(b"busy"), FileId::root(FsId(1)), 0, opened);
         for number in 0..4 * IDLE_OWNERS_MAX {
             owners.named(&table, (OwnerKind::Open, &number.to_be_bytes()), now + lease, lease).unwrap();
         }

@@ -21,11 +21,11 @@ use env::awake;
 use nfs_wire::Status;
 use serve::{Limits, Port, Shutdown};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::{Cred, FsError};
@@ -76,7 +76,7 @@ pub(crate) struct Shared {
     pub(crate) requests: Arc<Semaphore>,
     /// Cleared by [`Server::stop_replying`].
     pub(crate) is_replying: AtomicBool,
-    exports: Arc<RwLock<ExportTable>>,
+    pub(crate) exports: watch::Sender<ExportTable>,
     groups: Option<Groups>,
 }
 
@@ -87,7 +87,7 @@ impl Server {
     /// Those of the file system, and [`FsError::Io`] when what was kept of a client cannot be understood.
     #[env::boxed]
     pub async fn open(vfs: Arc<dyn Vfs>, config: NfsConfig) -> Result<Server, FsError> {
-        let exports = Arc::new(RwLock::new(config.exports.clone()));
+        let exports = watch::Sender::new(config.exports.clone());
         Server::open_with(vfs, config, exports).await
     }
 
@@ -97,13 +97,13 @@ impl Server {
     /// As [`Server::open`].
     #[env::boxed]
     pub async fn open_sibling(&self, vfs: Arc<dyn Vfs>, config: NfsConfig) -> Result<Server, FsError> {
-        Server::open_with(vfs, config, Arc::clone(&self.shared.exports)).await
+        Server::open_with(vfs, config, self.shared.exports.clone()).await
     }
 
     async fn open_with(
         vfs: Arc<dyn Vfs>,
         config: NfsConfig,
-        exports: Arc<RwLock<ExportTable>>,
+        exports: watch::Sender<ExportTable>,
     ) -> Result<Server, FsError> {
         let clients = Clients::new(Bounds {
             server: config.server(),
@@ -189,6 +189,7 @@ impl Server {
         tokio::select! {
             () = connections => {}
             () = shared.expire_forever() => {}
+            () = shared.fence_forever() => {}
         }
     }
 
@@ -234,9 +235,10 @@ impl Server {
         was_known
     }
 
-    /// Replaces the exports. Handles of exports that are gone become stale.
+    /// Replaces the exports. Handles of exports that are gone become stale, and NFSv4 clients lose their state
+    /// in the exports that no longer admit them.
     pub fn set_exports(&self, exports: ExportTable) {
-        *self.shared.exports.write().unwrap_or_else(PoisonError::into_inner) = exports;
+        self.shared.exports.send_replace(exports);
     }
 }
 
@@ -262,7 +264,7 @@ impl Shared {
     }
 
     pub(crate) fn exports(&self) -> ExportTable {
-        self.exports.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.exports.borrow().clone()
     }
 
     /// The groups that a caller is in. With `nfs.groups = "server"` they are the directory's or this machine's.

@@ -1,5 +1,6 @@
 //! Opens and locks of one client, as its stateids name them (RFC 8881 section 8.2).
 
+mod fencing;
 mod minor0;
 
 use bytes::Bytes;
@@ -57,6 +58,8 @@ pub(crate) struct DelegationState {
 /// All opens of one file by one owner, which the protocol takes as one.
 pub(crate) struct OpenState {
     owner: Bytes,
+    /// The ids of the exports through which the owner has opened the file.
+    exports: Vec<u32>,
     /// At most four: each adds a right that those before did not have.
     pub(crate) opens: Vec<Opened>,
 }
@@ -269,6 +272,7 @@ impl StateTable {
         &mut self,
         owner: &Bytes,
         file: FileId,
+        export: u32,
         opened: Opened,
     ) -> (Stateid, Option<OpenId>) {
         let of_owner = |index: &u64| self.open_at(*index).is_some_and(|open| open.owner == *owner);
@@ -276,6 +280,9 @@ impl StateTable {
         if let Some(index) = known
             && let Some(State { kind: Kind::Open(open), .. }) = self.states.get_mut(&index)
         {
+            if !open.exports.contains(&export) {
+                open.exports.push(export);
+            }
             let superfluous = covers(open.access(), opened.access) && covers(open.deny(), opened.deny);
             if !superfluous {
                 open.opens.push(opened);
@@ -284,7 +291,7 @@ impl StateTable {
                 return (stateid, superfluous.then_some(opened.id));
             }
         }
-        let open = OpenState { owner: owner.clone(), opens: vec![opened] };
+        let open = OpenState { owner: owner.clone(), exports: vec![export], opens: vec![opened] };
         let (index, stateid) = self.add(file, Kind::Open(open));
         self.opens.entry(file).or_default().push(index);
         (stateid, None)
@@ -520,11 +527,11 @@ mod tests {
     fn opens_of_one_owner_are_one_state_with_a_growing_seqid() {
         let mut table = StateTable::new(1, 100);
         let owner = Bytes::from_static(b"o");
-        let (first, extra) = table.opened(&owner, FILE, opened(1, READ));
+        let (first, extra) = table.opened(&owner, FILE, 0, opened(1, READ));
         assert_eq!((first.seqid, extra), (1, None));
-        let (second, extra) = table.opened(&owner, FILE, opened(2, WRITE));
+        let (second, extra) = table.opened(&owner, FILE, 0, opened(2, WRITE));
         assert_eq!((second.seqid, second.other, extra), (2, first.other, None));
-        let (third, extra) = table.opened(&owner, FILE, opened(3, READ));
+        let (third, extra) = table.opened(&owner, FILE, 0, opened(3, READ));
         assert_eq!((third.seqid, extra), (3, Some(OpenId(3))));
 
         assert_eq!(table.io(&first, FILE, Need::Read), Err(Status::OldStateId));
@@ -539,7 +546,7 @@ mod tests {
     #[test]
     fn a_lock_state_is_freed_only_when_it_holds_nothing() {
         let mut table = StateTable::new(1, 100);
-        let (open, _) = table.opened(&Bytes::from_static(b"o"), FILE, opened(1, WRITE));
+        let (open, _) = table.opened(&Bytes::from_static(b"o"), FILE, 0, opened(1, WRITE));
         let name = Bytes::from_static(b"l");
         let owner = table.lock_owner(&name);
         let lock = table.locked_first(owner, &open, FILE, ByteRange::new(0, 100)).unwrap();
@@ -554,7 +561,7 @@ mod tests {
     #[test]
     fn closing_gives_up_the_locks() {
         let mut table = StateTable::new(1, 100);
-        let (open, _) = table.opened(&Bytes::from_static(b"o"), FILE, opened(1, WRITE));
+        let (open, _) = table.opened(&Bytes::from_static(b"o"), FILE, 0, opened(1, WRITE));
         let owner = table.lock_owner(&Bytes::from_static(b"l"));
         table.locked_first(owner, &open, FILE, ByteRange::new(0, 1)).unwrap();
         assert_eq!(table.closed(&open, FILE).unwrap().lock_owners, [owner]);

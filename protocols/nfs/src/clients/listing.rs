@@ -20,14 +20,17 @@ pub struct NfsClient {
 }
 
 impl Clients {
+    pub(crate) fn confirmed(&self) -> Vec<Arc<Client>> {
+        self.table().by_vfs.values().cloned().collect()
+    }
+
     pub(crate) fn list(&self) -> Vec<NfsClient> {
-        let clients: Vec<Arc<Client>> = self.table().by_vfs.values().cloned().collect();
         let describe = |client: &Arc<Client>| {
             let state = client.state();
             let (address, age) = (state.address, state.since.elapsed());
             NfsClient { id: client.vfs, address, age, opens: state.table.open_count() }
         };
-        clients.iter().map(describe).collect()
+        self.confirmed().iter().map(describe).collect()
     }
 
     /// Takes a client out of the table, as if its lease had expired.

@@ -5,7 +5,7 @@
 
 use super::{Client, Clients};
 use crate::server::Shared;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// Connections recorded for one client: twice what Linux opens for a mount.
@@ -36,6 +36,19 @@ impl Peers {
         }
         self.addresses.push(peer);
         true
+    }
+}
+
+impl Client {
+    /// Notes the address of a request. The client keeps its state in an export that admits any of its addresses.
+    pub(crate) fn note_source(&self, address: IpAddr) {
+        let mut state = self.state();
+        if !state.sources.contains(&address) {
+            if state.sources.len() == PEERS_MAX {
+                state.sources.remove(0);
+            }
+            state.sources.push(address);
+        }
     }
 }
 

@@ -119,6 +119,7 @@ impl Compound<'_> {
         if self.shared.config.records_peers && !self.caller.line.is_recorded.swap(true, Ordering::Relaxed) {
             self.shared.record_peer(&client, self.caller.peer.address);
         }
+        client.note_source(self.caller.ip());
         Ok(client)
     }
 

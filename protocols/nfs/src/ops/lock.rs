@@ -2,7 +2,7 @@
 
 use crate::clients::Client;
 use crate::compound::{Compound, FileRef};
-use crate::state::Need;
+use crate::state::{Gone, Need};
 use crate::status::status;
 use bytes::Bytes;
 use nfs_wire::{LockArgs, LockDenied, LockOutcome, LockType, Locker, StateOwner, Stateid, StateidOk, Status};
@@ -70,14 +70,20 @@ pub(super) async fn lock(c: &mut Compound<'_>, args: LockArgs) -> Result<LockOut
     }
     match result {
         Ok(()) => {
-            let stateid = {
+            let entered = {
                 let mut state = client.state();
                 if holder.first {
-                    state.table.locked_first(holder.owner, &holder.stateid, file.file, range)?
+                    state.table.locked_first(holder.owner, &holder.stateid, file.file, range)
                 } else {
-                    state.table.locked(&holder.stateid, range, true)?
+                    state.table.locked(&holder.stateid, range, true)
                 }
             };
+            if entered.is_err() {
+                // The open was closed or revoked meanwhile, so no stateid could release this lock.
+                let gone = Gone { opens: Vec::new(), lock_owners: vec![holder.owner] };
+                c.shared.release_state(&c.ctx(&file)?, file.file, gone).await;
+            }
+            let stateid = entered?;
             c.current_stateid = Some(stateid);
             Ok(LockOutcome::Granted(StateidOk { stateid }))
         }

@@ -87,7 +87,8 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
     let (wrote, entered) = {
         let mut state = client.state();
         let wrote = state.table.writes(file.file);
-        let opened = (!state.ended).then(|| state.table.opened(&args.owner.owner.0, file.file, opened));
+        let opened = (!state.ended)
+            .then(|| state.table.opened(&args.owner.owner.0, file.file, file.export.id, opened));
         (wrote, opened)
     };
     let superfluous = match entered {

@@ -1,0 +1,67 @@
+//! Removes the state that a client has acquired through exports that it has lost.
+
+use super::{Gone, Kind, StateTable};
+use crate::handle::Handle;
+use std::collections::{BTreeMap, HashSet};
+use types::{DelegationId, FileId};
+use vfs::OpenId;
+
+/// State that has left the table, and that the file system still holds.
+pub(crate) struct Fenced {
+    pub(crate) opens: Vec<(FileId, Gone)>,
+    pub(crate) delegations: Vec<(DelegationId, Option<OpenId>)>,
+}
+
+impl StateTable {
+    /// Keeps the state of the exports whose id `admits` accepts. It takes linear time, unlike closing each open.
+    pub(crate) fn fence(&mut self, mut admits: impl FnMut(u32) -> bool) -> Fenced {
+        let (mut opens, mut delegations) = (BTreeMap::new(), BTreeMap::new());
+        for (index, state) in &self.states {
+            match &state.kind {
+                Kind::Open(open) if !open.exports.iter().any(|export| admits(*export)) => {
+                    let ids = open.opens.iter().map(|open| open.id).collect();
+                    opens.insert(*index, (state.file, Gone { opens: ids, lock_owners: Vec::new() }));
+                }
+                Kind::Delegation(held) if export_of(&held.handle).is_some_and(|export| !admits(export)) => {
+                    delegations.insert(*index, held.id);
+                }
+                _ => {}
+            }
+        }
+        if !opens.is_empty() {
+            self.remove_opens(&mut opens);
+        }
+        Fenced {
+            opens: opens.into_values().collect(),
+            delegations: delegations.into_values().map(|id| (id, self.revoke(id))).collect(),
+        }
+    }
+
+    /// Removes opens by their index, with their locks, and adds the owners of those to `opens`.
+    fn remove_opens(&mut self, opens: &mut BTreeMap<u64, (FileId, Gone)>) {
+        self.states.retain(|index, state| {
+            let Kind::Lock(lock) = &state.kind else { return !opens.contains_key(index) };
+            let Some((_, gone)) = opens.get_mut(&lock.open) else { return true };
+            gone.lock_owners.push(lock.owner);
+            false
+        });
+        self.opens.retain(|_, indexes| {
+            indexes.retain(|index| !opens.contains_key(index));
+            !indexes.is_empty()
+        });
+        self.locks.retain(|_, index| self.states.contains_key(&*index));
+        let mut unused: HashSet<u64> =
+            opens.values().flat_map(|(_, gone)| &gone.lock_owners).copied().collect();
+        for (owner, _) in self.locks.keys() {
+            unused.remove(owner);
+        }
+        self.lock_owners.retain(|_, owner| !unused.contains(&*owner));
+    }
+}
+
+fn export_of(handle: &[u8]) -> Option<u32> {
+    match Handle::decode(handle)? {
+        Handle::File { export, .. } => Some(export),
+        Handle::Pseudo(_) => None,
+    }
+}
