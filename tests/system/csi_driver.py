@@ -15,7 +15,7 @@ Message = dict[int, Any]
 MIB = 1 << 20
 NODE, OTHER_NODE = "one@127.0.0.1", "two@127.0.0.2"
 ONCE, READERS, MANY = ({2: {}, 3: {1: mode}} for mode in [1, 3, 5])
-CODES = {3: "invalid", 5: "not found", 6: "exists", 7: "denied", 9: "precondition", 11: "range", 14: "unavailable"}
+CODES = {3: "invalid", 5: "not found", 6: "exists", 7: "denied", 9: "precondition", 11: "range", 14: "unavailable", 15: "data loss"}
 
 
 class Refused(Exception):
@@ -83,6 +83,8 @@ class Driver:
         directory.mkdir()
         subprocess.run(["mount", "--make-shared", "-t", "tmpfs", "tmpfs", directory], check=True)
         cleanup(subprocess.run, ["umount", "--lazy", directory], check=True)
+        self.key_file = directory / "key"
+        self.key_file.write_bytes(os.urandom(32))
         for part in ["mounter", "plugin"]:
             self.start(part)
             cleanup(self.kill, part)
@@ -92,6 +94,7 @@ class Driver:
         command = ["unshare", "--pid", "--kill-child", "--mount-proc", "--propagation=unchanged"]
         command += ["plexus-csi", part, f"--socket={self.directory}/{part}"]
         command += [f"--node={NODE}", f"--mounter={self.directory}/mounter"] if part == "plugin" else []
+        command += [f"--key-file={self.key_file}"] if part == "plugin" and self.key_file.exists() else []
         self.containers[part] = subprocess.Popen(command, env={"PATH": f"{self.programs}:{os.environ['PATH']}"})
         wait_for_socket(self.directory / part, self.containers[part])
 

@@ -1,6 +1,5 @@
 """What must hold for a mounted volume with either protocol. As a program, it checks NFS in the guest of test_csi.py."""
 
-import contextlib
 import os
 import subprocess
 import unittest
@@ -60,8 +59,10 @@ def check_fencing(case: unittest.TestCase, driver: Driver) -> None:
     with case.assertRaises(OSError), open(descriptor, "wb", buffering=0) as file:
         file.write(b"after")
     # The first attempt can report the write that was refused.
-    with contextlib.suppress(Refused):
+    try:
         driver.unmount(volume)
+    except Refused as error:
+        case.assertRegex(str(error), "^data loss")
     driver.unmount(volume)
     case.assertEqual((driver.mount(volume) / "file").read_text(), "before")
     driver.unmount(volume)

@@ -9,7 +9,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from csi_driver import MANY, MIB, ONCE, READERS, Driver, Refused, child_of
+from csi_driver import MANY, MIB, ONCE, READERS, Driver, Refused, child_of, decode, pairs
 from csi_mounts import check_fencing, check_restart, check_size, write
 from harness import (
     GUEST,
@@ -61,6 +61,28 @@ class Volumes(DriverCase):
         self.assert_nothing_is_left()
         check_size(self, self.driver)
         check_fencing(self, self.driver)
+
+    def test_an_attachment_hides_its_token_and_an_older_one_still_mounts(self) -> None:
+        driver = self.driver
+        volume, key = driver.create("volume"), driver.key_file.read_bytes()
+        sealed = driver.publish_contexts[volume] = driver.attach(volume)
+        driver.key_file.write_bytes(os.urandom(32))
+        self.assertRaisesRegex(Refused, "lacks the key", driver.publish, volume)
+        driver.key_file.write_text("short")
+        self.assertRaisesRegex(Refused, "32 bytes", driver.attach, volume)
+        driver.kill("plugin")
+        driver.key_file.unlink()
+        driver.start("plugin")
+        self.assertRaisesRegex(Refused, "lacks the key", driver.publish, volume)
+        plain = driver.publish_contexts[volume] = driver.attach(volume)
+        name, token = decode(plain[0]).values()
+        self.assertEqual(name, b"token")
+        self.assertNotIn(token, bytes.fromhex(decode(sealed[0])[2].decode()))
+        driver.kill("plugin")
+        driver.key_file.write_bytes(key)
+        driver.start("plugin")
+        write(driver.publish(volume) / "file", 1)
+        driver.unmount(volume)
 
     def test_snapshots_and_clones_outlive_their_volume(self) -> None:
         driver = self.driver
@@ -166,6 +188,31 @@ class Failures(DriverCase):
         # The kubelet does not stage a volume again while it has a pod.
         self.assertEqual(len((self.driver.publish(volume, "next") / "file").read_bytes()), 7)
         self.driver.unmount(volume)
+
+    def test_a_new_mounter_removes_a_dead_mount_whose_path_has_escapes(self) -> None:
+        driver = self.driver
+        volume, path = driver.create("volume"), driver.directory / "a \t\\040"
+        driver.call("NodeStageVolume", {1: volume, 2: driver.attach(volume), 3: path, 4: MANY, 6: pairs(driver.parameters)})
+        driver.call("NodeGetVolumeStats", {1: volume, 2: path})
+        driver.kill("mounter")
+        driver.start("mounter")
+        # The mounter answers only after it has cleaned up.
+        driver.unmount(volume)
+        self.assertNotIn(volume, Path("/proc/self/mounts").read_text())
+
+    def test_a_tenant_has_256_attachments_and_leaves_tokens_for_others(self) -> None:
+        def attach_all() -> None:
+            volume = self.driver.create("pvc-" + "0" * 36)
+            with self.assertRaisesRegex(Refused, "limit of .* mount tokens"):
+                for number in range(257):
+                    self.driver.attach(volume, f"machine-{number}@127.0.0.1")
+
+        attach_all()
+        for tenant in ["second", "third"]:
+            self.node.plexus("tenant", "create", tenant)
+            self.driver.secrets["token"] = self.node.plexus("--tenant", tenant, "admin", "token", "create", "csi", "--role", "admin")
+            attach_all()
+        self.assertEqual([len(self.node.get(f"/v1/mount-tokens?tenant={it}")["tokens"]) for it in ["acme", "third"]], [256, 16])
 
     def test_a_mounter_that_is_stopped_flushes_unsynced_writes(self) -> None:
         volume, mounter = self.driver.create("volume"), self.driver.containers["mounter"]
