@@ -7,6 +7,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use tonic::{Result, Status};
 
+const TABLE: &str = "/proc/self/mounts";
+
 pub(crate) fn failed(action: &str, path: &Path, error: impl Display) -> Status {
     Status::internal(format!("cannot {action} {}: {error}", path.display()))
 }
@@ -24,42 +26,46 @@ pub(crate) fn resolve(path: &str) -> Result<PathBuf> {
     }
 }
 
+struct Mount {
+    source: String,
+    target: String,
+    flags: MountFlags,
+}
+
+fn parse(line: &str) -> Option<Mount> {
+    let [source, target, _, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+    // The backslash comes last, so that it cannot begin another escape.
+    let target =
+        target.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\");
+    let flag = |option| match option {
+        "ro" => MountFlags::RDONLY,
+        "nosuid" => MountFlags::NOSUID,
+        "nodev" => MountFlags::NODEV,
+        "noexec" => MountFlags::NOEXEC,
+        _ => MountFlags::empty(),
+    };
+    Some(Mount { source: source.to_owned(), target, flags: options.split(',').map(flag).collect() })
+}
+
+fn table() -> std::io::Result<Vec<Mount>> {
+    Ok(String::from_utf8_lossy(&std::fs::read(TABLE)?).lines().filter_map(parse).collect())
+}
+
 /// The flags of the volume's mount at a path. Any other mount there is an error.
 pub(crate) fn find(volume: &str, path: &Path) -> Result<Option<MountFlags>> {
-    let table = Path::new("/proc/self/mounts");
-    let table = std::fs::read(table).map_err(|error| failed("read", table, error))?;
-    let escape = |c| if " \t\n\\".contains(c) { format!("\\{:03o}", u32::from(c)) } else { String::from(c) };
-    let escaped: String = path.to_string_lossy().chars().map(escape).collect();
-    for line in String::from_utf8_lossy(&table).lines().rev() {
-        let [source, target, _, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
-        if target != escaped {
-            continue;
-        }
-        if !source.strip_suffix(volume).is_some_and(|rest| rest == "plexus:" || rest.ends_with(":/")) {
-            return Err(Status::already_exists(format!(
-                "{source} is mounted at {target}, not volume {volume}"
-            )));
-        }
-        let flag = |option| match option {
-            "ro" => MountFlags::RDONLY,
-            "nosuid" => MountFlags::NOSUID,
-            "nodev" => MountFlags::NODEV,
-            "noexec" => MountFlags::NOEXEC,
-            _ => MountFlags::empty(),
-        };
-        return Ok(Some(options.split(',').map(flag).collect()));
+    let mounts = table().map_err(|error| failed("read", Path::new(TABLE), error))?;
+    let topmost = mounts.into_iter().rfind(|it| it.target == path.to_string_lossy());
+    let Some(Mount { source, target, flags }) = topmost else { return Ok(None) };
+    if !source.strip_suffix(volume).is_some_and(|rest| rest == "plexus:" || rest.ends_with(":/")) {
+        return Err(Status::already_exists(format!("{source} is mounted at {target}, not volume {volume}")));
     }
-    Ok(None)
+    Ok(Some(flags))
 }
 
 /// The FUSE mounts in the directory that the kubelet names after the driver.
 pub(crate) fn staged_through_fuse() -> std::io::Result<Vec<PathBuf>> {
-    let table = std::fs::read("/proc/self/mounts")?;
-    let staged = |line: &str| {
-        let target = line.strip_prefix("plexus:")?.split(' ').nth(1)?;
-        target.contains("/csi.plexus/").then(|| target.replace("\\040", " ").into())
-    };
-    Ok(String::from_utf8_lossy(&table).lines().filter_map(staged).collect())
+    let is_staged = |it: &Mount| it.source.starts_with("plexus:") && it.target.contains("/csi.plexus/");
+    Ok(table()?.into_iter().filter(is_staged).map(|it| PathBuf::from(it.target)).collect())
 }
 
 /// Ends a FUSE mount even while it is in use. Its bind mounts fail from then on.
