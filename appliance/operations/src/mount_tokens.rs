@@ -2,7 +2,7 @@
 //! enforces.
 
 use admin::{ControlError, CreateMountToken, ErrorKind, MountTokenReport};
-use control::documents::Documents;
+use control::documents::{DOCUMENT_BYTES_MAX, Documents};
 use control::tokens::{self, MountToken};
 use env::{Clock, Random};
 use node::cluster_node::{ClusterNode, Standalone};
@@ -22,8 +22,8 @@ use vfs::Vfs;
 
 const DOCUMENT: &str = "mount-tokens";
 const TOKENS_MAX: usize = 256;
-/// Of each tenant but `default`.
-const TENANT_TOKENS_MAX: usize = 16;
+/// All tenants share one document. Once it is half full, those other than `default` are limited to this number.
+const CROWDED_TOKENS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
 
 /// A token as stored. Format: docs/formats/mount-tokens.md.
@@ -163,7 +163,10 @@ impl MountTokenStore {
         let add = move |rows: &mut Vec<Row>| {
             let conflict = |message| Err(ControlError::new(ErrorKind::Conflict, message));
             let tenant = vfs::tenant::of(&row.name);
-            let most = if tenant == vfs::tenant::DEFAULT { TOKENS_MAX } else { TENANT_TOKENS_MAX };
+            let has_space =
+                serde_json::to_vec(rows.as_slice()).is_ok_and(|json| json.len() < DOCUMENT_BYTES_MAX / 2);
+            let most =
+                if has_space || tenant == vfs::tenant::DEFAULT { TOKENS_MAX } else { CROWDED_TOKENS_MAX };
             match rows.iter().find(|other| other.name == row.name) {
                 // An earlier attempt took effect, though it was not confirmed.
                 Some(other) if *other == row => {}
