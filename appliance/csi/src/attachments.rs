@@ -7,12 +7,10 @@ use crate::busy::Busy;
 use crate::checks::{self, required};
 use crate::class::Class;
 use crate::wire::{ControllerPublishRequest, ControllerPublishResponse, ControllerUnpublishRequest, Map};
-use crate::{names, records};
+use crate::{names, records, sealing};
 use serde_json::json;
+use std::path::Path;
 use tonic::{Result, Status};
-
-/// The key of the mount token in the publish context.
-pub(crate) const TOKEN: &str = "token";
 
 /// The directory of records that has a file for each attached node.
 pub(crate) fn directory(volume: &str) -> String {
@@ -23,7 +21,10 @@ fn node_name(id: &str) -> &str {
     names::node(id).map_or(id, |(name, _)| name)
 }
 
-pub(crate) async fn attach(request: ControllerPublishRequest) -> Result<ControllerPublishResponse> {
+pub(crate) async fn attach(
+    request: ControllerPublishRequest,
+    key_file: Option<&Path>,
+) -> Result<ControllerPublishResponse> {
     let id = required("the volume id", &request.volume_id)?;
     let node = required("the node id", &request.node_id)?;
     let access = checks::access(request.volume_capability.as_ref())?;
@@ -60,17 +61,17 @@ pub(crate) async fn attach(request: ControllerPublishRequest) -> Result<Controll
             records::create(api, &record, token).await?;
         }
     }
-    let mut publish_context = Map::new();
-    if class.fuse {
+    let publish_context = if class.fuse {
         // Plexus shows a token only once, and a repeated call must not replace one that is in use.
         let token = records::read(api, &record)
             .await?
             .ok_or_else(|| Status::aborted("the node was detached meanwhile"))?;
-        publish_context.insert(TOKEN.into(), String::from_utf8_lossy(&token).into());
+        sealing::seal(key_file, id, token)?
     } else {
         nodes.push(node.into());
         export(api, id, class, &nodes).await?;
-    }
+        Map::new()
+    };
     Ok(ControllerPublishResponse { publish_context })
 }
 

@@ -8,6 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use prost::bytes::{Buf, BufMut};
 use std::io;
+use std::path::{Path, PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Result, Status};
 
@@ -27,7 +28,11 @@ const STAGE_UNSTAGE_VOLUME: i32 = 1;
 const GET_VOLUME_STATS: i32 = 2;
 
 /// Serves until SIGTERM, which the first process of a container would otherwise ignore.
-pub(crate) async fn serve(listener: std::os::unix::net::UnixListener, node: Option<Node>) -> io::Result<()> {
+pub(crate) async fn serve(
+    listener: std::os::unix::net::UnixListener,
+    node: Option<Node>,
+    key_file: Option<PathBuf>,
+) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let listener = tokio::net::UnixListener::from_std(listener)?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -36,9 +41,11 @@ pub(crate) async fn serve(listener: std::os::unix::net::UnixListener, node: Opti
             accepted = listener.accept() => accepted?,
             _ = terminate.recv() => return Ok(()),
         };
-        let node = node.clone();
+        let (node, key_file) = (node.clone(), key_file.clone());
         // In a task of its own, a call keeps its volume busy until it ends, even if its caller has given up.
-        let service = hyper::service::service_fn(move |request| tokio::spawn(answer(request, node.clone())));
+        let service = hyper::service::service_fn(move |request| {
+            tokio::spawn(answer(request, node.clone(), key_file.clone()))
+        });
         let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
     }
@@ -81,10 +88,15 @@ impl tonic::codec::Decoder for Encoded {
     }
 }
 
-async fn answer(request: hyper::Request<Incoming>, node: Option<Node>) -> hyper::Response<tonic::body::Body> {
+async fn answer(
+    request: hyper::Request<Incoming>,
+    node: Option<Node>,
+    key_file: Option<PathBuf>,
+) -> hyper::Response<tonic::body::Body> {
     let method = request.uri().path().trim_start_matches("/csi.v1.").to_owned();
     let handler = tower::service_fn(move |request: tonic::Request<Vec<u8>>| {
         let (method, node, message) = (method.clone(), node.clone(), request.into_inner());
+        let key_file = key_file.clone();
         async move {
             let reply = match (method.strip_prefix("Node/").map(str::to_owned), node) {
                 (Some(method), Some(node)) => {
@@ -92,7 +104,7 @@ async fn answer(request: hyper::Request<Incoming>, node: Option<Node>) -> hyper:
                         .await
                         .map_err(|error| Status::internal(error.to_string()))?
                 }
-                _ => call(&method, &message).await,
+                _ => call(&method, &message, key_file.as_deref()).await,
             };
             reply
                 .map(tonic::Response::new)
@@ -111,7 +123,7 @@ fn services(values: &[i32]) -> Capabilities {
     Capabilities { capabilities: values.iter().map(capability).collect() }
 }
 
-async fn call(method: &str, message: &[u8]) -> Result<Vec<u8>> {
+async fn call(method: &str, message: &[u8], key_file: Option<&Path>) -> Result<Vec<u8>> {
     Ok(match method {
         "Identity/Probe" => Vec::new(),
         "Identity/GetPluginInfo" => {
@@ -136,7 +148,9 @@ async fn call(method: &str, message: &[u8]) -> Result<Vec<u8>> {
         "Controller/DeleteVolume" => volumes::delete(decode(message)?).await?.encode_to_vec(),
         "Controller/ControllerExpandVolume" => volumes::expand(decode(message)?).await?.encode_to_vec(),
         "Controller/ValidateVolumeCapabilities" => volumes::validate(decode(message)?).await?.encode_to_vec(),
-        "Controller/ControllerPublishVolume" => attachments::attach(decode(message)?).await?.encode_to_vec(),
+        "Controller/ControllerPublishVolume" => {
+            attachments::attach(decode(message)?, key_file).await?.encode_to_vec()
+        }
         "Controller/ControllerUnpublishVolume" => {
             attachments::detach(decode(message)?).await?.encode_to_vec()
         }

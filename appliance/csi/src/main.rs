@@ -13,6 +13,7 @@ mod mounts;
 mod names;
 mod node;
 mod records;
+mod sealing;
 mod snapshots;
 mod volumes;
 mod wire;
@@ -39,6 +40,9 @@ enum Command {
         /// The socket of this machine's mounter
         #[arg(long, value_name = "FILE", requires = "node")]
         mounter: Option<PathBuf>,
+        /// A secret of at least 32 bytes, the same for all plugins, that encrypts the mount tokens in attachments
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
     },
     /// Mount volumes for the plugin, and keep their FUSE processes
     Mounter {
@@ -69,9 +73,10 @@ fn run(command: Command) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match command {
         Command::Mounter { socket } => runtime.block_on(mounter::serve(listen(&socket)?)),
-        Command::Plugin { socket, node, mounter } => {
-            let node = node.zip(mounter).map(|(id, mounter)| node::Node { id, mounter });
-            let served = runtime.block_on(grpc::serve(listen(&socket)?, node));
+        Command::Plugin { socket, node, mounter, key_file } => {
+            let node =
+                node.zip(mounter).map(|(id, mounter)| node::Node { id, mounter, key_file: key_file.clone() });
+            let served = runtime.block_on(grpc::serve(listen(&socket)?, node, key_file));
             // A thread may be waiting for an unreachable server. The caller repeats every interrupted call.
             runtime.shutdown_background();
             served

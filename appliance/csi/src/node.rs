@@ -6,7 +6,7 @@ use crate::class::Class;
 use crate::mounter::{self, Action, Request};
 use crate::mounts::{self, failed};
 use crate::wire::{NodePublishRequest, NodeStageRequest, PathRequest, VolumeStats, VolumeUsage};
-use crate::{attachments, names};
+use crate::{names, sealing};
 use rustix::mount::MountFlags;
 use std::path::PathBuf;
 use tonic::{Result, Status};
@@ -19,6 +19,7 @@ pub(crate) struct Node {
     pub(crate) id: String,
     /// The mounter's socket.
     pub(crate) mounter: PathBuf,
+    pub(crate) key_file: Option<PathBuf>,
 }
 
 impl Node {
@@ -30,8 +31,8 @@ impl Node {
         let Class { fuse, address, .. } = Class::parse(&request.volume_context)?;
         let options = flags.iter().fold("nosuid,nodev".to_owned(), |list, flag| list + "," + flag);
         let action = if fuse {
-            let token = request.publish_context.get(attachments::TOKEN).map_or("", String::as_str);
-            Action::Fuse { address, options, token: required("the mount token", token)?.into() }
+            let token = sealing::open(self.key_file.as_deref(), &volume, &request.publish_context)?;
+            Action::Fuse { address, options, token }
         } else {
             Action::Nfs { address, options }
         };

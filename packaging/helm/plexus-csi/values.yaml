@@ -11,6 +11,9 @@ storageClasses: {}
 #    reclaimPolicy: Delete
 #    default: false
 
+# A secret of your own, whose entry `key` has at least 32 random bytes. Without it, the chart creates plexus-csi-key.
+existingKeySecret: ""
+
 # Adds a snapshot class for each storage class. Kubernetes needs the snapshot controller and its CRDs for that.
 snapshots: false
 

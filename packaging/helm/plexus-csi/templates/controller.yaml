@@ -20,12 +20,14 @@ spec:
       containers:
         - name: plugin
           image: {{ required "image is required" .Values.image | quote }}
-          command: [plexus-csi, plugin, --socket=/csi/csi.sock]
-          volumeMounts: [{name: socket, mountPath: /csi}]
+          command: [plexus-csi, plugin, --socket=/csi/csi.sock, --key-file=/secret/key]
+          volumeMounts: [{name: socket, mountPath: /csi}, {name: key, mountPath: /secret}]
         {{- range list "provisioner" "attacher" "resizer" (ternary "snapshotter" "" .Values.snapshots) | compact }}
         - name: {{ . }}
           image: {{ get $.Values.sidecars . | quote }}
           args: [--csi-address=/csi/csi.sock, --timeout=150s, --leader-election]
           volumeMounts: [{name: socket, mountPath: /csi}]
         {{- end }}
-      volumes: [{name: socket, emptyDir: {}}]
+      volumes:
+        - {name: socket, emptyDir: {}}
+        - {name: key, secret: {secretName: {{ $.Values.existingKeySecret | default "plexus-csi-key" | quote }} }}

@@ -39,7 +39,8 @@ spec:
         {{- if eq $part "mounter" }}
           command: [plexus-csi, mounter, --socket=/csi/mounter.sock]
         {{- else }}
-          command: [plexus-csi, plugin, --socket=/csi/csi.sock, --mounter=/csi/mounter.sock, "--node=$(NAME)@$(IP)"]
+            - {name: key, mountPath: /secret}
+          command: [plexus-csi, plugin, --socket=/csi/csi.sock, --mounter=/csi/mounter.sock, "--node=$(NAME)@$(IP)", --key-file=/secret/key]
           env:
             - {name: NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
@@ -56,4 +57,7 @@ spec:
         - {name: kubelet, hostPath: {path: {{ quote $kubelet }}, type: Directory}}
         - {name: sockets, hostPath: {path: "{{ $kubelet }}/plugins/csi.plexus", type: DirectoryOrCreate}}
         - {name: registry, hostPath: {path: "{{ $kubelet }}/plugins_registry", type: Directory}}
+        {{- if eq $part "node" }}
+        - {name: key, secret: {secretName: {{ $.Values.existingKeySecret | default "plexus-csi-key" | quote }} }}
+        {{- end }}
 {{- end }}
