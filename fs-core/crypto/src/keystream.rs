@@ -28,4 +28,15 @@ mod tests {
         let key = Key::from_bytes(&[7; 32]).unwrap();
         assert_eq!(apply_keystream(&key, 5, 30, b"text"), b"\xf7\xb5\x6e\x4e");
     }
+
+    /// Long inputs take each processor's vector code, here across a carry out of the counter's low 32 bits.
+    /// The answer is from OpenSSL.
+    #[test]
+    fn a_long_stream_is_frozen() {
+        let key = Key::from_bytes(&[7; 32]).unwrap();
+        let plain: Vec<u8> = (0..251).cycle().take(5003).collect();
+        let sealed = apply_keystream(&key, 5, ((1 << 32) - 100) * BLOCK_BYTES, &plain);
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &sealed);
+        assert_eq!(hex::encode(digest), "f0c3803f8c9a51bf420548ae650af12b9516bf13d2cfbc9d51ab8800c81d5744");
+    }
 }

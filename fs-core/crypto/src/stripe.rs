@@ -70,4 +70,16 @@ mod tests {
         assert!(!cipher.open(0, sealed, tag, &mut out) && !cipher.open(1, sealed, &tag[..8], &mut out));
         assert_eq!(cipher.seal(b"text", &mut out), None);
     }
+
+    /// Long inputs take each processor's vector code. The tag, which covers the ciphertext, is from OpenSSL.
+    #[test]
+    fn a_long_block_is_frozen() {
+        let reader = StripeCipher::for_reading(&Key::from_bytes(&[7; 32]).unwrap(), &[9; 16]);
+        let mut cipher = StripeCipher { next: Some(0), ..reader };
+        let plain: Vec<u8> = (0..251).cycle().take(5003).collect();
+        let (mut sealed, mut opened) = (vec![0; plain.len()], vec![0; plain.len()]);
+        let tag = cipher.seal(&plain, &mut sealed).unwrap();
+        assert_eq!(hex::encode(tag), "772a37d5070d38a9540644eacf3086a2");
+        assert!(cipher.open(0, &sealed, &tag, &mut opened) && opened == plain);
+    }
 }

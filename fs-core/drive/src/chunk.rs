@@ -280,6 +280,28 @@ mod tests {
         assert_eq!(block[TABLE_AT..TABLE_AT + 8], [0, 0, 0, 0, 1, 0, 0, 0]);
     }
 
+    /// The library chooses its code by processor, length and alignment. Logs and S3 use the other two CRCs.
+    #[test]
+    fn checksums_of_any_length_and_alignment_follow_their_definition() {
+        let bytes: Vec<u8> = (0..251).cycle().take(5 * BLOCK_BYTES).collect();
+        for (algorithm, polynomial, ones) in [
+            (CrcAlgorithm::Crc32Iscsi, 0x82f6_3b78, 0xffff_ffff),
+            (CrcAlgorithm::Crc32IsoHdlc, 0xedb8_8320, 0xffff_ffff),
+            (CrcAlgorithm::Crc64Nvme, 0x9a6c_9329_ac4b_c9b5, u64::MAX),
+        ] {
+            for start in [0, 1, 8] {
+                let mut crc = ones;
+                for (length, &byte) in (1..).zip(&bytes[start..]) {
+                    crc = (0..8).fold(crc ^ u64::from(byte), |crc, _| (crc >> 1) ^ ((crc & 1) * polynomial));
+                    if length < 600 || length % 1024 < 2 {
+                        let found = crc_fast::checksum(algorithm, &bytes[start..start + length]);
+                        assert_eq!(found, crc ^ ones, "{algorithm:?} of {length} bytes at {start}");
+                    }
+                }
+            }
+        }
+    }
+
     #[test]
     fn a_block_is_right_only_in_its_own_place() {
         let data = vec![1; BLOCK_BYTES];

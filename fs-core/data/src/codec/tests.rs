@@ -90,6 +90,11 @@ fn parity_is_what_the_format_says() {
                 assert_eq!(all[row][at], sum, "{scheme} row {row} byte {at}");
             }
         }
+        // Long chunks take each processor's unrolled vector code, and an odd length its tail.
+        let long: Vec<Vec<u8>> = all.iter().map(|chunk| chunk[1..].repeat(53)).collect();
+        let slices: Vec<&[u8]> = long[..scheme.data()].iter().map(Vec::as_slice).collect();
+        assert_eq!(codec.encode(scheme, &slices).unwrap(), long[scheme.data()..], "{scheme}");
+        check(&codec, scheme, &long, (1 << parity) - 1);
     }
 }
 
