@@ -28,6 +28,8 @@ pub enum Address {
     Cluster(Nodes),
     /// A cluster, as a mount with a token.
     Token(Arc<TokenAccess>),
+    /// A cluster, only through the relay at this address. There is no direct I/O.
+    Relay(fabric::Address),
 }
 
 impl fmt::Debug for Address {
@@ -37,6 +39,7 @@ impl fmt::Debug for Address {
             Address::Folder(path) => f.debug_tuple("Folder").field(path).finish(),
             Address::Cluster(nodes) => f.debug_tuple("Cluster").field(&nodes()).finish(),
             Address::Token(_) => f.write_str("Token"),
+            Address::Relay(address) => f.debug_tuple("Relay").field(address).finish(),
         }
     }
 }
@@ -149,6 +152,13 @@ impl Greeting<'_> {
             Address::At(address) => address.clone(),
             Address::Cluster(nodes) => return self.connect_among(nodes.clone(), None).await,
             Address::Token(access) => return access.connect(self).await,
+            Address::Relay(relay) => {
+                let relay = relay.clone();
+                let nodes: Nodes = Arc::new(move || vec![relay.clone()]);
+                let finder =
+                    Finder { nodes, token: None, client: self.client, owner: self.owner, only_relays: true };
+                return self.search(finder).await;
+            }
             Address::Folder(folder) => match ClusterEndpoint::read(folder)? {
                 None => fabric::Address::Unix(folder.join(rpc::SOCKET)),
                 Some(cluster) => {
@@ -164,13 +174,16 @@ impl Greeting<'_> {
     }
 
     /// Like [`Self::connect`], to whichever of `nodes` is the owner.
-    #[env::boxed]
     pub(crate) async fn connect_among(
         &self,
         nodes: Nodes,
         token: Option<Arc<TokenAccess>>,
     ) -> Result<Connection, ConnectError> {
-        let finder = Finder { nodes, token, client: self.client, owner: self.owner };
+        self.search(Finder { nodes, token, client: self.client, owner: self.owner, only_relays: false }).await
+    }
+
+    #[env::boxed]
+    async fn search(&self, finder: Finder) -> Result<Connection, ConnectError> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         loop {
             let found = finder.find(None, true, deadline).await?;

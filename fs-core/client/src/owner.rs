@@ -44,6 +44,8 @@ pub(crate) struct Finder {
     pub(crate) token: Option<Arc<TokenAccess>>,
     pub(crate) client: ClientId,
     pub(crate) owner: OwnerId,
+    /// Whether `nodes` offer nothing but their relay, so that there is no better way to look for.
+    pub(crate) only_relays: bool,
 }
 
 /// A connection to an owner that has answered under its lease.
@@ -138,7 +140,7 @@ impl Finder {
         let (is_relayed, token) =
             (reached.is_some(), self.token.as_ref().map(|token| (token.secret(), self.client)));
         let target = Target { owner: self.owner, token, reached: reached.unwrap_or_default() };
-        let (member, first): (Member, Call) = if is_relayed {
+        let (member, first): (Member, Call) = if is_relayed || self.only_relays {
             let service = if token.is_some() { relay::TOKEN_SERVICE } else { relay::SERVICE };
             let relay: Member = address.connect(service, target.limits()).await?;
             (relay, Call::Relay(target))

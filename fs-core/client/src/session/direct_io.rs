@@ -71,7 +71,7 @@ impl Breaker {
 /// The cluster's nodes; none for a single node.
 fn nodes_of(address: &Address) -> Vec<fabric::Address> {
     match address {
-        Address::At(_) => Vec::new(),
+        Address::At(_) | Address::Relay(_) => Vec::new(),
         Address::Cluster(nodes) => nodes(),
         Address::Token(access) => access.addresses(),
         Address::Folder(folder) => {
