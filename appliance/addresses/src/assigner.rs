@@ -2,6 +2,7 @@
 
 use super::AddressStore;
 use crate::table::NodeView;
+use node::cluster_node::ClusterNode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,7 @@ const SETTLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Runs until the tenure's runtime drops it.
 #[env::boxed]
-pub async fn run(store: Arc<AddressStore>) {
-    let node = &store.node;
+pub async fn run(node: Arc<ClusterNode>, store: Arc<AddressStore>) {
     let mut up_since: BTreeMap<u32, Instant> = BTreeMap::new();
     loop {
         sleep(INTERVAL).await;

@@ -4,6 +4,7 @@ use crate::Cidr;
 use crate::store::{AddressStore, failed};
 use crate::table::{Entry, Problem, TableError};
 use admin::{AddAddress, AddressProblem, AddressReport, Addresses, ControlError, ErrorKind};
+use node::cluster_node::ClusterNode;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -47,23 +48,22 @@ impl AddressStore {
     }
 
     /// Returns once a node serves the address. An address that no node can hold is removed again.
-    pub async fn add(&self, request: AddAddress) -> Result<AddressReport, ControlError> {
+    pub async fn add(&self, own: &ClusterNode, request: AddAddress) -> Result<AddressReport, ControlError> {
         let invalid =
             |error| ControlError::new(ErrorKind::Invalid, format!("{:?}: {error}", request.address));
         let address: Cidr = request.address.parse().map_err(invalid)?;
         let conflict = |why: String| {
             Err(ControlError::new(ErrorKind::Conflict, format!("{address} is not added: {why}")))
         };
-        if let Some(member) =
-            self.node.topology().members().find(|member| member.address.ip() == address.ip())
-        {
+        if let Some(member) = own.topology().members().find(|member| member.address.ip() == address.ip()) {
             return conflict(format!("it is the address of node {}", member.id));
         }
         let server_id =
             self.update(|table| table.add(address, request.interface.clone())).await?.map_err(refused)?;
-        let entry = self.wait(server_id, |entry| entry.is_served || self.obstacle(entry).is_some()).await;
+        let entry =
+            self.wait(server_id, |entry| entry.is_served || Self::obstacle(own, entry).is_some()).await;
         let entry = entry.ok_or_else(|| failed(format!("{address} was removed meanwhile")))?;
-        let Some((node, problem)) = self.obstacle(&entry) else { return Ok(report(&entry)) };
+        let Some((node, problem)) = Self::obstacle(own, &entry) else { return Ok(report(&entry)) };
         // The only error is that it has been removed meanwhile.
         let _ = self.update(|table| table.remove(address.ip())).await?;
         self.wait(server_id, |_| false).await;
@@ -83,8 +83,8 @@ impl AddressStore {
     }
 
     /// Why a new address cannot be served: a node has it already, or no node that is up can hold it.
-    fn obstacle(&self, entry: &Entry) -> Option<(u32, Problem)> {
-        let up = self.node.reports().into_keys().collect();
+    fn obstacle(own: &ClusterNode, entry: &Entry) -> Option<(u32, Problem)> {
+        let up = own.reports().into_keys().collect();
         let in_use =
             entry.problems().find(|(_, problem)| *problem == Problem::InUse && entry.generation == 0);
         let fits_none = entry.is_checked(&up) && !up.iter().any(|node| entry.fits(*node));

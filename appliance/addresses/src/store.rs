@@ -4,7 +4,6 @@ use crate::table::{AddressTable, DOCUMENT};
 use admin::{ControlError, ErrorKind};
 use control::documents::{DocumentError, Documents};
 use control::snapshot;
-use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
 use rpc::wire::Holding;
 use std::net::IpAddr;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 
 /// This node's access to the table of floating addresses.
 pub struct AddressStore {
-    pub(crate) node: Arc<ClusterNode>,
+    node: Arc<dyn Documents>,
     /// The version that was decoded last, because the owner consults the table for every request.
     decoded: Mutex<(u64, Result<Arc<AddressTable>, String>)>,
 }
@@ -23,7 +22,7 @@ pub(crate) fn failed(why: impl std::fmt::Display) -> ControlError {
 
 impl AddressStore {
     /// For the documents of `node`.
-    pub fn new(node: Arc<ClusterNode>) -> AddressStore {
+    pub fn new(node: Arc<dyn Documents>) -> AddressStore {
         AddressStore { node, decoded: Mutex::new((0, Ok(Arc::default()))) }
     }
 

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod forward;
 mod line;
 mod outbox;
 mod sink;
@@ -22,7 +23,8 @@ use tokio::runtime::Handle;
 use vfs::Vfs;
 use vfs::audit::{Log, Record};
 
-const NAME: &str = "audits";
+/// The table's name.
+pub const NAME: &str = "audits";
 const AUDITS_MAX: usize = 256;
 /// How long a stopping daemon waits for its sinks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);

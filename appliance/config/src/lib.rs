@@ -129,6 +129,8 @@ pub struct Config {
     pub cluster_replace_after: Duration,
     /// What this daemon does as a node of a cluster.
     pub cluster_roles: Roles,
+    /// Where `plexusd heads` attaches; `None`: the daemon runs the protocol servers itself.
+    pub heads_socket: Option<PathBuf>,
     /// Bytes per second that each node may rebuild, move or re-encode; `None`: no limit.
     pub rebuild_rate: Option<Size>,
     /// Whether this node, as an owner, lets clients read and write the drives themselves.

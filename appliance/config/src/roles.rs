@@ -51,3 +51,22 @@ pub(crate) const OPTION: OptionSpec<Config> = OptionSpec {
         format!("{:?}", taken.filter_map(|(name, is_taken)| is_taken.then_some(name)).collect::<Vec<_>>())
     },
 };
+
+pub(crate) const HEADS_SOCKET: OptionSpec<Config> = OptionSpec {
+    key: "heads.socket",
+    flag: None,
+    default: "\"off\"",
+    unit: "",
+    meaning: "With a path, a node of a cluster leaves NFS, SMB and S3 to the process `plexusd heads`, which \
+              attaches through this Unix socket. The daemon's user and group reach all files through it.",
+    fits: "\"off\", or a path",
+    reload: Reload::Cold,
+    read: |config, value| {
+        config.heads_socket = if value.is("off") { None } else { Some(value.local_path()?) };
+        Some(())
+    },
+    show: |config| match &config.heads_socket {
+        None => "\"off\"".to_owned(),
+        path => crate::option::show_file_or_own(path.as_ref()),
+    },
+};

@@ -6,6 +6,7 @@ mod sources;
 pub(crate) use locks::file_locks;
 pub use sources::Mounts;
 
+use crate::separate::HeadsSocket;
 use admin::{ClientReport, Clients, ControlError, ErrorKind};
 use bytes::Bytes;
 use env::SpawnIn;
@@ -40,17 +41,19 @@ pub struct Listed {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-enum Question {
+pub(crate) enum Question {
     List(Option<FileId>),
     Close(String),
+    /// Whether the heads process with this attachment number has ended. The answer is in `has_closed`.
+    HasDetached(u64),
 }
 
 impl Query for Question {}
 
 #[derive(Default, Serialize, Deserialize)]
-struct Answer {
+pub(crate) struct Answer {
     listed: Vec<Listed>,
-    has_closed: bool,
+    pub(crate) has_closed: bool,
 }
 
 /// The servers of this node, and the way to the other nodes.
@@ -58,16 +61,29 @@ struct Answer {
 pub struct ClientDirectory {
     sources: Mutex<Vec<Weak<dyn Source>>>,
     node: Option<Arc<ClusterNode>>,
+    separate: Option<Arc<HeadsSocket>>,
 }
 
 fn limits() -> Limits {
     Limits { meta_bytes: 16 << 20, payload_bytes: 0, ..Limits::default() }
 }
 
+pub(crate) async fn ask_node(address: Option<fabric::Address>, question: Question) -> Option<Answer> {
+    let call = async move {
+        let client: Client<Question, Answer> = address?.connect(SERVICE, limits()).await.ok()?;
+        Some(client.call(question, Bytes::new(), None).await.ok()?.0)
+    };
+    tokio::time::timeout(TIMEOUT, call).await.ok().flatten()
+}
+
 impl ClientDirectory {
     /// The directory of a cluster's node, which answers the other nodes while the registration lives.
-    pub fn for_cluster(node: &Arc<ClusterNode>) -> (Arc<ClientDirectory>, Registration) {
-        let directory = Arc::new(ClientDirectory { sources: Mutex::default(), node: Some(node.clone()) });
+    pub fn for_cluster(
+        node: &Arc<ClusterNode>,
+        separate: Option<Arc<HeadsSocket>>,
+    ) -> (Arc<ClientDirectory>, Registration) {
+        let directory =
+            Arc::new(ClientDirectory { sources: Mutex::default(), node: Some(node.clone()), separate });
         (directory.clone(), node.port().register(SERVICE, Access::Nodes, directory, limits()))
     }
 
@@ -99,12 +115,19 @@ impl ClientDirectory {
         if answer.has_closed { Ok(()) } else { Err(ControlError::new(ErrorKind::NotFound, missing)) }
     }
 
-    async fn answer(&self, question: &Question) -> Answer {
+    pub(crate) async fn answer(&self, question: &Question) -> Answer {
         let sources: Vec<Arc<dyn Source>> = self.sources.lock().iter().filter_map(Weak::upgrade).collect();
-        let mut answer = Answer::default();
+        let mut answer = match (&self.separate, question) {
+            (None, _) => Answer::default(),
+            (Some(socket), Question::HasDetached(number)) => {
+                Answer { listed: Vec::new(), has_closed: socket.attachment() != Some(*number) }
+            }
+            (Some(socket), _) => socket.ask(question.clone()).await.unwrap_or_default(),
+        };
         for source in sources {
             match question {
                 Question::List(file) => answer.listed.extend(source.list(*file)),
+                Question::HasDetached(_) => {}
                 Question::Close(id) => {
                     // In a task of its own, because a close must not stop half-way.
                     let id = id.clone();
@@ -124,13 +147,7 @@ impl ClientDirectory {
         if let Some(node) = &self.node {
             for id in node.topology().members().map(|member| member.id).filter(|id| *id != node.id()) {
                 let (address, question) = (node.address_of(id).filter(|_| node.is_up(id)), question.clone());
-                let call = async move {
-                    let client: Client<Question, Answer> = address?.connect(SERVICE, limits()).await.ok()?;
-                    Some(client.call(question, Bytes::new(), None).await.ok()?.0)
-                };
-                calls.spawn_boxed(
-                    async move { (id, tokio::time::timeout(TIMEOUT, call).await.ok().flatten()) },
-                );
+                calls.spawn_boxed(async move { (id, ask_node(address, question).await) });
             }
         }
         let (mut all, mut unreachable) = (self.answer(&question).await, Vec::new());

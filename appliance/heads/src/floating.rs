@@ -61,18 +61,18 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 impl Heads {
     /// Whether any protocol would be served at `ip`.
     pub(crate) fn serves_at(&self, ip: IpAddr) -> bool {
-        self.ports.own.all().into_iter().any(|port| address_at(ip, port.address()).is_some())
+        self.ports.addresses().into_iter().any(|own| address_at(ip, own).is_some())
     }
 
     /// The ports of NFS, SMB and S3, which are the same at every address.
     pub(crate) fn ports(&self) -> [Option<u16>; 3] {
-        let Ports { nfs, smb, s3, .. } = &self.ports.own;
-        [nfs, smb, s3].map(|port| port.address().map(|own| own.port()))
+        let [nfs, s3, _, smb] = self.ports.addresses();
+        [nfs, smb, s3].map(|address| address.map(|own| own.port()))
     }
 
     /// Whether one of the node's own listeners has exactly this address.
     pub(crate) fn listens_at(&self, ip: IpAddr) -> bool {
-        self.ports.own.all().into_iter().filter_map(serve::Port::address).any(|own| own.ip() == ip)
+        self.ports.addresses().into_iter().flatten().any(|own| own.ip() == ip)
     }
 
     /// Opens the NFS server of a floating address over its own session `files`, with this node's exports.

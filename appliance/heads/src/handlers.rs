@@ -23,7 +23,8 @@ impl Heads {
 
     /// The address of the file protocols, if they listen on only one that other machines can reach.
     fn listening_addresses(&self) -> Option<Vec<String>> {
-        let ip = self.ports.own.smb.address().or(self.ports.own.nfs.address())?.ip();
+        let [nfs, _, _, smb] = self.ports.addresses();
+        let ip = smb.or(nfs)?.ip();
         (!ip.is_unspecified() && !ip.is_loopback()).then(|| vec![ip.to_string()])
     }
 

@@ -4,14 +4,12 @@
 //! generation on. Whenever the node is unsure that the address is still its own, it gives the address up, and
 //! claims a new generation if the table allows. The NFS clients then reclaim their state as after a move.
 
-use crate::Heads;
 use crate::floating::AddressServers;
 use crate::tenants::TenantHeads;
+use crate::{Heads, Host};
 use addresses::table::{AddressTable, Entry, Problem};
 use addresses::{AddressError, AddressStore, HeldAddress, LIFETIME, REFRESH_INTERVAL};
-use client::{Address, ClientOptions, VfsClient};
-use control::documents::Documents;
-use node::cluster_node::{Availability, ClusterNode};
+use client::{ClientOptions, VfsClient};
 use rpc::wire::Holding;
 use serve::Shutdown;
 use settings::tenants::Tenants;
@@ -38,7 +36,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The parts of the daemon that the holder uses.
 pub struct Context {
     /// This node.
-    pub node: Arc<ClusterNode>,
+    pub node: Arc<dyn Host>,
     /// The table of floating addresses.
     pub addresses: Arc<AddressStore>,
     /// The tenants, each of which has its own addresses.
@@ -70,21 +68,18 @@ pub async fn run(context: Context, heads: Arc<Heads>, tenant_heads: Arc<TenantHe
     for task in tasks.into_values() {
         drop(task.await);
     }
-    let id = holder.context.node.id();
-    let decline = holder.context.addresses.update(|table| {
+    decline(&holder.context.addresses, holder.context.node.node_run().node).await;
+}
+
+/// Records that the node `id` can hold no address.
+pub(crate) async fn decline(addresses: &AddressStore, id: u32) {
+    let decline = addresses.update(|table| {
         for entry in &mut table.entries {
             entry.checks.insert(id, Some(Problem::Stopped));
         }
     });
     // Otherwise the owner moves them when it finds this node down.
     drop(timeout(HAND_OVER_TIMEOUT, decline).await);
-}
-
-fn has_majority(node: &ClusterNode) -> bool {
-    let topology = node.topology();
-    let voters = topology.layout.iter().flat_map(|layout| &layout.voters);
-    let up = voters.clone().filter(|voter| node.is_up(control::topology::node_of_voter(voter.id)));
-    2 * up.count() > voters.count()
 }
 
 fn problem_of(error: &AddressError) -> Problem {
@@ -110,7 +105,7 @@ impl Holder {
         stopped: &Shutdown,
     ) {
         let Context { node, addresses, .. } = &self.context;
-        let (id, mut changes) = (node.id(), node.changes());
+        let (id, mut changes) = (node.node_run().node, node.changes());
         let mut failures: BTreeMap<u32, (Problem, Instant)> = BTreeMap::new();
         loop {
             let ended: Vec<_> = tasks.extract_if(.., |_, task| task.is_finished()).collect();
@@ -122,8 +117,8 @@ impl Holder {
                 }
             }
             failures.retain(|_, (_, at)| at.elapsed() < RETRY_AFTER);
-            if has_majority(node) {
-                let cut_off = Availability(node).is_cut_from_an_owner().then_some(Problem::CutOff);
+            if node.reaches_majority() {
+                let cut_off = (!node.reaches_owners()).then_some(Problem::CutOff);
                 let mut checks = BTreeMap::new();
                 for entry in &addresses.table().entries {
                     let failed = failures.get(&entry.server_id).map(|(problem, _)| *problem);
@@ -162,14 +157,13 @@ impl Holder {
         let Context { node, addresses, .. } = &self.context;
         let claimed = tokio::select! {
             () = stopped.fired() => return Ok(()),
-            claimed = addresses.update(|table| table.claim(server_id, node.id())) => claimed,
+            claimed = addresses.update(|table| table.claim(server_id, node.node_run().node)) => claimed,
         };
         let Ok(Some(entry)) = claimed else { return Ok(()) };
         let holding = Holding { server_id, generation: entry.generation };
-        let id = rpc::head_session::id(node.run_id(), Some(holding));
+        let id = rpc::head_session::id(node.node_run().run, Some(holding));
         let options = ClientOptions { holding: Some(holding), ..ClientOptions::new(id) };
-        let (session, of_client) = (options.client(), node.clone());
-        let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
+        let (session, owners) = (options.client(), node.clone().owner_address());
         let files = Arc::new(VfsClient::for_heads(owners, options));
 
         let (mut serving, tenancy) = (Serving::default(), self.context.tenants.at(entry.address.ip()));
@@ -205,7 +199,7 @@ impl Holder {
         let Context { node, addresses, .. } = &self.context;
         let (mut changes, mut in_contact) = (node.changes(), Instant::now());
         while addresses.is_current(holding) {
-            if has_majority(node) {
+            if node.reaches_majority() {
                 in_contact = Instant::now();
             } else if in_contact.elapsed() >= CUT_OFF_AFTER {
                 return tracing::warn!(

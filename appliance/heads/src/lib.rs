@@ -11,9 +11,11 @@ pub mod file_path;
 mod floating;
 mod handlers;
 pub mod holder;
+mod host;
 mod nfs3;
 mod ports;
 mod s3_certificate;
+pub mod separate;
 mod site;
 mod smb_service;
 mod tables;
@@ -22,6 +24,7 @@ pub mod tree_walk;
 mod user_names;
 mod webhooks;
 
+pub use host::{Host, NodeRun};
 pub use tables::Settings;
 pub use tenants::TenantHeads;
 
@@ -126,16 +129,23 @@ impl Listeners {
         }
     }
 
-    /// No listeners, for a node without the role `frontend`.
-    pub fn none(options: &Arc<NodeOptions>) -> Result<Listeners, Box<dyn Error>> {
-        let ports = NodePorts::new(options, false);
+    /// No listeners, for a node without the role `frontend`, or with a `separate` heads process.
+    pub fn none(
+        options: &Arc<NodeOptions>,
+        separate: Option<Arc<separate::HeadsSocket>>,
+    ) -> Result<Listeners, Box<dyn Error>> {
+        if let Some(socket) = &separate {
+            let follower: Arc<dyn Follower> = socket.clone();
+            options.add_follower(&follower);
+        }
+        let ports = NodePorts::new(options, false, separate);
         Ok(Listeners { ports, nfs3: None, webhooks: webhooks(&options.file())?, default: None })
     }
 
     /// Opens the configured ports.
     #[env::boxed]
     pub async fn bind(options: &Arc<NodeOptions>) -> Result<Listeners, Box<dyn Error>> {
-        let ports = NodePorts::new(options, true);
+        let ports = NodePorts::new(options, true, None);
         let nfs3 = ports.open().await?;
         Ok(Listeners { ports, nfs3, webhooks: webhooks(&options.file())?, default: None })
     }
@@ -159,10 +169,14 @@ impl Listeners {
         if self.default.is_none() {
             audits.start();
         }
-        let nfs = NfsConfig {
+        let mut nfs = NfsConfig {
             kerberos: kerberos.service.clone(),
             ..nfs_config(config, exports.table(), identity, &self.ports)
         };
+        if self.ports.separate.is_some() {
+            // The clients of the node's server id are for the heads process to adopt.
+            nfs.server_id = nfs.server_id.map(|id| id | tenants::SERVER_ID_BIT);
+        }
         let nfs_server = nfs::Server::open(files.clone(), nfs).await?;
         let (clock, random) = (identity.clock.clone(), identity.random.clone());
         let s3_config =
@@ -293,13 +307,8 @@ impl Heads {
 
     /// Adds this node's addresses to a status.
     pub fn with_addresses(&self, status: admin::Status) -> admin::Status {
-        let text = |address: SocketAddr| address.to_string();
-        admin::Status {
-            nfs: self.ports.own.nfs.address().map(text),
-            s3: self.ports.own.s3.address().map(text),
-            smb: self.ports.own.smb.address().map(text),
-            ..status
-        }
+        let [nfs, s3, _, smb] = self.ports.addresses().map(|address| address.map(|it| it.to_string()));
+        admin::Status { nfs, s3, smb, ..status }
     }
 
     /// The NFS server's address; loopback while NFS is off.

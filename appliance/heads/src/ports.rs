@@ -5,6 +5,7 @@
 use crate::floating::{self, address_at};
 use crate::nfs3;
 use crate::s3_certificate::S3Certificate;
+use crate::separate::HeadsSocket;
 use crate::site::Site;
 use admin::SettingSource;
 use config::{Config, RpcbindListen, SmbListen};
@@ -51,6 +52,8 @@ pub(crate) struct NodePorts {
     pub(crate) options: Arc<NodeOptions>,
     /// Without the role `frontend`, nothing listens.
     pub(crate) is_frontend: bool,
+    /// Set on a node whose heads process listens in its place.
+    pub(crate) separate: Option<Arc<HeadsSocket>>,
     pub(crate) own: Ports,
     pub(crate) certificate: S3Certificate,
     pub(crate) nfs_version3: Switch,
@@ -66,11 +69,16 @@ pub(crate) struct NodePorts {
 
 impl NodePorts {
     /// With all ports closed.
-    pub(crate) fn new(options: &Arc<NodeOptions>, is_frontend: bool) -> Arc<NodePorts> {
+    pub(crate) fn new(
+        options: &Arc<NodeOptions>,
+        is_frontend: bool,
+        separate: Option<Arc<HeadsSocket>>,
+    ) -> Arc<NodePorts> {
         let config = options.effective().config;
         Arc::new(NodePorts {
             options: options.clone(),
             is_frontend,
+            separate,
             own: Ports::default(),
             certificate: S3Certificate::default(),
             nfs_version3: config.nfs_version3.into(),
@@ -81,6 +89,14 @@ impl NodePorts {
             version3: Mutex::default(),
             further: Mutex::default(),
         })
+    }
+
+    /// Where this node serves the protocols, in the order of [`Ports::all`].
+    pub(crate) fn addresses(&self) -> [Option<SocketAddr>; 4] {
+        match &self.separate {
+            Some(socket) => socket.servers().addresses,
+            None => self.own.all().map(Port::address),
+        }
     }
 
     /// Opens the ports at the start. A setting that fails is no error, since only a running daemon can correct it.

@@ -24,8 +24,8 @@ use vfs::{Ctx, ReadDir, Tenancy};
 /// The interval at which a server that could not start is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The bit that sets the ids of these servers apart from those of nodes and of floating addresses.
-const SERVER_ID_BIT: u32 = 1 << 31;
-const ALERT: &str = "tenant_not_served";
+pub(crate) const SERVER_ID_BIT: u32 = 1 << 31;
+pub(crate) const ALERT: &str = "tenant_not_served";
 
 /// One tenant's servers, and what they were started with.
 pub(crate) struct Served {
@@ -93,6 +93,9 @@ impl TenantHeads {
     /// Whether this node takes clients, and can serve them now.
     pub async fn is_ready(&self) -> bool {
         let heads = &self.default.heads;
+        if let Some(socket) = &heads.ports.separate {
+            return socket.servers().is_ready;
+        }
         let connected = vfs::Vfs::connected(&*heads.files);
         heads.ports.is_frontend && tokio::time::timeout(std::time::Duration::ZERO, connected).await.is_ok()
     }
@@ -248,6 +251,10 @@ impl TenantHeads {
                 running.len() - 1
             }
         };
+        if let Some(socket) = &self.default.heads.ports.separate {
+            let alert = socket.servers().unserved.remove(&tenant.row.name);
+            return alert.map_or(Ok(()), |alert| Err(format!("the heads process reports that {alert}")));
+        }
         let (Running { served, addresses, .. }, mut outcome) = (&mut running[at], Ok(()));
         for address in self.fixed_addresses(tenant) {
             if addresses.iter().all(|(other, _)| *other != address) {

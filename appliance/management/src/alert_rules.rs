@@ -33,6 +33,7 @@ pub(super) const KINDS: &[&str] = &[
     "drive_hung",
     "drive_slow",
     "filesystem_locked",
+    "heads_down",
     "import_incomplete",
     "kerberos_library_missing",
     "key_file",

@@ -38,15 +38,8 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         }
         None => None,
     };
-    telemetry::render_metrics(|scrape| {
-        for (result, tickets) in [("accepted", &kerberos::ACCEPTED), ("refused", &kerberos::REFUSED)] {
-            let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
-            scrape.add(name, help, &[("result", result)], tickets.get() as f64);
-        }
-        for (result, count) in directory::lookups() {
-            let (name, help) = ("plexus_directory_lookups_total", "Lookups of directory users and groups.");
-            scrape.add(name, help, &[("result", result)], count as f64);
-        }
+    let own = telemetry::render_metrics(|scrape| {
+        of_authentication(scrape);
         for (name, help, count) in frontend::metrics::samples() {
             scrape.add(name, help, &[], count as f64);
         }
@@ -100,7 +93,19 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
                 value.into_iter().for_each(|value| scrape.add(name, help, &labels, value as f64));
             }
         }
-    })
+    });
+    crate::heads_metrics::add_to(own)
+}
+
+pub(crate) fn of_authentication(scrape: &Scrape) {
+    for (result, tickets) in [("accepted", &kerberos::ACCEPTED), ("refused", &kerberos::REFUSED)] {
+        let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
+        scrape.add(name, help, &[("result", result)], tickets.get() as f64);
+    }
+    for (result, count) in directory::lookups() {
+        let (name, help) = ("plexus_directory_lookups_total", "Lookups of directory users and groups.");
+        scrape.add(name, help, &[("result", result)], count as f64);
+    }
 }
 
 fn of_rdma(scrape: &Scrape, usage: &fabric::RdmaUsage) {

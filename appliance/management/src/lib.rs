@@ -21,6 +21,7 @@ mod front;
 mod gauges;
 mod growth;
 mod handlers;
+pub mod heads_metrics;
 mod history_file;
 mod import_gauges;
 mod load_history;

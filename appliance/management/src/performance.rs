@@ -3,12 +3,13 @@
 //! Intervals end on multiples of [`INTERVAL_SECONDS`] of the cluster's clock, so the samples of all nodes line up.
 
 use super::State;
+use crate::heads_metrics::{Totals, totals};
 use admin::{Load, LoadSample, OperationLoad, Performance};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use telemetry::{METERS, Totals};
+use telemetry::METERS;
 
 pub(super) const SECONDS_DEFAULT: u32 = 300;
 pub(super) const SECONDS_MAX: u32 = 3600;
@@ -43,7 +44,7 @@ impl History {
 
 /// Samples the meters until the task is aborted.
 pub(super) async fn run(state: Arc<State>) {
-    let read = || (Instant::now(), METERS.map(|meter| meter.totals()));
+    let read = || (Instant::now(), METERS.map(totals));
     let mut before = read();
     loop {
         let now_us = state.now_us();
@@ -68,26 +69,18 @@ pub(super) async fn run(state: Arc<State>) {
 }
 
 fn difference(protocol: &str, before: &Totals, after: &Totals, seconds: f64) -> (Load, Vec<OperationLoad>) {
-    let by_name = |totals: &Totals| {
-        let mut sums = BTreeMap::<&'static str, (u64, u64)>::new();
-        for (name, count, nanoseconds) in &totals.operations {
-            let sum = sums.entry(*name).or_default();
-            *sum = (sum.0 + count, sum.1.wrapping_add(*nanoseconds));
-        }
-        sums
-    };
     let mut load = Load {
-        read_bytes_per_second: (after.read_bytes - before.read_bytes) as f64 / seconds,
-        write_bytes_per_second: (after.written_bytes - before.written_bytes) as f64 / seconds,
+        read_bytes_per_second: after.read_bytes.saturating_sub(before.read_bytes) as f64 / seconds,
+        write_bytes_per_second: after.written_bytes.saturating_sub(before.written_bytes) as f64 / seconds,
         ..Load::default()
     };
-    let (old, mut operations) = (by_name(before), Vec::new());
-    for (name, (count, nanoseconds)) in by_name(after) {
+    let (old, mut operations) = (&before.operations, Vec::new());
+    for (name, &(count, nanoseconds)) in &after.operations {
         let (old_count, old_nanoseconds) = old.get(name).copied().unwrap_or_default();
         if count > old_count {
             let count = (count - old_count) as f64;
             let operations_per_second = count / seconds;
-            let latency_ms = nanoseconds.wrapping_sub(old_nanoseconds) as f64 / 1e6 / count;
+            let latency_ms = nanoseconds.saturating_sub(old_nanoseconds) as f64 / 1e6 / count;
             add(&mut load, &Load { operations_per_second, latency_ms: Some(latency_ms), ..Load::default() });
             let (protocol, operation) = (protocol.to_owned(), name.to_owned());
             operations.push(OperationLoad { protocol, operation, operations_per_second, latency_ms });
@@ -153,7 +146,7 @@ mod tests {
     #[test]
     fn rates_add_up_over_nodes_and_latency_is_weighted() {
         let node = |count: u64, milliseconds: u64, times: &[i64]| {
-            let operations = vec![("read", count, count * milliseconds * 1_000_000)];
+            let operations = [("read".to_owned(), (count, count * milliseconds * 1_000_000))].into();
             let after = Totals { read_bytes: 100, written_bytes: 0, operations };
             let (load, operations) = difference("nfs", &Totals::default(), &after, 2.0);
             let history = History::default();

@@ -383,21 +383,23 @@ impl Front {
 /// The metrics of the tenants other than `default`.
 pub(super) fn gauges(scrape: &Scrape, state: &super::State, filesystems: &[FilesystemReport]) {
     for tenant in state.tenants.all().iter() {
-        let (labels, limiter) = ([("tenant", tenant.row.name.as_str())], &tenant.limiter);
-        let [operations, bytes, delay_us] = [&limiter.operations, &limiter.bytes, &limiter.delay_us]
-            .map(|it| it.load(Ordering::Relaxed) as f64);
         let used = report(&tenant.row, filesystems).used as f64;
-        for (name, help, value) in [
-            ("plexus_tenant_used_bytes", "File data, before protection.", used),
-            ("plexus_tenant_operations_total", "File operations through this node.", operations),
-            ("plexus_tenant_bytes_total", "Data read and written through this node.", bytes),
-            (
-                "plexus_tenant_delay_seconds_total",
-                "Time that requests waited for the limits.",
-                delay_us / 1e6,
-            ),
-        ] {
-            scrape.add(name, help, &labels, value);
-        }
+        let labels = [("tenant", tenant.row.name.as_str())];
+        scrape.add("plexus_tenant_used_bytes", "File data, before protection.", &labels, used);
+        counters(scrape, tenant);
+    }
+}
+
+/// What this process has served of a tenant.
+pub(super) fn counters(scrape: &Scrape, tenant: &settings::tenants::Tenant) {
+    let (labels, limiter) = ([("tenant", tenant.row.name.as_str())], &tenant.limiter);
+    let [operations, bytes, delay_us] =
+        [&limiter.operations, &limiter.bytes, &limiter.delay_us].map(|it| it.load(Ordering::Relaxed) as f64);
+    for (name, help, value) in [
+        ("plexus_tenant_operations_total", "File operations through this node.", operations),
+        ("plexus_tenant_bytes_total", "Data read and written through this node.", bytes),
+        ("plexus_tenant_delay_seconds_total", "Time that requests waited for the limits.", delay_us / 1e6),
+    ] {
+        scrape.add(name, help, &labels, value);
     }
 }

@@ -423,7 +423,7 @@ impl NodeHandler for NodeAdmin {
 
     async fn address_add(&self, request: admin::AddAddress) -> Result<admin::AddressReport, ControlError> {
         self.heads().await?;
-        self.parts.addresses.add(request).await
+        self.parts.addresses.add(&self.parts.node, request).await
     }
 
     async fn address_remove(&self, ip: String) -> Result<(), ControlError> {

@@ -23,6 +23,8 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Prints every option with its value, default, unit and meaning.
     Config,
+    /// Serves NFS, SMB and S3 for the node at heads.socket; --data names a directory of its own.
+    Heads,
     /// Prints the OpenAPI document of the HTTP API.
     Openapi,
     /// Prints the man page, for the packages.

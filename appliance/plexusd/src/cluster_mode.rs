@@ -14,11 +14,12 @@ use crate::args::Options;
 use crate::signals::Signals;
 use addresses::AddressStore;
 use admin::AdminListeners;
-use client::{Address, ClientOptions, VfsClient};
+use client::{ClientOptions, VfsClient};
 use config::Config;
 use enrol::{Enroller, Outcome};
 use env::{Random, SystemRandom};
-use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
+use heads::separate::HeadsSocket;
+use heads::{Heads, Host, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::{ClusterNode, Standalone};
 use operations::{ClusterMember, MountTokenStore, NodeParts, ReplicationNode};
 use settings::tenants::Tenants;
@@ -68,6 +69,8 @@ struct Context {
     /// Set together with `heads`, which are those of the tenant `default`.
     tenant_heads: watch::Sender<Option<Arc<TenantHeads>>>,
     importer: Arc<operations::Importer>,
+    /// Set if a separate process serves the protocols. `heads` then have no listeners.
+    separate: Option<Arc<HeadsSocket>>,
 }
 
 impl Context {
@@ -90,28 +93,11 @@ impl Context {
 
     /// The identity of the servers at this node's own address.
     fn identity(&self) -> ServerIdentity {
-        let node = self.node.clone();
-        ServerIdentity {
-            cluster_version: Arc::new({
-                let node = node.clone();
-                move || node.cluster_version()
-            }),
-            is_standalone: Arc::new({
-                let node = node.clone();
-                move || node.is_standalone()
-            }),
-            tags_nfs_paths: Arc::new(move || {
-                node.is_standalone() || node.cluster_version() >= namespace::VERSION_6
-            }),
-            tenancy: self.tenants.default_tenancy(),
-            tenants: self.tenants.clone(),
-            cluster: self.node.cluster(),
-            clients: self.clients.clone(),
-            node: self.standalone.is_none().then(|| self.node.id()),
-            addresses: self.addresses.clone(),
-            clock: Arc::new(self.node.clock()),
-            random: self.random.clone(),
-        }
+        let (tenants, addresses, clients) =
+            (self.tenants.clone(), self.addresses.clone(), self.clients.clone());
+        let identity =
+            ServerIdentity::new(self.node.clone(), tenants, addresses, clients, self.random.clone());
+        ServerIdentity { node: self.standalone.is_none().then(|| self.node.id()), ..identity }
     }
 }
 
@@ -122,6 +108,7 @@ pub(crate) async fn run(
     signals: &mut Signals,
 ) -> Result<Ending, Box<dyn Error>> {
     let begun = Instant::now();
+    let heads_socket = crate::heads_mode::socket(&config)?.map(std::path::Path::to_owned);
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let node_start::Started { node, live, standalone, object_stores, prepared } =
         Box::pin(node_start::start(&mut config, &options, random.clone())).await?;
@@ -138,7 +125,15 @@ pub(crate) async fn run(
     let of_relay = node.clone();
     let _relay = server::serve_relay(node.port(), Arc::new(move || of_relay.voter_addresses()));
     let _chunks = direct::serve(node.port(), node.direct_host(config.cluster_direct_io));
-    let (clients, _client_service) = heads::clients::ClientDirectory::for_cluster(&node);
+    let mut separate = None;
+    if let Some(path) = &heads_socket {
+        let socket =
+            HeadsSocket::open(path, node.clone(), management.tenants(), management::heads_metrics::accept)
+                .await?;
+        // A standalone node listens only to say why it refuses.
+        separate = (!starts_alone).then_some(socket);
+    }
+    let (clients, _client_service) = heads::clients::ClientDirectory::for_cluster(&node, separate.clone());
     let tenant_heads = watch::Sender::new(None);
     let context = Arc::new(Context {
         replication: ReplicationNode::open(node.clone(), standalone.clone(), tenant_heads.subscribe())?,
@@ -156,6 +151,7 @@ pub(crate) async fn run(
         heads: watch::Sender::new(None),
         tenants: management.tenants(),
         importer: Arc::new(operations::Importer::open(node.clone(), tenant_heads.subscribe())?),
+        separate,
         tenant_heads,
     });
     context.resume_token_port().await;
@@ -198,8 +194,7 @@ pub(crate) async fn run(
     }
 
     let session = context.head_session();
-    let of_client = node.clone();
-    let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
+    let owners = node.clone().owner_address();
     let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
     probed.get_or_init(|| Arc::downgrade(&files));
     let started = tokio::select! {
@@ -220,8 +215,12 @@ pub(crate) async fn run(
             addresses: context.addresses.clone(),
             tenants: context.tenants.clone(),
         };
-        let holder = env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
+        let holder = match context.separate.clone() {
+            Some(socket) => env::spawn(socket.run(context.addresses.clone(), holder_stopped)),
+            None => env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped)),
+        };
         crate::console::announce_ready(&heads, &context.config);
+        let keeps_listeners = roles.frontend && roles.management && roles.telemetry && heads_socket.is_none();
         let mut needs_restart = Box::pin(node.needs_restart());
         while ending == Ending::Exit {
             tokio::select! {
@@ -236,7 +235,7 @@ pub(crate) async fn run(
                 }
                 Some(request) = requests.recv() => match Box::pin(Enroller(&context).answer(request, &mut owner)).await {
                     Outcome::Refused => {}
-                    Outcome::Founded(tasks) if roles.frontend && roles.management && roles.telemetry => {
+                    Outcome::Founded(tasks) if keeps_listeners => {
                         _membership = tasks;
                         crate::console::announce_ready(&heads, &context.config);
                     }
@@ -335,8 +334,11 @@ async fn start_heads(
         println!("plexus is node {}; {forming}", node.id());
     }
     node.watch_topology().wait_for(|topology| topology.layout.is_some()).await?;
-    let listeners =
-        if config.cluster_roles.frontend { Listeners::bind(live).await? } else { Listeners::none(live)? };
+    let listeners = if config.cluster_roles.frontend && context.separate.is_none() {
+        Listeners::bind(live).await?
+    } else {
+        Listeners::none(live, context.separate.clone())?
+    };
     tracing::info!(node = node.id(), "waiting for the cluster to elect an owner");
     while node.owner().is_none() {
         tokio::time::sleep(Duration::from_millis(50)).await;

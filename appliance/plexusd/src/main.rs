@@ -7,6 +7,7 @@
 mod args;
 mod cluster_mode;
 mod console;
+mod heads_mode;
 mod restart;
 mod setup;
 mod shape;
@@ -81,7 +82,7 @@ fn main() -> ExitCode {
     if config.fabric_transport == config::Transport::Tcp {
         tracing::warn!("fabric.transport has no effect any more; remove it from the configuration");
     }
-    match run_until_stopped(&config, &arguments.options) {
+    match run_until_stopped(&config, &arguments.options, matches!(arguments.command, Some(Command::Heads))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("plexusd: {error}");
@@ -93,7 +94,11 @@ fn main() -> ExitCode {
 }
 
 /// Each run has a runtime of its own, so that it leaves no task and no socket to the next.
-fn run_until_stopped(config: &Config, options: &args::Options) -> Result<(), Box<dyn std::error::Error>> {
+fn run_until_stopped(
+    config: &Config,
+    options: &args::Options,
+    is_heads: bool,
+) -> Result<(), Box<dyn std::error::Error>> {
     let mut signals = None;
     loop {
         let runtime = match config.executors {
@@ -101,7 +106,11 @@ fn run_until_stopped(config: &Config, options: &args::Options) -> Result<(), Box
             count => env::threads::pinned_runtime(count, config.executors_poll),
         };
         let runtime = runtime.map_err(|error| format!("cannot start threads: {error}"))?;
-        let ending = runtime.block_on(run(config.clone(), options.clone(), &mut signals));
+        let ending = if is_heads {
+            runtime.block_on(Box::pin(heads_mode::run(config, options)))
+        } else {
+            runtime.block_on(run(config.clone(), options.clone(), &mut signals))
+        };
         runtime.shutdown_timeout(BLOCKED_TIMEOUT);
         match ending? {
             Ending::Exit => return Ok(()),

@@ -302,7 +302,7 @@ fn start_cluster_work(
     };
     let rebuilt = Arc::new(repair::Progress::default());
     env::spawn(repair::run(keeper, files.clone(), rebuilt.clone(), repair_settings(config)));
-    env::spawn(addresses::assigner::run(context.addresses.clone()));
+    env::spawn(addresses::assigner::run(context.node.clone(), context.addresses.clone()));
     let parts = CoreParts {
         files: files.clone(),
         shared: shared.clone(),
@@ -334,9 +334,10 @@ async fn coherence(
         return Ok(Coherent::for_standalone(files, data, begun, session, handover)?.among_owners());
     }
     let (may_run, addresses) = (ownership.liveness(), context.addresses.clone());
+    let (node, processes) = (context.node.clone(), heads::separate::Liveness::default());
     let registry = mount_registry(ownership, &files)?.with_heartbeats(move |session| {
         let (run, holding) = rpc::head_session::parse(session.0);
-        holding.is_none_or(|it| addresses.is_current(it)) && may_run(run)
+        may_run(run) && holding.is_none_or(|it| addresses.is_current(it) || processes.may_run(&node, run, it))
     });
     Ok(Coherent::for_cluster(files, registry.after(handover)).among_owners())
 }
