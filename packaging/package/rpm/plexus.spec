@@ -37,14 +37,14 @@ fi
 
 %preun
 if [ "$1" = 0 ]; then
-  systemctl --no-reload --quiet disable plexusd.service || true
-  [ ! -d /run/systemd/system ] || systemctl stop plexusd.service plexus-disks.socket || true
+  systemctl --no-reload --quiet disable plexus-heads.service plexusd.service || true
+  [ ! -d /run/systemd/system ] || systemctl stop plexus-heads.service plexusd.service plexus-disks.socket || true
 fi
 
 %postun
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || true
-  [ "$1" = 0 ] || systemctl try-restart plexusd.service || true
+  [ "$1" = 0 ] || systemctl try-restart plexus-heads.service plexusd.service || true
 fi
 
 %files
