@@ -125,6 +125,11 @@ class FixedShare(Case):
             port = node.ports["nfs."]
             return f"nfs://127.0.0.1/home/nfs-{number}?nfsport={port}&mountport={port}&uid=1000&gid=1000"
 
+        def nfs_read(number):
+            """The failed drive may cause a fail-over, and libnfs does not try again when it is told to."""
+            with contextlib.suppress(AssertionError):
+                return run("nfs-cat", nfs(number))
+
         def names(number):
             directory = mount / f"names-{number}"
             directory.mkdir()
@@ -148,7 +153,7 @@ class FixedShare(Case):
         with self.phase("a rebuild, and reads through NFS, SMB and S3"):
             self.replace_drive()
             at_once(
-                lambda it: self.assertTrue(run("nfs-cat", nfs(it)) == data),
+                lambda it: self.assertTrue(wait_for("a read", lambda: nfs_read(it)) == data),
                 lambda it: self.assertTrue(run(*smb, "-E", "-c", f"get smb-{it} -") == data),
                 lambda it: self.assertTrue(s3.get_object(Bucket="bucket", Key=str(it))["Body"].read() == data),
             )
