@@ -9,7 +9,17 @@ import signal
 import subprocess
 from pathlib import Path
 
-from csi_driver import MANY, MIB, ONCE, READERS, Driver, Refused, child_of, decode, pairs
+from csi_driver import (
+    MANY,
+    MIB,
+    ONCE,
+    READERS,
+    Driver,
+    Refused,
+    child_of,
+    decode,
+    pairs,
+)
 from csi_mounts import check_fencing, check_restart, check_size, write
 from harness import (
     GUEST,
