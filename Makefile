@@ -8,6 +8,7 @@ help:
 	@echo "make test-full       list the long runs; PART=power-cuts runs one"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
 	@echo "make packages        debs, RPMs, an OCI image and the client library in ./dist; SIGNING_KEY=FILE signs them, and the ISO"
+	@echo "                     ARCH=aarch64 builds them for ARM on x86-64"
 	@echo "make iso             the installer ./dist/plexus.iso; as root, on Debian"
 
 build:
@@ -31,13 +32,9 @@ bench:
 	@tests/scripts/bench $(BENCH)
 
 packages:
-	@packaging/prepare build packages $(if $(shell command -v apt-get),image)
-	@packaging/prepare console
-	@packaging/build-console
-	@cargo build --locked --profile dist -p plexusd -p plexus -p plexus-client -p plexus-csi
-	@packaging/build-library "$${CARGO_TARGET_DIR:-target}/dist/libplexus_client.so" dist
-	@IMAGE=$(if $(shell command -v apt-get),1) packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
+	@packaging/build-dist
 
 iso: packages
+	@[ "$${ARCH:-$$(uname -m)}" = x86_64 ] || { echo "the ISO is for x86-64 only" >&2; exit 2; }
 	@packaging/prepare iso
-	@packaging/build-iso "$$(ls -t dist/plexus_*.deb | head -n 1)" dist/plexus.iso
+	@packaging/build-iso "$$(ls -t dist/plexus_*_amd64.deb | head -n 1)" dist/plexus.iso

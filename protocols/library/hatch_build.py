@@ -25,4 +25,5 @@ class LibraryHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         library = os.environ.get("PLEXUS_LIBRARY") or build(self.root)
         build_data["force_include"][library] = f"plexusfs/{NAME}"
-        build_data.update(pure_python=False, tag=f"py3-none-linux_{platform.machine()}")
+        machine = os.environ.get("PLEXUS_LIBRARY_ARCH") or platform.machine()
+        build_data.update(pure_python=False, tag=f"py3-none-linux_{machine}")
