@@ -42,14 +42,18 @@ impl Peers {
 impl Client {
     /// Notes the address of a request. The client keeps its state in an export that admits any of its addresses.
     pub(crate) fn note_source(&self, address: IpAddr) {
-        let mut state = self.state();
-        if !state.sources.contains(&address) {
-            if state.sources.len() == PEERS_MAX {
-                state.sources.remove(0);
-            }
-            state.sources.push(address);
-        }
+        note_recent(&mut self.state().sources, address);
     }
+}
+
+fn note_recent(sources: &mut Vec<IpAddr>, address: IpAddr) {
+    if sources.contains(&address) {
+        return;
+    }
+    if sources.len() == PEERS_MAX {
+        sources.remove(0);
+    }
+    sources.push(address);
 }
 
 impl Clients {
@@ -87,5 +91,20 @@ impl Shared {
                 shared.end_clients(vec![Arc::clone(&client)]).await;
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_in_use_outlasts_temporary_ones() {
+        let (mut sources, fixed) = (Vec::new(), IpAddr::from([127, 0, 0, 1]));
+        for host in 0..=u8::MAX {
+            note_recent(&mut sources, fixed);
+            note_recent(&mut sources, IpAddr::from([127, 0, 1, host]));
+            assert!(sources.contains(&fixed) && sources.len() <= PEERS_MAX);
+        }
     }
 }
