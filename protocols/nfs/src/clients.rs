@@ -63,7 +63,7 @@ pub(crate) struct ClientState {
     former_sessions: Vec<SessionId>,
     next_ordinal: u32,
     peers: Peers,
-    /// The addresses from which it has used its lease in this run, the oldest first.
+    /// The addresses from which it has used its lease in this run, the least recently used first.
     pub(crate) sources: Vec<std::net::IpAddr>,
     /// For administrators: its latest connection, and when this server first saw it.
     address: Option<std::net::SocketAddr>,

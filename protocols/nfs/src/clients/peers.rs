@@ -47,9 +47,7 @@ impl Client {
 }
 
 fn note_recent(sources: &mut Vec<IpAddr>, address: IpAddr) {
-    if sources.contains(&address) {
-        return;
-    }
+    sources.retain(|known| *known != address);
     if sources.len() == PEERS_MAX {
         sources.remove(0);
     }
