@@ -100,6 +100,8 @@ async fn read_requests(
     broken: &Arc<Notify>,
 ) -> io::Result<()> {
     let slots = Arc::new(Semaphore::new(REQUESTS_MAX));
+    // Not the line's: behind its waiting READs, this loop would miss callback replies and lease renewals.
+    let admission = env::share::Admission::default();
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await.map_err(io::Error::other)?;
         let Some(header) = read_header(&mut reader, shared.config.idle).await? else { return Ok(()) };
@@ -108,7 +110,7 @@ async fn read_requests(
         if link.line.take(&record) {
             continue;
         }
-        let ticket = link.line.admission.admit(record.len()).await;
+        let ticket = admission.admit(record.len()).await;
         let shared = Arc::clone(shared);
         let link = link.clone();
         let replies = replies.clone();

@@ -25,7 +25,7 @@ pub(crate) struct Line {
     pub(crate) is_recorded: AtomicBool,
     /// Ends the connection, because a request gets no reply.
     pub(crate) broken: Arc<Notify>,
-    /// Counts the memory of large requests and replies.
+    /// Counts the memory of large replies.
     pub(crate) admission: env::share::Admission,
     /// `None` after the end of the connection.
     waiting: Mutex<Option<HashMap<u32, oneshot::Sender<Bytes>>>>,
