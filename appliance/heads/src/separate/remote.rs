@@ -83,7 +83,8 @@ impl RemoteNode {
                             return Ok(Arc::new(node));
                         }
                         Ok((Reply::Refused(why), _)) => return Err(why),
-                        _ => {}
+                        Ok(_) => {}
+                        Err(error) => tracing::warn!(%error, "cannot attach to the node"),
                     }
                 }
                 Err(FabricError::Refused(why)) => {
