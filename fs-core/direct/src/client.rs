@@ -102,7 +102,7 @@ impl DirectClient {
         let to = match (self.nodes)().into_iter().next()? {
             Address::Node { identity, .. } => Address::Node { address, node, identity },
             Address::Pinned { fingerprint, .. } => Address::Pinned { address, fingerprint },
-            Address::Simulated { network, .. } => Address::Simulated { node, network },
+            Address::Supplied { network, .. } => Address::Supplied { node, network },
             Address::Unix(_) => return None,
         };
         let link = Arc::new(Link::new(to, wire::SERVICE.to_owned(), wire::limits()));

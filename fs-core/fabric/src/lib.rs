@@ -25,7 +25,7 @@ mod peer_keys;
 mod port;
 mod sender;
 mod server;
-pub mod sim;
+pub mod supplied;
 mod tls;
 
 pub use client::{Answer, Client};

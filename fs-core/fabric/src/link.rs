@@ -2,7 +2,7 @@
 
 use crate::client::Answer;
 use crate::identity::pinned_config;
-use crate::{Client, FabricError, Identity, Limits, Message, Query, node_name, sim, tls};
+use crate::{Client, FabricError, Identity, Limits, Message, Query, node_name, supplied, tls};
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
@@ -36,12 +36,12 @@ pub enum Address {
         /// The SHA-256 of the authority's certificate, checked before anything is sent.
         fingerprint: [u8; 32],
     },
-    /// The port of a node in a simulation.
-    Simulated {
+    /// The port of a node on a network that the caller supplies.
+    Supplied {
         /// The node.
         node: u32,
         /// The caller's access to the network.
-        network: Arc<dyn sim::Network>,
+        network: Arc<dyn supplied::Network>,
     },
 }
 
@@ -81,8 +81,8 @@ impl Address {
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
                 tls::connect(*address, address.ip().into(), config, None, service, limits).await
             }
-            Address::Simulated { node, network } => {
-                sim::connect(network.connect(*node), service, limits).await
+            Address::Supplied { node, network } => {
+                supplied::connect(network.connect(*node), service, limits).await
             }
         }
     }

@@ -210,8 +210,8 @@ impl Port {
         }
     }
 
-    /// Serves a connection of `node` over a [simulated network](crate::sim), until it ends.
-    pub async fn serve_simulated(&self, stream: Box<dyn crate::sim::Stream>, node: u32) {
+    /// Serves a connection of `node` over a [supplied network](crate::supplied), until it ends.
+    pub async fn serve_supplied(&self, stream: Box<dyn crate::supplied::Stream>, node: u32) {
         self.0
             .serve_stream(stream, Peer::new(Who::Node(node)), None, Instant::now(), &AtomicBool::new(false))
             .await;

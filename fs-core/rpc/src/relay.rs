@@ -28,7 +28,7 @@ impl NodeKey {
     #[must_use]
     pub fn of(address: &fabric::Address) -> NodeKey {
         match *address {
-            fabric::Address::Node { node, .. } | fabric::Address::Simulated { node, .. } => NodeKey::Id(node),
+            fabric::Address::Node { node, .. } | fabric::Address::Supplied { node, .. } => NodeKey::Id(node),
             fabric::Address::Pinned { address, .. } => NodeKey::Address(address),
             fabric::Address::Unix(_) => NodeKey::Id(0),
         }

@@ -118,8 +118,7 @@ impl HeadsSocket {
                 Ok((stream, _)) if connections.len() < CONNECTIONS_MAX => {
                     // The socket's mode has admitted the peer, so this needs a port's framing without its TLS.
                     let (port, node) = (self.port.clone(), self.node.id());
-                    connections
-                        .spawn_boxed(async move { port.serve_simulated(Box::new(stream), node).await });
+                    connections.spawn_boxed(async move { port.serve_supplied(Box::new(stream), node).await });
                 }
                 _ => sleep(POLL_INTERVAL).await,
             }

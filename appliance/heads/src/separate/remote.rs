@@ -5,7 +5,7 @@ use crate::host::{Host, NodeRun};
 use bytes::Bytes;
 use control::documents::{Document, DocumentError, Documents, PutFuture};
 use env::{Clock, SystemClock};
-use fabric::sim::{Network, Stream};
+use fabric::supplied::{Network, Stream};
 use fabric::{Client, FabricError};
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -57,7 +57,7 @@ pub(super) struct RemoteNode {
 impl RemoteNode {
     /// Waits until the node at `path` serves files, and attaches to it.
     pub(super) async fn attach(path: &Path) -> Result<Arc<RemoteNode>, String> {
-        let address = fabric::Address::Simulated { node: 0, network: Arc::new(Socket(path.to_owned())) };
+        let address = fabric::Address::Supplied { node: 0, network: Arc::new(Socket(path.to_owned())) };
         tracing::info!("waiting for the node at {}", path.display());
         loop {
             let passing = [ErrorKind::NotFound, ErrorKind::ConnectionRefused, ErrorKind::WouldBlock];

@@ -115,6 +115,6 @@ impl Platform for Machine {
     fn route(&self, address: Address) -> Address {
         let Address::Node { node, .. } = address else { panic!("no route to {address:?}") };
         let network = Arc::new(Interface { machine: self.id.into(), streams: self.streams.clone() });
-        Address::Simulated { node, network }
+        Address::Supplied { node, network }
     }
 }

@@ -85,7 +85,7 @@ impl Site {
     /// How a client on another machine does.
     pub(crate) fn address_from(&self, machine: u32) -> client::Address {
         let network = Arc::new(Interface { machine: machine.into(), streams: self.streams.clone() });
-        let address = |&node| fabric::Address::Simulated { node, network: network.clone() };
+        let address = |&node| fabric::Address::Supplied { node, network: network.clone() };
         let nodes: Vec<_> = self.machines.keys().map(address).collect();
         client::Address::Cluster(Arc::new(move || nodes.clone()))
     }

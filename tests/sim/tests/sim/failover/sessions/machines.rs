@@ -34,8 +34,8 @@ pub(crate) async fn run_session(machine: u64, world: Arc<Mutex<World>>, streams:
         let mut world = world.lock();
         (world.history.begin_session(machine), world.seed)
     };
-    let network: Arc<dyn fabric::sim::Network> = Arc::new(Interface { machine, streams });
-    let nodes = VOTERS.map(|node| fabric::Address::Simulated { node: node as u32, network: network.clone() });
+    let network: Arc<dyn fabric::supplied::Network> = Arc::new(Interface { machine, streams });
+    let nodes = VOTERS.map(|node| fabric::Address::Supplied { node: node as u32, network: network.clone() });
     let (address, options) =
         (Address::Cluster(Arc::new(move || nodes.to_vec())), ClientOptions::new(session));
     let vfs = Arc::new(if machine == MOUNT {

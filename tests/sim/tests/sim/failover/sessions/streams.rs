@@ -159,7 +159,7 @@ impl Streams {
                 && let Some((runtime, port)) = self.listeners.get(&node)
             {
                 let port = port.clone();
-                runtime.spawn(async move { port.serve_simulated(Box::new(end), client as u32).await });
+                runtime.spawn(async move { port.serve_supplied(Box::new(end), client as u32).await });
             }
             let is_over = connection.unaccepted.is_some() || connection.replies.lock().has_ended;
             !(is_over && connection.requests.lock().has_ended)
@@ -184,8 +184,8 @@ impl fmt::Debug for Interface {
     }
 }
 
-impl fabric::sim::Network for Interface {
-    fn connect(&self, node: u32) -> Box<dyn fabric::sim::Stream> {
+impl fabric::supplied::Network for Interface {
+    fn connect(&self, node: u32) -> Box<dyn fabric::supplied::Stream> {
         let (requests, replies) = (Arc::<Mutex<Pipe>>::default(), Arc::<Mutex<Pipe>>::default());
         let unaccepted = Some(End { incoming: requests.clone(), outgoing: replies.clone() });
         let end = End { incoming: replies.clone(), outgoing: requests.clone() };

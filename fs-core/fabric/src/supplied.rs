@@ -1,5 +1,6 @@
-//! Connections over a simulated network. They have the framing, flow control and keep-alives of a node's
-//! port, but no TLS, and run on the caller's runtime, whose clock may be paused.
+//! Connections over streams that the caller supplies: a simulated network, or the socket of a heads process.
+//! They have the framing, flow control and keep-alives of a node's port, but no TLS, and run on the caller's
+//! runtime, whose clock may be paused.
 
 use crate::channel::channel;
 use crate::frame::Hello;
@@ -8,13 +9,13 @@ use std::fmt::Debug;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
-/// One end of a simulated TCP connection.
+/// One end of a connection.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// One machine's access to a simulated network.
+/// One machine's access to the network.
 pub trait Network: Debug + Send + Sync {
-    /// Opens a connection to `node`, whose end is for [`crate::Port::serve_simulated`].
+    /// Opens a connection to `node`, whose end is for [`crate::Port::serve_supplied`].
     fn connect(&self, node: u32) -> Box<dyn Stream>;
 }
 
