@@ -18,6 +18,28 @@ async fn try_lock(client: &mut Client, name: &str) -> bool {
     matches!(outcomes.last(), Some(Ok(Reply::Lock(LockOutcome::Granted(_)))))
 }
 
+async fn reports_revocation(client: &mut Client) -> bool {
+    const ADMIN_STATE_REVOKED: u32 = 0x20;
+    client.sequence += 1;
+    let sequence = Args::Sequence(client.sequence_args());
+    let Ok(Reply::Sequence(reply)) = client.alone(sequence).await else { panic!() };
+    reply.status_flags & ADMIN_STATE_REVOKED != 0
+}
+
+async fn assert_revoked_until_freed(client: &mut Client, stateid: Stateid) {
+    assert!(reports_revocation(client).await);
+    for _ in 0..16 {
+        reports_revocation(client).await;
+    }
+    assert!(!reports_revocation(client).await, "the flag ends even if the client frees nothing");
+    let test = Args::TestStateid(TestStateidArgs { stateids: xdr::List(vec![stateid]) });
+    let Ok(Reply::TestStateid(tested)) = client.run(vec![test]).await.remove(0) else { panic!() };
+    assert_eq!(tested.statuses.0, [Status::AdminRevoked]);
+    let free = Args::FreeStateid(FreeStateidArgs { stateid });
+    assert_eq!(client.run(vec![free.clone()]).await, [Ok(Reply::FreeStateid(()))]);
+    assert_eq!(client.run(vec![free]).await, [Err(Status::BadStateId)]);
+}
+
 #[tokio::test]
 async fn a_fenced_client_loses_only_its_state_in_that_export() {
     for remaining in [Some("127.0.0.2"), None] {
@@ -52,7 +74,8 @@ async fn a_fenced_client_loses_only_its_state_in_that_export() {
         assert!(!try_lock(&mut next, "both").await && !try_lock(&mut next, "other").await);
 
         running.server.set_exports(exports(Some("127.0.0.1")));
-        assert_eq!(fenced.on(&file, write(opened, 0, b"x")).await, Err(Status::BadStateId));
+        assert_eq!(fenced.on(&file, write(opened, 0, b"x")).await, Err(Status::AdminRevoked));
+        assert_revoked_until_freed(&mut fenced, opened).await;
         assert_eq!(holder.on(&cached, write(delegation, 0, b"x")).await, Err(Status::DelegRevoked));
         running.stop().await;
     }
