@@ -26,8 +26,9 @@ const PERSIST: u32 = 1;
 /// CREATE_SESSION4_FLAG_CONN_BACK_CHAN: the connection is to carry calls to the client, too.
 const BACK_CHANNEL: u32 = 2;
 /// What SEQUENCE tells of (RFC 8881 section 18.46.3): that the client cannot be called, or not over this session, and that it
-/// has lost a delegation.
+/// has lost an open, a lock or a delegation.
 const CB_PATH_DOWN: u32 = 1;
+const ADMIN_STATE_REVOKED: u32 = 0x20;
 const RECALLABLE_STATE_REVOKED: u32 = 0x40;
 const CB_PATH_DOWN_SESSION: u32 = 0x200;
 /// Sessions of one client at a time.
@@ -475,12 +476,13 @@ impl Clients {
     /// What SEQUENCE tells the client of the session.
     pub(crate) fn status_flags(&self, session: &Session) -> u32 {
         let revoked = if session.client.state().table.has_revoked() { RECALLABLE_STATE_REVOKED } else { 0 };
+        let fenced = if session.client.state().table.take_fence_report() { ADMIN_STATE_REVOKED } else { 0 };
         let down = match session.back.is_down() {
             false => 0,
             true if self.can_be_called(&session.client) => CB_PATH_DOWN_SESSION,
             true => CB_PATH_DOWN | CB_PATH_DOWN_SESSION,
         };
-        revoked | down
+        revoked | fenced | down
     }
 
     /// Takes out a client whose lease has run out.

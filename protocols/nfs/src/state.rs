@@ -5,8 +5,8 @@ mod minor0;
 
 use bytes::Bytes;
 use nfs_wire::{Stateid, Status};
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use types::{ByteRange, Delegation, DelegationId, FileId};
 use vfs::{OpenAccess, OpenId};
 
@@ -25,6 +25,10 @@ pub(crate) struct StateTable {
     delegations: HashMap<DelegationId, u64>,
     /// Delegations that the client has lost and does not know of yet.
     revoked: usize,
+    /// Opens and locks that fencing has revoked and the client has not freed; at most `limit`.
+    fenced: BTreeSet<u64>,
+    /// How many more SEQUENCE replies report them.
+    fence_reports: u8,
 }
 
 /// What a stateid stands for.
@@ -160,6 +164,8 @@ impl StateTable {
             lock_owners: HashMap::new(),
             delegations: HashMap::new(),
             revoked: 0,
+            fenced: BTreeSet::new(),
+            fence_reports: 0,
         }
     }
 
@@ -178,14 +184,23 @@ impl StateTable {
         Stateid { seqid, other }
     }
 
-    fn index(&self, stateid: &Stateid) -> Result<u64, Status> {
+    /// The index in a stateid of this run, whether or not it has state.
+    fn decode(&self, stateid: &Stateid) -> Result<u64, Status> {
         let mut index = [0; 8];
         index.copy_from_slice(&stateid.other[4..]);
         let index = u64::from_be_bytes(index);
-        if stateid.other[..4] != self.instance.to_be_bytes() || !self.states.contains_key(&index) {
+        if stateid.other[..4] != self.instance.to_be_bytes() {
             return Err(Status::BadStateId);
         }
         Ok(index)
+    }
+
+    fn index(&self, stateid: &Stateid) -> Result<u64, Status> {
+        match self.decode(stateid)? {
+            index if self.states.contains_key(&index) => Ok(index),
+            index if self.fenced.contains(&index) => Err(Status::AdminRevoked),
+            _ => Err(Status::BadStateId),
+        }
     }
 
     /// A stateid of nothing that there is.
@@ -491,9 +506,12 @@ impl StateTable {
         self.revoked > 0
     }
 
-    /// FREE_STATEID: forgets a lock state that holds nothing, or a delegation that is lost.
+    /// FREE_STATEID: forgets a lock state that holds nothing, or revoked state.
     pub(crate) fn free(&mut self, stateid: &Stateid) -> Result<(), Status> {
-        let index = self.index(stateid)?;
+        let index = self.decode(stateid)?;
+        if self.fenced.remove(&index) {
+            return Ok(());
+        }
         if matches!(self.states.get(&index), Some(State { kind: Kind::Revoked, .. })) {
             self.states.remove(&index);
             self.revoked -= 1;

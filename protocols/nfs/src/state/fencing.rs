@@ -6,6 +6,10 @@ use std::collections::{BTreeMap, HashSet};
 use types::{DelegationId, FileId};
 use vfs::OpenId;
 
+/// SEQUENCE replies that report a revocation. RFC 8881 keeps the flag until every stateid is freed, but a client
+/// whose CLOSE was refused may never free its stateid, and Linux starts a recovery for each reply with the flag.
+const REPORTS: u8 = 16;
+
 /// State that has left the table, and that the file system still holds.
 pub(crate) struct Fenced {
     pub(crate) opens: Vec<(FileId, Gone)>,
@@ -37,14 +41,27 @@ impl StateTable {
         }
     }
 
+    /// Whether this SEQUENCE reply reports revoked opens or locks.
+    pub(crate) fn take_fence_report(&mut self) -> bool {
+        let is_due = self.fence_reports > 0 && !self.fenced.is_empty();
+        self.fence_reports = self.fence_reports.saturating_sub(1);
+        is_due
+    }
+
     /// Removes opens by their index, with their locks, and adds the owners of those to `opens`.
     fn remove_opens(&mut self, opens: &mut BTreeMap<u64, (FileId, Gone)>) {
         self.states.retain(|index, state| {
             let Kind::Lock(lock) = &state.kind else { return !opens.contains_key(index) };
             let Some((_, gone)) = opens.get_mut(&lock.open) else { return true };
             gone.lock_owners.push(lock.owner);
+            self.fenced.insert(*index);
             false
         });
+        self.fenced.extend(opens.keys().copied());
+        while self.fenced.len() > self.limit {
+            self.fenced.pop_first();
+        }
+        self.fence_reports = REPORTS;
         self.opens.retain(|_, indexes| {
             indexes.retain(|index| !opens.contains_key(index));
             !indexes.is_empty()
