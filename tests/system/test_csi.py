@@ -7,12 +7,14 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 from pathlib import Path
 
 from csi_driver import (
     MANY,
     MIB,
     ONCE,
+    OTHER_NODE,
     READERS,
     Driver,
     Refused,
@@ -30,6 +32,7 @@ from harness import (
     isolate_network,
     long_run,
     requires,
+    wait_for,
 )
 
 
@@ -138,6 +141,53 @@ class Volumes(DriverCase):
 class ThreeOwners(Volumes):
     def start(self) -> Daemon:
         return form_cluster([self.daemon(name=f"node-{number}") for number in range(3)])[0]
+
+
+@long_run("kubernetes")
+class StalledServers(DriverCase):
+    def start(self) -> Daemon:
+        options = ["", "", f'heads.socket = "{self.scratch}/heads.sock"']
+        first, _, self.last = form_cluster([self.daemon(it, f"node-{number}") for number, it in enumerate(options)])
+        return first
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.volume = self.driver.create("volume", protocol="nfs", address="127.0.0.1")
+        self.driver.attach(self.volume, access=ONCE)
+
+    def detach(self) -> str:
+        """Returns why Kubernetes has to try again, or nothing."""
+        try:
+            self.driver.detach(self.volume)
+        except Refused as error:
+            self.assertRegex(str(error), "^unavailable")
+            return str(error)
+        return ""
+
+    def test_a_stalled_heads_process_is_cut_off_before_a_detachment_succeeds(self) -> None:
+        def is_attached() -> bool:
+            return self.last.request("GET", "/ready", headers={}).status == 200
+
+        own = self.scratch / "heads"
+        own.mkdir()
+        command = [PROGRAMS / "plexusd", "heads", "--config", self.last.directory / "plexus.toml", "--data", own]
+        heads = self.enterContext(subprocess.Popen(command))
+        self.addCleanup(heads.kill)
+        wait_for("the heads", is_attached)
+        heads.send_signal(signal.SIGSTOP)
+        os.waitpid(heads.pid, os.WUNTRACED)
+        wait_for("the detachment", lambda: not self.detach())
+        self.assertFalse(is_attached())
+        self.assertNotIn(self.volume, self.plexus("export", "list"))
+
+    def test_a_silent_node_delays_a_detachment_but_not_for_ever(self) -> None:
+        self.last.process.send_signal(signal.SIGSTOP)
+        wait_for("the refusal", lambda: "of Plexus does not answer" in self.detach())
+        self.assertRaisesRegex(Refused, "^precondition", self.driver.attach, self.volume, OTHER_NODE, ONCE)
+        # The driver waits for as long as wait_for does.
+        time.sleep(100)
+        wait_for("the detachment", lambda: not self.detach())
+        self.driver.attach(self.volume, OTHER_NODE, ONCE)
 
 
 @long_run("kubernetes")
