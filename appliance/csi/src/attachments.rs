@@ -7,7 +7,7 @@ use crate::busy::Busy;
 use crate::checks::{self, required};
 use crate::class::Class;
 use crate::wire::{ControllerPublishRequest, ControllerPublishResponse, ControllerUnpublishRequest, Map};
-use crate::{names, records, sealing};
+use crate::{barrier, names, records, sealing};
 use serde_json::json;
 use std::path::Path;
 use tonic::{Result, Status};
@@ -69,6 +69,7 @@ pub(crate) async fn attach(
         sealing::seal(key_file, id, token)?
     } else {
         nodes.push(node.into());
+        barrier::reset(id);
         export(api, id, class, &nodes).await?;
         Map::new()
     };
@@ -90,8 +91,13 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
         .into_iter()
         .partition(|it| name.is_empty() || node_name(it) == name);
     if !class.fuse {
+        // Two detachments that wait at the same time must not admit each other's machines again.
+        let staying: Vec<_> =
+            staying.into_iter().filter(|it| !barrier::waits_for(id, node_name(it))).collect();
+        let silent = barrier::silent_nodes(api).await;
         // The filesystem may have been deleted by hand.
         found(export(api, id, class, &staying).await)?;
+        barrier::confirm(api, id, name, silent?).await?;
     } else if name.is_empty() {
         for node in &leaving {
             revoke(api, id, node_name(node)).await?;
@@ -121,6 +127,8 @@ async fn new_token(api: &Api, volume: &str, node_name: &str) -> Result<String> {
 async fn export(api: &Api, volume: &str, class: Class, nodes: &[String]) -> Result<()> {
     let path = format!("/{volume}");
     if nodes.is_empty() {
+        // Only a change is sent to the nodes of Plexus, and a repeated deletion is none.
+        found(api.put("exports", json!({ "path": path, "filesystem": volume, "clients": [] })).await)?;
         return api.delete(&format!("exports?path={path}")).await;
     }
     let mut clients = class.clients;

@@ -4,6 +4,7 @@
 
 mod api;
 mod attachments;
+mod barrier;
 mod busy;
 mod checks;
 mod class;
