@@ -7,7 +7,14 @@ import subprocess
 from pathlib import Path
 
 from botocore.exceptions import ClientError
-from harness import PASSWORD, PROGRAMS, TIMEOUT_SECONDS, form_cluster, isolate_network, wait_for
+from harness import (
+    PASSWORD,
+    PROGRAMS,
+    TIMEOUT_SECONDS,
+    form_cluster,
+    isolate_network,
+    wait_for,
+)
 from test_scaling import Nodes, content, listens, settled, write
 
 SIZE = 300 << 10
