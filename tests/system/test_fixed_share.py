@@ -60,14 +60,11 @@ class Limited(Daemon):
     def spawn(self):
         config = self.directory / "plexus.toml"
         config.write_text("".join(it for it in config.read_text().splitlines(True) if not it.startswith("memory.")))
-
-        def enter():
-            for group in self.cgroups:
-                (group / "cgroup.procs").write_text("0")
-
         command = [self.programs / "plexusd", "--data", self.data, "--config", config]
+        for group in self.cgroups:
+            command = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
         with (self.directory / "log").open("a") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, preexec_fn=enter)
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def anonymous_bytes(self):
         lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
@@ -88,6 +85,8 @@ class FixedShare(Case):
         self.addCleanup(self.node.kill)
         self.node.start()
         wait_for("the daemon", lambda: ready_count(self.node))
+        for group in self.node.cgroups:
+            self.assertIn(str(self.node.process.pid), (group / "cgroup.procs").read_text().split())
         return self.node
 
     @contextlib.contextmanager
