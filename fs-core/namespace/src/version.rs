@@ -24,8 +24,10 @@ pub const VERSION_9: u32 = 9;
 pub const VERSION_10: u32 = 10;
 /// Format 12: metadata write-behind in existing directories.
 pub const VERSION_11: u32 = 11;
+/// Format 13: large clusters.
+pub const VERSION_12: u32 = 12;
 /// The highest cluster version that this release implements.
-pub const NEWEST_VERSION: u32 = VERSION_11;
+pub const NEWEST_VERSION: u32 = VERSION_12;
 
 impl Action {
     /// The lowest cluster version at which this may be logged.

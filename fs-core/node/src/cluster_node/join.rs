@@ -24,7 +24,8 @@ use std::time::Duration;
 pub const AUTHORITY_DOCUMENT: &str = "authority";
 const TOKENS_DOCUMENT: &str = "join-tokens";
 /// A service for each cluster version that an applicant may implement, the newest first.
-const SERVICES: [(&str, u32); 11] = [
+const SERVICES: [(&str, u32); 12] = [
+    ("join/12", 12),
     ("join/11", 11),
     ("join/10", 10),
     ("join/9", 9),
