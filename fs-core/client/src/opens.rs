@@ -7,6 +7,9 @@ use std::collections::{HashMap, HashSet};
 use types::{FileId, FsError};
 use vfs::{ClientId, Close, FsResult, HandleOp, OpenAccess, OpenId, Request, UseHandle};
 
+/// A session counts its own IDs from 1. Those of an owner name its tenure, and are at least this.
+const LENT_MIN: OpenId = OpenId(1 << 40);
+
 #[derive(Clone, Debug)]
 pub(crate) struct OpenFile {
     pub(crate) file: FileId,
@@ -165,6 +168,12 @@ impl Opens {
         self.table.lock().opens.retain(|_, open| open.client != client);
     }
 
+    /// See [`vfs::Vfs::lend_open`].
+    pub(crate) fn lend(&self, mut id: OpenId) -> Option<OpenId> {
+        self.there(&mut id).ok()?;
+        (id >= LENT_MIN).then_some(id)
+    }
+
     fn there(&self, id: &mut OpenId) -> FsResult<()> {
         let table = self.table.lock();
         let open = table.opens.get(id).ok_or(FsError::BadOpen)?;
@@ -175,13 +184,15 @@ impl Opens {
     /// Replaces the open IDs in a request with the daemon's current ones.
     pub(crate) fn translate(&self, request: &mut Request) -> FsResult<()> {
         let mut opens: [Option<&mut OpenId>; 2] = [None, None];
+        // An ID that another session has lent is the daemon's already.
+        let is_own = |id: &&mut OpenId| **id < LENT_MIN;
         match request {
             Request::SetAttrOf(request) => opens[0] = request.open.as_mut(),
-            Request::Read(request) => opens[0] = request.open.as_mut(),
-            Request::Write(request) => opens[0] = request.open.as_mut(),
-            Request::ReadLayout(request) => opens[0] = request.open.as_mut(),
-            Request::GrantWrite(request) => opens[0] = request.open.as_mut(),
-            Request::WriteDirect(request) => opens[0] = request.open.as_mut(),
+            Request::Read(request) => opens[0] = request.open.as_mut().filter(is_own),
+            Request::Write(request) => opens[0] = request.open.as_mut().filter(is_own),
+            Request::ReadLayout(request) => opens[0] = request.open.as_mut().filter(is_own),
+            Request::GrantWrite(request) => opens[0] = request.open.as_mut().filter(is_own),
+            Request::WriteDirect(request) => opens[0] = request.open.as_mut().filter(is_own),
             Request::Allocate(request) => opens[0] = request.open.as_mut(),
             Request::Lock(request) => opens[0] = request.open.as_mut(),
             Request::Reopen(request) => opens[0] = Some(&mut request.open),

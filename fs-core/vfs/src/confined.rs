@@ -169,6 +169,10 @@ macro_rules! implement {
                 self.tenancy.name
             }
 
+            fn lend_open(&self, open: OpenId) -> Option<OpenId> {
+                self.inner.lend_open(open)
+            }
+
             async fn connected(&self) {
                 self.inner.connected().await;
             }

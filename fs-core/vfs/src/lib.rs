@@ -67,6 +67,12 @@ macro_rules! contract {
                 self.read(ctx, request).await
             }
 
+            /// The ID with which the heads of all nodes can read and write through `open`, until it is closed or
+            /// its file gets another owner. `None` if the open is lost. A layer that renames opens must override this.
+            fn lend_open(&self, open: OpenId) -> Option<OpenId> {
+                Some(open)
+            }
+
             /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
             fn tenant(&self) -> &'static str;
 

@@ -483,6 +483,10 @@ operations! {
         self.shared.run_detached(ctx, delegate).await.unwrap_or(Err(NotDelegated::NotSupported))
     }
 
+    fn lend_open(&self, open: OpenId) -> Option<OpenId> {
+        self.shared.opens.lend(open)
+    }
+
     fn give_back(&self, id: DelegationId) {
         // Started here, so that it is sent before the caller's next request.
         env::start_here(&tokio::runtime::Handle::current(), delegations::give_back(self.shared.clone(), id));

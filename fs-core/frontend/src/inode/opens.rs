@@ -47,8 +47,8 @@ struct Forwarded {
 
 impl Opens {
     pub(crate) fn new(owners: &Owners, epoch: u32) -> Opens {
-        // Only by way of another owner can an ID reach the wrong tenure.
-        let tenure = if owners.is_alone() { 0 } else { u64::from(epoch) % TENURE_MASK + 1 };
+        // An ID can reach the wrong tenure by way of another owner, or of a head to which it was lent.
+        let tenure = u64::from(epoch) % TENURE_MASK + 1;
         let first = crate::owners::holds::first_id(owners.own()) | (tenure << COUNTER_BITS);
         Opens { next: AtomicU64::new(first + 1), table: Mutex::default(), forwarded: Mutex::default() }
     }
