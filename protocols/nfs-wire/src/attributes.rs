@@ -192,6 +192,10 @@ attributes! {
     55 mounted_on_fileid MOUNTED_ON_FILEID: u64,
     /// The access control list with its flags.
     58 dacl DACL: Dacl,
+    /// The layout types of pNFS.
+    62 fs_layout_types FS_LAYOUT_TYPES: xdr::List<u32, 8>,
+    /// The sizes below which I/O is better done without a layout.
+    68 mdsthreshold MDSTHRESHOLD: xdr::List<crate::layout::Threshold, 8>,
     /// Sets some permission bits.
     74 mode_set_masked MODE_SET_MASKED: ModeMask,
     /// Attributes that an exclusive create takes.

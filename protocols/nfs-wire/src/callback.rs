@@ -1,6 +1,7 @@
 //! What servers call clients for, over their own connection (RFC 8881 section 20).
 #![expect(missing_docs, reason = "fields are named and explained in the RFC, without their prefixes")]
 
+use crate::layout::CbLayoutrecallArgs;
 use crate::{Bitmap, Fattr, FileHandle, SessionId, Stateid, Status};
 use xdr::{Decode, Decoder, Encode, Encoder, List, Opaque, XdrError, xdr_struct, xdr_union};
 
@@ -30,7 +31,10 @@ xdr_struct! {
 
 xdr_union! {
     /// nfs_cb_argop4, as far as servers of this kind call.
-    pub enum CbArgs { 3 => Getattr(CbGetattrArgs), 4 => Recall(CbRecallArgs), 11 => Sequence(CbSequenceArgs) }
+    pub enum CbArgs {
+        3 => Getattr(CbGetattrArgs), 4 => Recall(CbRecallArgs), 5 => Layoutrecall(CbLayoutrecallArgs),
+        11 => Sequence(CbSequenceArgs),
+    }
 }
 
 /// What one operation of a callback answers.
@@ -40,6 +44,8 @@ pub enum CbReply {
     Getattr(Fattr),
     /// CB_RECALL.
     Recall,
+    /// CB_LAYOUTRECALL.
+    Layoutrecall,
     /// CB_SEQUENCE.
     Sequence(CbSequenceOk),
 }
@@ -65,6 +71,7 @@ pub struct CbCompoundReply {
 
 const GETATTR: u32 = 3;
 const RECALL: u32 = 4;
+const LAYOUTRECALL: u32 = 5;
 const SEQUENCE: u32 = 11;
 /// Results of one call, at most.
 const RESULTS_MAX: usize = 8;
@@ -86,6 +93,7 @@ impl Decode for CbCompoundReply {
             let result = match (status(d)?, op) {
                 (Status::Ok, GETATTR) => Ok(CbReply::Getattr(Fattr::decode(d)?)),
                 (Status::Ok, RECALL) => Ok(CbReply::Recall),
+                (Status::Ok, LAYOUTRECALL) => Ok(CbReply::Layoutrecall),
                 (Status::Ok, SEQUENCE) => Ok(CbReply::Sequence(CbSequenceOk::decode(d)?)),
                 (Status::Ok, _) => return Err(XdrError::Invalid),
                 (status, _) => Err(status),
@@ -106,6 +114,7 @@ impl Encode for CbCompoundReply {
             let op = match result {
                 Ok(CbReply::Getattr(_)) => GETATTR,
                 Ok(CbReply::Recall) | Err(_) => RECALL,
+                Ok(CbReply::Layoutrecall) => LAYOUTRECALL,
                 Ok(CbReply::Sequence(_)) => SEQUENCE,
             };
             e.u32(op);
@@ -113,7 +122,7 @@ impl Encode for CbCompoundReply {
             match result {
                 Ok(CbReply::Getattr(attrs)) => attrs.encode(e),
                 Ok(CbReply::Sequence(reply)) => reply.encode(e),
-                Ok(CbReply::Recall) | Err(_) => {}
+                Ok(CbReply::Recall | CbReply::Layoutrecall) | Err(_) => {}
             }
         }
     }

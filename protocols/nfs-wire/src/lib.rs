@@ -8,6 +8,7 @@
 #[macro_use]
 mod procedures;
 
+pub mod layout;
 pub mod mount;
 pub mod nlm;
 pub mod nsm;

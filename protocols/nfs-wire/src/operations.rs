@@ -1,6 +1,7 @@
 //! The table of operations.
 
 use crate::args::*;
+use crate::layout::*;
 use crate::replies::*;
 use crate::{LockDenied, Status};
 use xdr::{Decode, Decoder, Encode, Encoder, XdrError, xdr_enum};
@@ -129,6 +130,10 @@ operations! {
         44 DestroySession(DestroySessionArgs) -> (),
         45 FreeStateid(FreeStateidArgs) -> (),
         46 GetDirDelegation(GetDirDelegationArgs) -> GetDirDelegationOk,
+        47 Getdeviceinfo(GetdeviceinfoArgs) -> GetdeviceinfoOk,
+        49 Layoutcommit(LayoutcommitArgs) -> LayoutcommitOk,
+        50 Layoutget(LayoutgetArgs) -> LayoutgetOk,
+        51 Layoutreturn(LayoutreturnArgs) -> LayoutreturnOk,
         52 SecinfoNoName(SecinfoNoNameArgs) -> SecinfoOk,
         53 Sequence(SequenceArgs) -> SequenceOk,
         55 TestStateid(TestStateidArgs) -> TestStateidOk,
@@ -138,6 +143,8 @@ operations! {
         60 Copy(CopyArgs) -> CopyOk,
         62 Deallocate(AllocateArgs) -> (),
         63 IoAdvise(IoAdviseArgs) -> IoAdviseOk,
+        64 Layouterror(LayouterrorArgs) -> (),
+        65 Layoutstats(LayoutstatsArgs) -> (),
         68 ReadPlus(ReadPlusArgs) -> ReadPlusOk,
         69 Seek(SeekArgs) -> SeekOk,
         71 Clone(CloneArgs) -> (),
@@ -147,9 +154,8 @@ operations! {
         75 Removexattr(RemovexattrArgs) -> ChangeOk,
     }
     refused {
-        7 Delegpurge, 19 Openattr, 47 Getdeviceinfo,
-        48 Getdevicelist, 49 Layoutcommit, 50 Layoutget, 51 Layoutreturn, 54 SetSsv, 56 WantDelegation,
-        61 CopyNotify, 64 Layouterror, 65 Layoutstats, 66 OffloadCancel, 67 OffloadStatus, 70 WriteSame,
+        7 Delegpurge, 19 Openattr, 48 Getdevicelist, 54 SetSsv, 56 WantDelegation,
+        61 CopyNotify, 66 OffloadCancel, 67 OffloadStatus, 70 WriteSame,
     }
 }
 
@@ -218,6 +224,10 @@ pub fn encode_outcome(op: Op, outcome: &Result<Reply, Status>, e: &mut Encoder) 
             if (op, *status) == (Op::Setclientid, Status::ClidInUse) {
                 e.words(&[0, 0]);
             }
+            // A size that is enough (RFC 8881 section 18.40.2).
+            if (op, *status) == (Op::Getdeviceinfo, Status::TooSmall) {
+                e.u32(DEVICE_BYTES_MAX);
+            }
         }
     }
 }
@@ -238,6 +248,7 @@ pub fn decode_outcome(d: &mut Decoder) -> Result<(Op, Result<Reply, Status>), Xd
             Err(status)
         }
         (Op::Setclientid, Status::ClidInUse) => Netaddr::decode(d).map(|_| Err(status))?,
+        (Op::Getdeviceinfo, Status::TooSmall) => d.u32().map(|_| Err(status))?,
         (_, status) => Err(status),
     };
     Ok((op, outcome))

@@ -91,6 +91,11 @@ impl Caller {
         self.peer.address.ip().to_canonical()
     }
 
+    /// The address that was called, with IPv4 as such.
+    pub(crate) fn called(&self) -> SocketAddr {
+        SocketAddr::new(self.local.ip().to_canonical(), self.local.port())
+    }
+
     fn origin(&self) -> Origin {
         let user = match &self.sender {
             Sender::Kerberos(Authenticated { user: Ok(Some(user)), .. }) => Some(user.name.clone()),

@@ -7,6 +7,7 @@ mod peers;
 mod record;
 
 use crate::backchannel::BackChannel;
+use crate::layouts::choice::ServerChoice;
 use crate::line::Line;
 use crate::owners::Owners;
 use crate::session::{SLOTS_KEPT, Session, check_back, negotiate_fore};
@@ -71,6 +72,7 @@ pub(crate) struct ClientState {
     since: Instant,
     pub(crate) reclaimed: bool,
     pub(crate) table: StateTable,
+    pub(crate) data_servers: ServerChoice,
     /// Cloned by each request that may have a delegation which is not in `table` yet.
     pub(crate) grants: Arc<()>,
     /// `None` for a client that uses sessions.
@@ -188,6 +190,7 @@ impl ClientState {
             address: None,
             since: now,
             reclaimed: false,
+            data_servers: ServerChoice::default(),
             table,
             grants: Arc::default(),
             minor0: None,

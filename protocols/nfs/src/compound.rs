@@ -51,6 +51,8 @@ pub(crate) struct Compound<'a> {
     /// The attributes with which OPEN has found the current file, while only operations that read them follow. Those were
     /// received before the OPEN ran, so they may take effect at the same moment.
     pub(crate) opened: Option<types::Attr>,
+    /// Whether the reply has the attribute mdsthreshold.
+    pub(crate) has_sent_threshold: bool,
     /// `None` before SEQUENCE and in requests outside of sessions.
     pub(crate) slot: Option<SlotUse>,
     /// In NFSv4.0: the client that the latest client id or stateid named.
@@ -94,6 +96,7 @@ pub(crate) async fn run(
         current_stateid: None,
         saved_stateid: None,
         opened: None,
+        has_sent_threshold: false,
         slot: None,
         named: None,
         is_last: head.count == 1,
@@ -177,6 +180,7 @@ fn changes(op: Op) -> bool {
         op,
         Op::Access
             | Op::Getattr
+            | Op::Getdeviceinfo
             | Op::Getfh
             | Op::Lookup
             | Op::Lookupp

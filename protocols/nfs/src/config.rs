@@ -36,6 +36,8 @@ pub struct NfsConfig {
     pub version3: serve::Switch,
     /// Whether all servers accept handles with a path tag, as they do from cluster version 6.
     pub tags_paths: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The servers over which pNFS spreads I/O.
+    pub data_servers: Option<Arc<dyn crate::DataServers>>,
     /// Connections at a time.
     pub connections: usize,
     /// Requests at a time, over all connections; each holds at most about 2 MiB.
@@ -71,6 +73,7 @@ impl NfsConfig {
             records_peers: false,
             version3: false.into(),
             tags_paths: Arc::new(|| true),
+            data_servers: None,
             connections: 16_384,
             requests: 512,
             clients: 16_384,

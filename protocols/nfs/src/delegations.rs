@@ -215,7 +215,10 @@ pub(crate) async fn answer(shared: Arc<Shared>, question: AskHolder) -> bool {
             // If it is being granted right now, the client gets it after all.
             env::spawn(ask_back(shared.clone(), question));
             // Nothing comes through it any more; who asks does not wait for its end.
-            env::spawn(async move { close(&shared, &client, open).await });
+            env::spawn(async move {
+                shared.trim_layout(&client, question.file).await;
+                close(&shared, &client, open).await;
+            });
             false
         }
     }

@@ -96,7 +96,8 @@ async fn dispatch(shared: &Arc<Shared>, request: Request) -> Result<Encoder, Rep
     let (is_stream, version3) = (!request.caller.is_datagram, shared.config.version3.is_on());
     match (request.caller.service, program) {
         (Service::Nfs, nfs_wire::PROGRAM) if is_stream => {
-            let lowest = if version3 { nfs_wire::v3::VERSION } else { nfs_wire::VERSION };
+            let serves_v3 = version3 || v3::is_for_data_server(shared, &request);
+            let lowest = if serves_v3 { nfs_wire::v3::VERSION } else { nfs_wire::VERSION };
             request.require_version(lowest, nfs_wire::VERSION)?;
             if version == nfs_wire::VERSION {
                 version_4(shared, request).await

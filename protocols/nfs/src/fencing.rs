@@ -33,6 +33,7 @@ impl Shared {
             let mut verdicts = HashMap::new();
             state.table.fence(|id| *verdicts.entry(id).or_insert_with(|| admits(id)))
         };
+        self.trim_layouts(client).await;
         if fenced.opens.is_empty() && fenced.delegations.is_empty() {
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! A request comes in by `connection`, `compound` runs its operations one after the other, each a file in
 //! `ops`. What outlives a request is in `clients` (who), `session` (what was answered) and `state` (what is
-//! open). No pNFS is offered.
+//! open). pNFS is in `layouts`.
 //!
 //! NFSv3 is in `v3`, with `mount`, `nlm` and `rpcbind` beside it. All versions share `dispatch` and `auth`.
 
@@ -24,6 +24,7 @@ mod first_mode;
 mod groups;
 mod gss;
 mod handle;
+mod layouts;
 mod line;
 mod metered;
 mod mount;
@@ -51,6 +52,7 @@ pub use clients::listing::NfsClient;
 pub use config::NfsConfig;
 pub use exports::{ExportError, ExportTable};
 pub use groups::HostUsers;
+pub use layouts::{DataServer, DataServers};
 pub use rpcbind::Registration;
 pub use server::Server;
 pub use version3::{Rpcbind, Version3Sockets};

@@ -18,9 +18,15 @@ mod exchange_id;
 mod free_stateid;
 mod get_dir_delegation;
 mod getattr;
+mod getdeviceinfo;
 mod getfh;
 mod getxattr;
 mod io_advise;
+mod layoutcommit;
+mod layouterror;
+mod layoutget;
+mod layoutreturn;
+mod layoutstats;
 mod link;
 mod listxattrs;
 mod lock;
@@ -114,6 +120,10 @@ pub(crate) async fn run(c: &mut Compound<'_>, args: Args) -> Result<Reply, Statu
         Args::GetDirDelegation(_) => {
             Reply::GetDirDelegation(get_dir_delegation::get_dir_delegation(c).await?)
         }
+        Args::Getdeviceinfo(args) => Reply::Getdeviceinfo(getdeviceinfo::getdeviceinfo(c, args)?),
+        Args::Layoutcommit(args) => Reply::Layoutcommit(layoutcommit::layoutcommit(c, args)?),
+        Args::Layoutget(args) => Reply::Layoutget(layoutget::layoutget(c, args).await?),
+        Args::Layoutreturn(args) => Reply::Layoutreturn(layoutreturn::layoutreturn(c, args).await?),
         Args::SecinfoNoName(args) => Reply::SecinfoNoName(secinfo_no_name::secinfo_no_name(c, args).await?),
         // Only as the first operation (RFC 8881 section 18.46.3).
         Args::Sequence(_) => return Err(Status::SequencePos),
@@ -128,6 +138,8 @@ pub(crate) async fn run(c: &mut Compound<'_>, args: Args) -> Result<Reply, Statu
         Args::Copy(args) => Reply::Copy(copy::copy(c, args).await?),
         Args::Deallocate(args) => Reply::Deallocate(deallocate::deallocate(c, args).await?),
         Args::IoAdvise(args) => Reply::IoAdvise(io_advise::io_advise(c, args)?),
+        Args::Layouterror(args) => Reply::Layouterror(layouterror::layouterror(c, args)?),
+        Args::Layoutstats(args) => Reply::Layoutstats(layoutstats::layoutstats(c, args)?),
         Args::ReadPlus(args) => Reply::ReadPlus(read_plus::read_plus(c, args).await?),
         Args::Seek(args) => Reply::Seek(seek::seek(c, args).await?),
         Args::Clone(args) => Reply::Clone(clone::clone(c, args).await?),

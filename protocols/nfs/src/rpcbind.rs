@@ -43,9 +43,14 @@ pub(crate) fn text(text: &str) -> Text {
     Bytes::copy_from_slice(text.as_bytes()).into()
 }
 
-fn rpcb((program, version, is_datagram): (u32, u32, bool), at: SocketAddr) -> Rpcb {
+/// RFC 5665 section 5.2.3.
+pub(crate) fn universal_address(at: SocketAddr) -> String {
     let [high, low] = at.port().to_be_bytes();
-    let address = text(&format!("{}.{high}.{low}", at.ip()));
+    format!("{}.{high}.{low}", at.ip())
+}
+
+fn rpcb((program, version, is_datagram): (u32, u32, bool), at: SocketAddr) -> Rpcb {
+    let address = text(&universal_address(at));
     Rpcb { program, version, netid: text(netid(is_datagram, at.ip())), address, owner: text("plexus") }
 }
 

@@ -190,6 +190,7 @@ impl Server {
             () = connections => {}
             () = shared.expire_forever() => {}
             () = shared.fence_forever() => {}
+            () = shared.recall_layouts_forever() => {}
         }
     }
 

@@ -1,6 +1,7 @@
 //! Opens and locks of one client, as its stateids name them (RFC 8881 section 8.2).
 
 mod fencing;
+pub(crate) mod layouts;
 mod minor0;
 
 use bytes::Bytes;
@@ -29,6 +30,7 @@ pub(crate) struct StateTable {
     fenced: BTreeSet<u64>,
     /// How many more SEQUENCE replies report them.
     fence_reports: u8,
+    layouts: layouts::Layouts,
 }
 
 /// What a stateid stands for.
@@ -44,6 +46,7 @@ pub(crate) enum Kind {
     Delegation(DelegationState),
     /// A delegation that the client has lost.
     Revoked,
+    Layout,
 }
 
 /// A delegation.
@@ -166,6 +169,7 @@ impl StateTable {
             revoked: 0,
             fenced: BTreeSet::new(),
             fence_reports: 0,
+            layouts: layouts::Layouts::default(),
         }
     }
 
@@ -262,6 +266,7 @@ impl StateTable {
             }
             Kind::Delegation(_) => return Err(Status::OpenMode),
             Kind::Revoked => return Err(Status::DelegRevoked),
+            Kind::Layout => return Err(Status::BadStateId),
         };
         match (open.with(need), need) {
             (Some(id), _) => Ok(Some(id)),

@@ -13,6 +13,7 @@ mod readdir;
 use crate::auth::Caller;
 use crate::compound::{FileRef, OrStatus};
 use crate::dispatch::Request;
+use crate::layouts::handle::PREFIX;
 use crate::rpc_client::encoded;
 use crate::server::Shared;
 use crate::status::UNCERTAIN;
@@ -44,7 +45,13 @@ pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, Re
     let procedure = Procedure { shared, caller: &request.caller };
     let answer = async {
         let mut e = Encoder::new();
-        match retry_deferred(|| procedure.run(&args)).await {
+        let outcome = if has_layout_handle(&args) {
+            // This error means a fenced layout. The client gets another, or the true error from the metadata server.
+            procedure.run(&args).await.map_err(|_| Status::Access)
+        } else {
+            retry_deferred(|| procedure.run(&args)).await
+        };
+        match outcome {
             Ok(_) if args == Args::Null(()) => {}
             Ok(results) => {
                 e.u32(0);
@@ -56,6 +63,21 @@ pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, Re
         Ok(e)
     };
     if args.is_change() { shared.replies.once(request.key(), answer).await } else { answer.await }
+}
+
+/// Whether a call is one of pNFS, which is served even while NFSv3 is off. Clients probe a data server with NULL.
+pub(crate) fn is_for_data_server(shared: &Shared, request: &Request) -> bool {
+    request.version == nfs_wire::v3::VERSION
+        && shared.layout_key().is_ok()
+        && request.decode(Args::decode).is_ok_and(|args| args == Args::Null(()) || has_layout_handle(&args))
+}
+
+fn has_layout_handle(args: &Args) -> bool {
+    match args {
+        Args::Read(range) | Args::Commit(range) => range.file.starts_with(PREFIX),
+        Args::Write(write) => write.file.starts_with(PREFIX),
+        _ => false,
+    }
 }
 
 /// Repeats `attempt` for a while if it is deferred, which means that it has had no effect.

@@ -10,6 +10,7 @@ use xdr::{List, Opaque};
 const UPD_CONFIRMED_REC_A: u32 = 0x4000_0000;
 const CONFIRMED_R: u32 = 0x8000_0000;
 const USE_NON_PNFS: u32 = 0x0001_0000;
+const USE_PNFS_MDS: u32 = 0x0002_0000;
 /// Flags that a client may send: referrals, migration, state ids by principal, pNFS roles, update.
 const ALLOWED: u32 = 0x4007_0103;
 /// EXCHGID4_FLAG_SUPP_FENCE_OPS, of minor version 2 (RFC 7862 section 14.1): nothing here ever fences.
@@ -35,10 +36,11 @@ pub(super) async fn exchange_id(c: &mut Compound<'_>, args: ExchangeIdArgs) -> R
     let scope = Bytes::copy_from_slice(c.shared.config.scope.as_bytes());
     // Another server of the cluster is another one to a client that looks for connections to share.
     let major_id = Bytes::from(format!("{}/{}", c.shared.config.scope, c.shared.config.server()));
+    let role = if c.shared.is_metadata_server_for(c.caller) { USE_PNFS_MDS } else { USE_NON_PNFS };
     Ok(ExchangeIdOk {
         clientid: known.id,
         sequence: known.sequence,
-        flags: USE_NON_PNFS | if known.confirmed { CONFIRMED_R } else { 0 },
+        flags: role | if known.confirmed { CONFIRMED_R } else { 0 },
         protect: 0,
         server_owner: ServerOwner { minor_id: 0, major_id: Opaque(major_id) },
         scope: Opaque(scope),

@@ -2,15 +2,17 @@
 
 use crate::attrs;
 use crate::compound::{Compound, OrStatus, Place};
-use nfs_wire::attr::CHANGE;
+use nfs_wire::attr::{CHANGE, MDSTHRESHOLD};
 use nfs_wire::{Attributes, Bitmap, GetattrArgs, GetattrOk, Status};
 use types::FileKind;
 use vfs::{GetAttr, StatFs};
 
 pub(super) async fn getattr(c: &mut Compound<'_>, args: GetattrArgs) -> Result<GetattrOk, Status> {
     c.place()?;
-    let wanted = attrs::readable(&args.request, c.minor)?;
-    let attributes = attributes(c, &wanted).await?;
+    let mut wanted = attrs::readable(&args.request, c.minor)?;
+    let mut attributes = attributes(c, &wanted).await?;
+    crate::layouts::add_attributes(c, &args.request, &mut wanted, &mut attributes);
+    c.has_sent_threshold |= wanted.contains(MDSTHRESHOLD);
     Ok(GetattrOk { attrs: attributes.to_fattr(&wanted) })
 }
 

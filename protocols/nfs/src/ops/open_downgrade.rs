@@ -32,6 +32,7 @@ pub(super) async fn open_downgrade(
         let kept = Opened { id: kept.ok_or(Status::BadStateId)?.id, access, deny };
         (opens, kept.id, state.table.downgraded(&stateid, kept)?)
     };
+    c.shared.trim_layout(&client, file.file).await;
     // The others go first: what they deny would stand against the one that is kept.
     for open in opens.iter().filter(|open| open.id != kept) {
         c.vfs().close(&ctx, Close { open: open.id }).await.or_status()?;

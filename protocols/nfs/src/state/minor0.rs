@@ -31,7 +31,7 @@ impl StateTable {
         match &self.states.get(&self.index(stateid).ok()?)?.kind {
             Kind::Open(open) => Some((OwnerKind::Open, open.owner.clone())),
             Kind::Lock(lock) => Some((OwnerKind::Lock, self.lock_owner_name(lock.owner)?)),
-            Kind::Delegation(_) | Kind::Revoked => None,
+            Kind::Delegation(_) | Kind::Revoked | Kind::Layout => None,
         }
     }
 

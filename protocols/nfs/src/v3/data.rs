@@ -1,10 +1,12 @@
-//! READ, WRITE and COMMIT (RFC 1813 sections 3.3.6, 3.3.7 and 3.3.21).
+//! READ, WRITE and COMMIT (RFC 1813 sections 3.3.6, 3.3.7 and 3.3.21), also as a data server of pNFS.
 
 use super::{Procedure, context};
 use crate::compound::{FileRef, OrStatus};
-use nfs_wire::v3::{CommitOk, RangeArgs, ReadOk, WriteArgs, WriteOk};
+use crate::layouts::handle::{LentOpen, PREFIX};
+use nfs_wire::v3::{CommitOk, PostOp, RangeArgs, ReadOk, Wcc, WriteArgs, WriteOk};
 use nfs_wire::{IO_BYTES_MAX, StableHow, Status};
 use types::{ByteRange, Cred, FsError, limits};
+use vfs::audit::Protocol;
 use vfs::{
     Close, Commit, Ctx, Durability, FsResult, GetAttr, Open, OpenAccess, OpenId, OpenTarget, Read, Write,
     WriteOffset,
@@ -62,14 +64,32 @@ impl Procedure<'_> {
         }
     }
 
+    /// Also takes the handle of a layout, and returns its open. The export's rules apply to both kinds.
+    async fn enter_for_io(&self, handle: &[u8]) -> Result<(Ctx, FileRef, Option<OpenId>), Status> {
+        if !handle.starts_with(PREFIX) {
+            let file = self.enter(handle).await?;
+            return Ok((context(&file), file, None));
+        }
+        let (lent, handle) = LentOpen::verify(handle, &self.shared.layout_key()?).ok_or(Status::BadHandle)?;
+        let mut file = self.enter(handle).await?;
+        file.origin.protocol = Protocol::Nfs4;
+        Ok((Ctx { client: lent.client, ..context(&file) }, file, Some(lent.open)))
+    }
+
+    /// Clients ignore the attributes from a data server.
+    async fn post_io(&self, file: &FileRef, lent: Option<OpenId>) -> PostOp {
+        if lent.is_some() { None } else { self.post_op(file).await }
+    }
+
     pub(super) async fn read(&self, args: &RangeArgs) -> Result<ReadOk, Status> {
-        let file = self.enter(&args.file).await?;
-        let (ctx, length) = (context(&file), args.count.min(IO_BYTES_MAX as u32));
+        let (ctx, file, lent) = self.enter_for_io(&args.file).await?;
+        let length = args.count.min(IO_BYTES_MAX as u32);
         let ticket = self.caller.line.admission.admit(length as usize).await;
         let read = |open| self.vfs().read(&ctx, Read { file: file.file, open, offset: args.offset, length });
-        let reply = self.stateless(&file, READ, read).await.or_status()?;
+        let reply = if lent.is_some() { read(lent).await } else { self.stateless(&file, READ, read).await };
+        let reply = reply.or_status()?;
         telemetry::NFS.read(reply.data.len());
-        let attrs = self.post_op(&file).await;
+        let attrs = self.post_io(&file, lent).await;
         Ok(ReadOk {
             attrs,
             count: reply.data.len() as u32,
@@ -79,7 +99,8 @@ impl Procedure<'_> {
     }
 
     pub(super) async fn write(&self, args: &WriteArgs) -> Result<WriteOk, Status> {
-        let file = self.enter(&args.file).await?.writable()?;
+        let (ctx, file, lent) = self.enter_for_io(&args.file).await?;
+        let file = file.writable()?;
         if args.count as usize != args.data.len() {
             return Err(Status::Inval);
         }
@@ -91,12 +112,14 @@ impl Procedure<'_> {
             StableHow::DataSync => Durability::Data,
             StableHow::FileSync => Durability::File,
         };
-        let (ctx, offset) = (context(&file), WriteOffset::At(args.offset));
+        let offset = WriteOffset::At(args.offset);
         let write = |open| {
             self.vfs()
                 .write(&ctx, Write { file: file.file, open, offset, data: args.data.0.clone(), durability })
         };
-        let reply = self.stateless(&file, WRITE, write).await.or_status()?;
+        let reply =
+            if lent.is_some() { write(lent).await } else { self.stateless(&file, WRITE, write).await };
+        let reply = reply.or_status()?;
         telemetry::NFS.wrote(args.data.len());
         let committed = match reply.durability {
             Durability::Unstable => StableHow::Unstable,
@@ -104,14 +127,15 @@ impl Procedure<'_> {
             Durability::File => StableHow::FileSync,
         };
         let verifier = self.shared.write_verifier(reply.verifier).0;
-        Ok(WriteOk { wcc: self.wcc(&file).await, count: args.count, committed, verifier })
+        let wcc = Wcc { before: None, after: self.post_io(&file, lent).await };
+        Ok(WriteOk { wcc, count: args.count, committed, verifier })
     }
 
     pub(super) async fn commit(&self, args: &RangeArgs) -> Result<CommitOk, Status> {
-        let file = self.enter(&args.file).await?;
+        let (ctx, file, lent) = self.enter_for_io(&args.file).await?;
         let range = ByteRange::new(args.offset, if args.count == 0 { u64::MAX } else { args.count.into() });
-        let reply =
-            self.vfs().commit(&context(&file), Commit { file: file.file, range }).await.or_status()?;
-        Ok(CommitOk { wcc: self.wcc(&file).await, verifier: self.shared.write_verifier(reply.verifier).0 })
+        let reply = self.vfs().commit(&ctx, Commit { file: file.file, range }).await.or_status()?;
+        let wcc = Wcc { before: None, after: self.post_io(&file, lent).await };
+        Ok(CommitOk { wcc, verifier: self.shared.write_verifier(reply.verifier).0 })
     }
 }

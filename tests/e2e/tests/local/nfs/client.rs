@@ -286,6 +286,7 @@ impl Client {
                     target_highest_slot: 0,
                 }),
                 CbArgs::Recall(_) => CbReply::Recall,
+                CbArgs::Layoutrecall(_) => CbReply::Layoutrecall,
                 CbArgs::Getattr(args) => {
                     let attributes =
                         Attributes { change: Some(self.change), size: Some(0), ..Attributes::default() };
