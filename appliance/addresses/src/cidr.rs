@@ -41,6 +41,12 @@ impl Cidr {
         self.prefix
     }
 
+    /// Whether `ip` is in its subnet.
+    #[must_use]
+    pub fn contains(self, ip: IpAddr) -> bool {
+        IpNet::new(self.ip, self.prefix).is_ok_and(|subnet| subnet.contains(&ip))
+    }
+
     fn is_host(self, subnet: IpNet) -> bool {
         let is_special = match self.ip {
             // Subnets of one or two addresses have no network or broadcast address (RFC 3021).

@@ -6,7 +6,7 @@
 
 use crate::floating::AddressServers;
 use crate::tenants::TenantHeads;
-use crate::{Heads, Host};
+use crate::{Heads, Host, data_servers};
 use addresses::table::{AddressTable, Entry, Problem};
 use addresses::{AddressError, AddressStore, HeldAddress, LIFETIME, REFRESH_INTERVAL};
 use client::{ClientOptions, VfsClient};
@@ -56,7 +56,7 @@ struct Serving {
     address: Option<HeldAddress>,
 }
 
-/// Runs until `stopped`, and then hands the addresses over.
+/// Runs until `stopped`, and then hands the addresses over. It also publishes the node's own addresses for pNFS.
 #[env::boxed]
 pub async fn run(context: Context, heads: Arc<Heads>, tenant_heads: Arc<TenantHeads>, stopped: Shutdown) {
     let holder = Arc::new(Holder { context, heads, tenant_heads });
@@ -64,6 +64,7 @@ pub async fn run(context: Context, heads: Arc<Heads>, tenant_heads: Arc<TenantHe
     tokio::select! {
         () = stop.fired() => {}
         () = holder.supervise(&mut tasks, &stopped) => {}
+        () = data_servers::publish_forever(&holder.context, &holder.heads) => {}
     }
     for task in tasks.into_values() {
         drop(task.await);

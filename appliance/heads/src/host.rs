@@ -2,6 +2,7 @@
 
 use crate::ServerIdentity;
 use crate::clients::ClientDirectory;
+use crate::data_servers::DataServerList;
 use addresses::AddressStore;
 use client::Address;
 use control::documents::Documents;
@@ -31,6 +32,8 @@ pub trait Host: Documents {
     fn reaches_majority(&self) -> bool;
     /// False while it is cut off from an owner.
     fn reaches_owners(&self) -> bool;
+    /// Whether a node of the cluster answers heartbeats.
+    fn is_node_up(&self, node: u32) -> bool;
     /// The clock of the node or of its cluster.
     fn shared_clock(self: Arc<Self>) -> Arc<dyn Clock>;
     /// Where a head session finds the owners.
@@ -61,6 +64,10 @@ impl Host for ClusterNode {
         !Availability(self).is_cut_from_an_owner()
     }
 
+    fn is_node_up(&self, node: u32) -> bool {
+        self.is_up(node)
+    }
+
     fn shared_clock(self: Arc<Self>) -> Arc<dyn Clock> {
         Arc::new(self.clock())
     }
@@ -87,6 +94,7 @@ impl ServerIdentity {
             tags_nfs_paths: Arc::new(move || {
                 !of_tags.has_joined() || of_tags.version() >= namespace::VERSION_6
             }),
+            data_servers: Arc::new(DataServerList::new(host.clone(), addresses.clone(), tenants.clone())),
             tenancy: tenants.default_tenancy(),
             tenants,
             cluster,

@@ -4,6 +4,7 @@
 
 mod acl;
 pub mod clients;
+mod data_servers;
 mod descriptors;
 mod explain_access;
 mod explain_user;
@@ -82,6 +83,8 @@ pub struct ServerIdentity {
     pub clock: Arc<dyn Clock>,
     /// See [`NfsConfig::tags_paths`].
     pub tags_nfs_paths: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// See [`NfsConfig::data_servers`].
+    pub data_servers: Arc<dyn nfs::DataServers>,
     /// Whether the node has yet to become part of a cluster.
     pub is_standalone: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The current cluster version.
@@ -377,6 +380,7 @@ fn nfs_config(
     nfs.scope = format!("plexus-{}", hex::encode(identity.cluster));
     nfs.version3 = ports.nfs_version3.clone();
     nfs.tags_paths = identity.tags_nfs_paths.clone();
+    nfs.data_servers = Some(identity.data_servers.clone());
     // A standalone node becomes node 1 of its cluster without a restart.
     nfs.server_id = identity.node.or(Some(1));
     nfs

@@ -40,8 +40,8 @@ enum Call {
     Poll(Box<Poll>),
     /// The answer to the question of this number.
     Answer(u64, Answer),
-    /// Replaces this version of the table of floating addresses, the only document that the process may change.
-    PutAddresses(u64, Bytes),
+    /// Replaces this version of a document. The process may change only the floating addresses and the NFS servers.
+    Put(String, u64, Bytes),
 }
 
 impl Query for Call {}
@@ -86,6 +86,7 @@ struct Update {
     /// Empty if the process has this revision.
     documents: BTreeMap<String, Document>,
     audited_filesystems: Vec<String>,
+    nodes_up: Vec<u32>,
     questions: Vec<(u64, Question)>,
 }
 

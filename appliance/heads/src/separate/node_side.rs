@@ -5,11 +5,13 @@ use super::{
     nanoseconds,
 };
 use crate::clients::{Answer, Question};
+use crate::data_servers::{self, DOCUMENT as NFS_SERVERS, ServerTable};
 use crate::{Host, holder};
 use addresses::AddressStore;
-use addresses::table::DOCUMENT as ADDRESSES;
+use addresses::table::{AddressTable, DOCUMENT as ADDRESSES};
 use bytes::Bytes;
 use control::documents::{Document, Documents};
+use control::snapshot;
 use env::{Clock, SpawnIn, SystemClock};
 use fabric::{Access, Handler, Peer, Port, Registration};
 use node::cluster_node::ClusterNode;
@@ -141,6 +143,7 @@ impl HeadsSocket {
                 alerts::raise(ALERT, &subject, Severity::Critical, message);
             }
             holder::decline(&addresses, self.node.id()).await;
+            data_servers::publish(&*self.node, self.node.id(), None).await;
         }
         self.state.lock().is_serving = false;
         self.wait_for_vacancy(DRAIN_TIMEOUT * 2).await;
@@ -181,7 +184,8 @@ impl HeadsSocket {
 
     /// The only documents that the process gets. It has no audit sinks, whose addresses may hold secrets.
     fn documents(&self) -> BTreeMap<String, Document> {
-        let mut names = vec![settings::tenants::TABLE.to_owned(), ADDRESSES.to_owned()];
+        let mut names =
+            vec![settings::tenants::TABLE.to_owned(), ADDRESSES.to_owned(), NFS_SERVERS.to_owned()];
         names.extend(settings::HEAD_TABLES.map(str::to_owned));
         for tenant in self.tenants.all().iter() {
             names.extend(storage::tables(tenant.row.id));
@@ -211,7 +215,9 @@ impl HeadsSocket {
             is_stopping,
         };
         let documents = if known == Some(revision) { BTreeMap::new() } else { self.documents() };
-        Update { state, revision, documents, audited_filesystems: audit::forward::filesystems(), questions }
+        let nodes_up = node.topology().members().map(|it| it.id).filter(|id| node.is_up(*id)).collect();
+        let audited_filesystems = audit::forward::filesystems();
+        Update { state, revision, documents, audited_filesystems, nodes_up, questions }
     }
 
     fn attach(&self, peer: &Peer) -> Reply {
@@ -273,11 +279,15 @@ impl HeadsSocket {
                 }
                 Some(Reply::Noted)
             }
-            Call::PutAddresses(expected, content) => {
+            Call::Put(name, expected, content) => {
                 self.with(peer, |_| ())?;
-                let _: addresses::table::AddressTable = control::snapshot::decode(&content).ok()?;
-                let outcome = self.node.put(ADDRESSES, expected, content).await;
-                Some(Reply::Put(outcome, self.node.get(ADDRESSES)))
+                match name.as_str() {
+                    ADDRESSES => drop(snapshot::decode::<AddressTable>(&content).ok()?),
+                    NFS_SERVERS => drop(snapshot::decode::<ServerTable>(&content).ok()?),
+                    _ => return None,
+                }
+                let outcome = self.node.put(&name, expected, content).await;
+                Some(Reply::Put(outcome, self.node.get(&name)))
             }
         }
     }

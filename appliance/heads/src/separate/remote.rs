@@ -50,6 +50,7 @@ pub(super) struct RemoteNode {
     /// With the time of its arrival.
     state: Mutex<(NodeState, Instant)>,
     documents: Mutex<BTreeMap<String, Document>>,
+    nodes_up: Mutex<Vec<u32>>,
     revision: watch::Sender<u64>,
     machine: SystemClock,
 }
@@ -76,6 +77,7 @@ impl RemoteNode {
                                 session,
                                 state: Mutex::new((update.state, Instant::now())),
                                 documents: Mutex::default(),
+                                nodes_up: Mutex::default(),
                                 revision: watch::Sender::new(0),
                                 machine: SystemClock::new(),
                             };
@@ -101,7 +103,8 @@ impl RemoteNode {
     }
 
     pub(super) fn install(&self, update: Update) {
-        let Update { state, revision, documents, audited_filesystems, .. } = update;
+        let Update { state, revision, documents, audited_filesystems, nodes_up, .. } = update;
+        *self.nodes_up.lock() = nodes_up;
         *self.state.lock() = (state, Instant::now());
         audit::forward::collect_for(audited_filesystems);
         if !documents.is_empty() {
@@ -137,10 +140,11 @@ impl Documents for RemoteNode {
 
     fn put<'a>(&'a self, name: &'a str, expected: u64, content: Bytes) -> PutFuture<'a> {
         Box::pin(async move {
-            if name != addresses::table::DOCUMENT {
+            if name != addresses::table::DOCUMENT && name != crate::data_servers::DOCUMENT {
                 return Err(DocumentError::Unavailable("only the node changes settings".to_owned()));
             }
-            let Some(Reply::Put(outcome, current)) = self.call(Call::PutAddresses(expected, content)).await
+            let Some(Reply::Put(outcome, current)) =
+                self.call(Call::Put(name.to_owned(), expected, content)).await
             else {
                 return Err(DocumentError::Unavailable("the node does not answer".to_owned()));
             };
@@ -190,6 +194,10 @@ impl Host for RemoteNode {
 
     fn reaches_owners(&self) -> bool {
         self.state().reaches_owners
+    }
+
+    fn is_node_up(&self, node: u32) -> bool {
+        self.nodes_up.lock().contains(&node)
     }
 
     fn shared_clock(self: Arc<Self>) -> Arc<dyn Clock> {
