@@ -8,6 +8,7 @@ mod exports;
 mod former;
 mod hostile;
 mod kinds;
+mod layouts;
 mod leases;
 mod listing;
 mod removal;
