@@ -148,7 +148,7 @@ impl Guest {
     }
 
     /// A tap device of this machine as the network, in the place of the user's NAT: far faster, and needs root.
-    /// The script gives `eth0` its address. Only in UML.
+    /// The script gives `eth0` its address.
     #[must_use]
     pub fn tap(mut self, device: &str) -> Guest {
         self.tap = Some(device.to_owned());
@@ -271,6 +271,9 @@ impl Guest {
             let cable =
                 format!("dgram,id=n0,local.type=unix,local.path={own},remote.type=unix,remote.path={peer}");
             command.args(["-netdev", &cable, "-device", "virtio-net-pci,netdev=n0,romfile="]);
+        } else if let Some(device) = &self.tap {
+            let tap = format!("tap,id=n0,ifname={device},script=no,downscript=no");
+            command.args(["-netdev", &tap, "-device", "virtio-net-pci,netdev=n0,romfile="]);
         } else if self.network {
             command.args(["-netdev", "user,id=n0,ipv6=off", "-device", "virtio-net-pci,netdev=n0,romfile="]);
         }

@@ -122,10 +122,6 @@ impl Pynfs {
     /// # Errors
     /// See [`PynfsError`]. What fails in it is no error, but in the report.
     pub fn run(&self) -> Result<PynfsReport, PynfsError> {
-        let home = self.checkout.join(if self.minor == 0 { "nfs4.0" } else { "nfs4.1" });
-        if !home.join("xdrdef/nfs4_type.py").is_file() {
-            return Err(PynfsError::NotBuilt(self.checkout.clone()));
-        }
         let folder = tempfile::tempdir()?;
         let options = DaemonOptions {
             flags: ["--drive-size", "1G"].map(str::to_owned).to_vec(),
@@ -133,6 +129,24 @@ impl Pynfs {
             ..DaemonOptions::default()
         };
         let mut target = Target::start(folder.path(), options, self.cluster)?;
+        let server = target.daemon().nfs().to_string();
+        self.run_at(&server, &mut || target.restart())
+    }
+
+    /// Runs it against the caller's own `server`, given as `IP:PORT`. Some tests call `restart`.
+    ///
+    /// # Errors
+    /// As [`Pynfs::run`].
+    pub fn run_at(
+        &self,
+        server: &str,
+        restart: &mut dyn FnMut() -> Result<(), DaemonError>,
+    ) -> Result<PynfsReport, PynfsError> {
+        let home = self.checkout.join(if self.minor == 0 { "nfs4.0" } else { "nfs4.1" });
+        if !home.join("xdrdef/nfs4_type.py").is_file() {
+            return Err(PynfsError::NotBuilt(self.checkout.clone()));
+        }
+        let folder = tempfile::tempdir()?;
         let restarts = TcpListener::bind("127.0.0.1:0")?;
         restarts.set_nonblocking(true)?;
         let helper = HELPER.replace("PORT", &restarts.local_addr()?.port().to_string());
@@ -140,12 +154,7 @@ impl Pynfs {
         let output = File::create(&said)?;
         let mut pynfs = crate::isolate(&mut Command::new("python3"), folder.path())
             .current_dir(&home)
-            .args([
-                "testserver.py",
-                &format!("{}/default", target.daemon().nfs()),
-                "--maketree",
-                "--nocleanup",
-            ])
+            .args(["testserver.py", &format!("{server}/default"), "--maketree", "--nocleanup"])
             .arg(format!("--minorversion={}", self.minor))
             .arg(format!("--json={}", results.display()))
             .arg(format!("--serverhelper={helper}"))
@@ -155,7 +164,7 @@ impl Pynfs {
             .stdout(output.try_clone()?)
             .stderr(output)
             .spawn()?;
-        let ended = attend(&mut pynfs, &restarts, &mut target);
+        let ended = attend(&mut pynfs, &restarts, restart);
         if ended.is_err() {
             pynfs.kill()?;
             pynfs.wait()?;
@@ -167,11 +176,15 @@ impl Pynfs {
 }
 
 /// Restarts the daemon whenever it is asked for, until pynfs has ended.
-fn attend(pynfs: &mut Child, restarts: &TcpListener, target: &mut Target) -> Result<(), PynfsError> {
+fn attend(
+    pynfs: &mut Child,
+    restarts: &TcpListener,
+    restart: &mut dyn FnMut() -> Result<(), DaemonError>,
+) -> Result<(), PynfsError> {
     while pynfs.try_wait()?.is_none() {
         match restarts.accept() {
             // The connection ends when the daemon is there again.
-            Ok(_asked) => target.restart()?,
+            Ok(_asked) => restart()?,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(LOOK),
             Err(error) => return Err(error.into()),
         }

@@ -5,4 +5,4 @@ mod commands;
 mod copying;
 mod fail_over;
 mod persistent;
-mod site;
+pub(crate) mod site;

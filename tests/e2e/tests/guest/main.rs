@@ -11,5 +11,6 @@ mod everyday;
 mod floating;
 mod kills;
 mod manual;
+mod pnfs;
 mod power;
 mod reserve;

@@ -33,7 +33,11 @@ impl Site {
             let test = std::thread::current().name().unwrap().to_owned();
             let mut command = Command::new("unshare");
             command.args(["--map-root-user", "--net", "--mount"]).arg(std::env::current_exe().unwrap());
-            let output = command.args(["--exact", "--nocapture", &test]).env(INSIDE, "1").output().unwrap();
+            let output = command
+                .args(["--exact", "--include-ignored", "--nocapture", &test])
+                .env(INSIDE, "1")
+                .output()
+                .unwrap();
             let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             println!("{text}");
             assert!(
