@@ -1,6 +1,6 @@
 #!/bin/bash
 # In the guest: runs the command $2, mounts the address $1, and writes and verifies files until /job/stop exists.
-# Each round that ends after the first use of a layout creates /job/round-N.
+# After the first use of a layout, each round in which no server has refused a write creates /job/round-N.
 set -euo pipefail
 trap 'echo "FAILED in line $LINENO"; dmesg | tail -20' ERR
 eval "$2"
@@ -25,8 +25,11 @@ work() {
   dd if="$file" bs=1M iflag=direct status=none | cmp - "$expected"
 }
 
+failed_writes() { gawk '$1 == "WRITE:" { print $10 }' /proc/self/mountstats; }
+
 rounds=0
 for ((number = 1; ; number++)); do
+  failed=$(failed_writes)
   work "a$number" &
   other=$!
   work "b$number"
@@ -38,7 +41,7 @@ for ((number = 1; ; number++)); do
       rm "/tmp/mount/$old" "/tmp/expected/$old"
     done
   fi
-  if grep -q 'GETDEVICEINFO: [1-9]' /proc/self/mountstats; then
+  if grep -q 'GETDEVICEINFO: [1-9]' /proc/self/mountstats && [ "$(failed_writes)" = "$failed" ]; then
     rounds=$((rounds + 1))
     touch /job/round-$rounds
   fi

@@ -4,12 +4,15 @@ mod planted;
 
 use crate::nfs::client::*;
 use bytes::Bytes;
-use model::Model;
+use env::{SeededRandom, SystemClock};
+use frontend::{Frontend, Options};
 use nfs::{DataServer, DataServers, ExportTable, NfsConfig};
 use nfs_wire::layout::*;
 use nfs_wire::*;
 use serve::{ClientPorts, Export, ExportAccess, Security};
 use server::Coherent;
+use sim::parts::{Life, MemoryShards, MemoryStripes};
+use sim::weather::Weather;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -51,6 +54,7 @@ struct Site {
     servers: Arc<Servers>,
     metadata: Running,
     data: Running,
+    _storage: MemoryShards,
 }
 
 /// A segment of a layout.
@@ -63,9 +67,16 @@ struct Granted {
 
 impl Site {
     async fn start(has_planted_bug: bool) -> Site {
-        let files = Arc::new(Coherent::new(Arc::new(Model::new()), Instant::now() - Duration::from_secs(5)));
+        let (storage, life) = (MemoryShards::new(2, &Weather::default()).unwrap(), Life::default());
+        let (clock, random) = (Arc::new(SystemClock::new()), SeededRandom::new(1));
+        let shards = storage.open(&life, 1, clock.clone(), &random).await.unwrap();
+        let stripes = MemoryStripes::new(1 << 20).in_life(&life);
+        let owner = Frontend::start(shards, stripes, Options::default(), clock, &random).await.unwrap();
+        owner.make_filesystem("default", &random).await.unwrap();
+        let files = Arc::new(Coherent::new(Arc::new(owner), Instant::now() - Duration::from_secs(5)));
         let servers = Arc::new(Servers::default());
-        let (listed, lease): (Arc<dyn DataServers>, _) = (servers.clone(), Duration::from_secs(3600));
+        let listed: Arc<dyn DataServers> = servers.clone();
+        let lease = Duration::from_secs(3600);
         let of = |instance| NfsConfig { data_servers: Some(listed.clone()), lease, ..config(instance) };
         let metadata = start(&files, of(1)).await;
         let data = match has_planted_bug {
@@ -74,7 +85,7 @@ impl Site {
         };
         let both = [metadata.address, data.address].map(|address| DataServer { address, generation: 0 });
         servers.up.lock().unwrap().extend(both);
-        Site { servers, metadata, data }
+        Site { servers, metadata, data, _storage: storage }
     }
 
     fn report_restarts(&self) {
