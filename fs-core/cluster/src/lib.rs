@@ -4,6 +4,7 @@
 
 mod balance;
 mod group;
+mod location;
 mod map;
 mod planner;
 mod resize;
@@ -13,6 +14,7 @@ mod table;
 
 pub use balance::{CellMove, Rebalance};
 pub use group::{Cell, CellState, Group};
+pub use location::Location;
 pub use map::{ClusterMap, DomainId, DriveInfo, DriveState, MapError};
 pub use planner::{GROUPS_MAX, PlanError};
 pub use scheme::{Scheme, SchemeError};

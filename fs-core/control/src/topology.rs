@@ -3,6 +3,7 @@
 //! Everything here is pure. [`repair`] decides how the topology changes when nodes and drives fail.
 //! Format: docs/formats/cluster.md.
 
+mod domains;
 pub mod drive_replicas;
 pub mod outage;
 pub mod repair;
@@ -310,9 +311,7 @@ impl Topology {
 
     /// A failure domain has the id of the first node in it.
     fn domain(&self, node: u32) -> DomainId {
-        let label = self.node(node).and_then(|node| node.label.as_ref());
-        let first = label.and_then(|label| self.nodes.iter().find(|node| node.label.as_ref() == Some(label)));
-        DomainId(first.map_or(node, |first| first.id))
+        self.location(node).rack
     }
 
     fn drive_info(&self, id: DriveId) -> DriveInfo {
