@@ -112,6 +112,14 @@ pub struct ConfirmRecovery {
     pub accept_damage: bool,
 }
 
+/// The failure domains of a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LabelNode {
+    /// `RACK`, `ZONE/RACK` or `ZONE/`; if omitted, the node is a domain of its own.
+    pub domain: Option<String>,
+}
+
 /// Where a node has moved.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -46,6 +46,8 @@ crate::declare::operations! {
             DELETE "/v1/filesystems/{name}", Admin, shared(&["/request/name"], &["/name"]);
         /// Permanently removes a node that is down or drained.
         node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin, CLUSTER;
+        /// Puts a node into another rack or zone. Data follow in the background.
+        node_label(path id: u32, body request: LabelNode) -> (), PUT "/v1/nodes/{id}/label", Admin, CLUSTER;
         /// Keeps a node from being replaced for a time. It is refused if the node cannot be spared.
         node_maintenance(path id: u32, body request: BeginMaintenance) -> MaintenanceReport,
             PUT "/v1/nodes/{id}/maintenance", Operator, CLUSTER;

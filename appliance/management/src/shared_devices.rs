@@ -38,6 +38,8 @@ pub(super) async fn report(Front { state, daemon }: &Front) -> Result<SharedDevi
     let mut unchecked = Vec::new();
     for ((node, drives), found) in by_node.into_iter().zip(found) {
         let label = nodes.iter().find(|it| Some(it.id) == node).and_then(|it| it.domain.as_ref());
+        // A label of only a zone leaves the node a domain of its own.
+        let label = label.filter(|label| !label.ends_with('/'));
         let mut found = found.unwrap_or_default().into_iter();
         for drive in drives {
             let domain =

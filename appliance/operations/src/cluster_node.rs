@@ -101,6 +101,7 @@ impl Control for ClusterMember {
 fn needs_a_cluster(call: &ControlCall) -> Option<&'static str> {
     match call {
         ControlCall::node_drain { .. }
+        | ControlCall::node_label { .. }
         | ControlCall::node_maintenance { .. }
         | ControlCall::node_maintenance_end { .. }
         | ControlCall::node_remove { .. }
@@ -275,6 +276,10 @@ impl StorageHandler for NodeAdmin {
 
     async fn node_drain(&self, id: u32) -> Result<(), ControlError> {
         self.forward(ControlCall::node_drain { id }).await
+    }
+
+    async fn node_label(&self, id: u32, request: admin::LabelNode) -> Result<(), ControlError> {
+        self.forward(ControlCall::node_label { id, request }).await
     }
 
     async fn node_maintenance(

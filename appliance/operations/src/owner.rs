@@ -147,9 +147,8 @@ impl OwnerAdmin {
         // Unchecked nodes take the redundancy away, but nothing is known to be lost because of them.
         let certain = Observed { unchecked: BTreeSet::new(), ..observed.clone() }.worst_damage(&map);
         let damage = observed.worst_damage(&map).min(map.scheme.parity().max(certain));
-        // The stripes of a former single node survive no node's failure until they have been spread.
         let margin = map.scheme.parity() as isize - damage as isize;
-        let margin = if map.tables.iter().any(|table| table.per_drive) { margin.min(0) } else { margin };
+        let margin = if map.has_crowded_racks() { margin.min(0) } else { margin };
         let damage = topology.scheme.parity().saturating_add_signed(-margin);
         for drive in drives().filter(|drive| observed.unchecked.contains(&node_of_drive(drive.id))) {
             if drive.serves() && map.drive(drive.id).is_some() {
@@ -315,6 +314,16 @@ impl StorageHandler for OwnerAdmin {
         let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
         let drain = self.ownership.change(|now, observed| now.drain(&now.drives_of(id)?, stored, observed));
         drain.await.map_err(control_error)
+    }
+
+    async fn node_label(&self, id: u32, request: admin::LabelNode) -> Result<(), ControlError> {
+        if self.ownership.node().cluster_version() < namespace::VERSION_12 {
+            let why = "changing a label needs cluster version 12: run `plexus upgrade finish` first";
+            return Err(ControlError::new(admin::ErrorKind::Conflict, why));
+        }
+        let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
+        let labelled = self.ownership.change(|now, _| now.set_label(id, request.domain.as_deref(), stored));
+        labelled.await.map_err(control_error)
     }
 
     async fn node_maintenance(

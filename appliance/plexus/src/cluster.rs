@@ -70,7 +70,7 @@ pub(crate) struct NodeOptions {
     /// The address at which the other nodes reach this one [default: cluster.listen]
     #[arg(long, value_name = "IP[:PORT]")]
     address: Option<String>,
-    /// This node's failure domain, such as its rack [default: the node itself]
+    /// This node's failure domains: RACK, ZONE/RACK or ZONE/ [default: the node itself]
     #[arg(long, value_name = "LABEL")]
     domain: Option<String>,
 }
@@ -85,6 +85,13 @@ pub(crate) enum NodeCommand {
     Drain {
         /// The node's id
         id: u32,
+    },
+    /// Put a node into another rack or zone; data follow in the background
+    Label {
+        /// The node's id
+        id: u32,
+        /// RACK, ZONE/RACK or ZONE/; "" removes the label
+        label: String,
     },
     /// Give this node the new address of another, after all nodes have moved
     Locate {
@@ -152,6 +159,11 @@ pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output
             out.done(&format!(
                 "node {id} is draining; when `plexus drive list` shows none of its drives, run `plexus node remove {id}`"
             ))?;
+        }
+        NodeCommand::Label { id, label } => {
+            let domain = Some(label).filter(|label| !label.is_empty());
+            client.node_label(id, &admin::LabelNode { domain }).await?;
+            out.done(&format!("the label of node {id} is set; `plexus status` shows the data that move"))?;
         }
         NodeCommand::Locate { id, address } => {
             client.node_locate(id, &admin::LocateNode { address }).await?;

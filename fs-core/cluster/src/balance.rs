@@ -1,12 +1,13 @@
 //! Rebalancing: which cells move so that every drive has its share, and a draining drive none.
 //!
 //! Stripes are spread evenly over rows, so a drive's load is its number of cells. Greedy and deterministic: the drive
-//! that is furthest below its share takes a cell from the one that is furthest above.
+//! that is furthest below its share takes a cell from the one that is furthest above. Before that, crowded rows are spread.
 
+use crate::location::{Barred, Location, Rules};
 use crate::planner::{GROUPS_MAX, mix};
 use crate::{Cell, CellState, ClusterMap, DriveInfo, DriveState, Group};
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use types::DriveId;
 
 /// Rows are split until the smallest drive's share is this many cells, so that one cell more or less matters little.
@@ -42,13 +43,33 @@ impl ClusterMap {
     /// Plans the moves that balance the current table; `None` if none is worth it.
     #[must_use]
     pub fn plan_rebalance(&self) -> Option<Rebalance> {
+        self.plan_rebalance_for(0)
+    }
+
+    /// [`ClusterMap::plan_rebalance`] for drives that hold `stored` bytes. Zones stay crowded if the others are too
+    /// small for their part, as a zone is whose nodes are still joining.
+    #[must_use]
+    pub fn plan_rebalance_for(&self, stored: u64) -> Option<Rebalance> {
+        let parts = self.parts_wanted();
+        let plan = self.plan_moves(parts, true)?;
+        if self.crowded_zones().is_empty() || u128::from(stored) <= self.room(&self.shares_after(Some(&plan)))
+        {
+            return Some(plan);
+        }
+        self.plan_moves(parts, false)
+    }
+
+    fn plan_moves(&self, parts: u16, spreads_zones: bool) -> Option<Rebalance> {
         if self.table().per_drive {
             return None;
         }
-        let (mut split, parts) = (self.clone(), self.parts_wanted());
+        let mut split = self.clone();
         split.split(parts);
         let (mut goal, rows) = (split.clone(), split.current_rows());
-        balance(&split.drives, &mut goal.groups[rows.clone()]);
+        let mut balancer = Balancer::new(&split, &mut goal.groups[rows.clone()]);
+        let mut has_spread = balancer.spread_racks();
+        has_spread |= spreads_zones && balancer.spread_zones();
+        balancer.balance();
         let (before, after) = (split.shares(), goal.shares());
         let changes_much = |drive: &DriveInfo| {
             let [old, new] = [&before, &after].map(|shares| shares.get(&drive.id).copied().unwrap_or(0));
@@ -65,7 +86,7 @@ impl ClusterMap {
                 to: new.drive,
             }));
         }
-        self.drives.iter().any(changes_much).then_some(Rebalance { parts, moves })
+        (has_spread || self.drives.iter().any(changes_much)).then_some(Rebalance { parts, moves })
     }
 
     /// Gives each group of the current table `parts` rows, a multiple of what it has. No chunk changes its drive.
@@ -122,6 +143,7 @@ impl ClusterMap {
 /// A drive in service, and the cells that it has: row and position.
 struct Load<'a> {
     drive: &'a DriveInfo,
+    location: Location,
     cells: Vec<(usize, usize)>,
 }
 
@@ -137,51 +159,135 @@ fn compare(a: (u64, u64), b: (u64, u64)) -> Ordering {
     (a.0 * b.1).cmp(&(b.0 * a.1))
 }
 
-fn balance(drives: &[DriveInfo], rows: &mut [Group]) {
-    let domains: BTreeMap<DriveId, _> = drives.iter().map(|drive| (drive.id, drive.domain)).collect();
-    let in_service = drives.iter().filter(|drive| drive.state.is_in_service());
-    let mut loads: Vec<Load<'_>> = in_service.map(|drive| Load { drive, cells: Vec::new() }).collect();
-    for (row, group) in rows.iter().enumerate() {
-        for (at, cell) in group.cells.iter().enumerate().filter(|(_, cell)| cell.state != CellState::Lost) {
-            if let Ok(drive) = loads.binary_search_by_key(&cell.drive, |load| load.drive.id) {
-                loads[drive].cells.push((row, at));
+/// Changes the rows of the current table. It names drives by their position in `loads`.
+struct Balancer<'a> {
+    rules: Rules,
+    loads: Vec<Load<'a>>,
+    rows: &'a mut [Group],
+}
+
+impl<'a> Balancer<'a> {
+    fn new(map: &'a ClusterMap, rows: &'a mut [Group]) -> Balancer<'a> {
+        let in_service = map.drives.iter().filter(|drive| drive.state.is_in_service());
+        let mut loads: Vec<Load<'a>> = in_service
+            .map(|drive| Load { drive, location: map.location(drive), cells: Vec::new() })
+            .collect();
+        for (row, group) in rows.iter().enumerate() {
+            for (at, cell) in group.cells.iter().enumerate().filter(|(_, cell)| cell.state != CellState::Lost)
+            {
+                if let Ok(drive) = loads.binary_search_by_key(&cell.drive, |load| load.drive.id) {
+                    loads[drive].cells.push((row, at));
+                }
             }
         }
+        // Spreads the moves over all groups.
+        loads.iter_mut().for_each(|load| load.cells.sort_by_key(|(row, at)| mix(*row as u64, *at as u64)));
+        Balancer { rules: Rules::new(map, map.scheme, false), loads, rows }
     }
-    // Spreads the moves over all groups.
-    loads.iter_mut().for_each(|load| load.cells.sort_by_key(|(row, at)| mix(*row as u64, *at as u64)));
-    // Every move makes the fuller of two drives less full, so this ends.
-    let mut has_moved = true;
-    while std::mem::take(&mut has_moved) {
-        let mut takers: Vec<usize> =
-            (0..loads.len()).filter(|at| loads[*at].drive.state == DriveState::Up).collect();
-        while let Some(to) =
-            takers.iter().copied().min_by(|a, b| compare(loads[*a].fill(1), loads[*b].fill(1)))
-        {
-            let mut givers: Vec<usize> = (0..loads.len())
-                .filter(|at| compare(loads[*at].fill(0), loads[to].fill(1)).is_gt())
-                .collect();
-            givers.sort_by(|a, b| compare(loads[*b].fill(0), loads[*a].fill(0)));
-            let taker = loads[to].drive;
-            let fits = |&(row, at): &(usize, usize)| {
-                let cells = &rows[row].cells;
-                let is_in_the_way = |(other, cell): (usize, &Cell)| {
-                    other != at
-                        && cell.state != CellState::Lost
-                        && domains.get(&cell.drive) == Some(&taker.domain)
-                };
-                cells[at].state == CellState::Serving && !cells.iter().enumerate().any(is_in_the_way)
-            };
-            let found =
-                givers.into_iter().find_map(|from| Some((from, loads[from].cells.iter().position(fits)?)));
-            let Some((from, position)) = found else {
-                takers.retain(|other| *other != to);
-                continue;
-            };
-            let (row, at) = loads[from].cells.remove(position);
-            rows[row].cells[at].drive = taker.id;
-            loads[to].cells.push((row, at));
-            has_moved = true;
+
+    fn takers(&self) -> impl Iterator<Item = usize> {
+        (0..self.loads.len()).filter(|at| self.loads[*at].drive.state == DriveState::Up)
+    }
+
+    fn emptiest(&self, drives: impl Iterator<Item = usize>) -> Option<usize> {
+        drives.min_by(|a, b| compare(self.loads[*a].fill(1), self.loads[*b].fill(1)))
+    }
+
+    fn target(&self, is_barred: impl Fn(Location) -> bool) -> Option<usize> {
+        self.emptiest(self.takers().filter(|to| !is_barred(self.loads[*to].location)))
+    }
+
+    fn shift(&mut self, (row, at): (usize, usize), from: usize, to: usize) {
+        self.loads[from].cells.retain(|cell| *cell != (row, at));
+        self.rows[row].cells[at].drive = self.loads[to].drive.id;
+        self.loads[to].cells.push((row, at));
+    }
+
+    /// Of the cells of a row that are in a barred domain, the one on the fullest drive: its position and that drive.
+    fn misplaced(&self, row: usize, is_barred: fn(&Barred, Location) -> bool) -> Option<(usize, usize)> {
+        let cells = &self.rows[row].cells;
+        let serving = cells.iter().enumerate().filter(|(_, cell)| cell.state == CellState::Serving);
+        let misplaced = serving.filter_map(|(at, cell)| {
+            let from = self.loads.binary_search_by_key(&cell.drive, |load| load.drive.id).ok()?;
+            is_barred(&self.rules.barred(cells, at), self.loads[from].location).then_some((at, from))
+        });
+        misplaced.max_by(|a, b| compare(self.loads[a.1].fill(0), self.loads[b.1].fill(0)))
+    }
+
+    /// Moves cells out of racks in which their row has another. Returns whether any has moved.
+    fn spread_racks(&mut self) -> bool {
+        let mut has_moved = false;
+        for row in 0..self.rows.len() {
+            while let Some((at, from)) = self.misplaced(row, Barred::has_rack) {
+                let barred = self.rules.barred_for_move(&self.rows[row].cells, at);
+                let to = self.target(|it| barred.has(it)).or_else(|| self.target(|it| barred.has_rack(it)));
+                let Some(to) = to else { break };
+                self.shift((row, at), from, to);
+                has_moved = true;
+            }
+        }
+        has_moved
+    }
+
+    /// Moves cells out of zones in which their row has more than P. Returns whether any has moved.
+    fn spread_zones(&mut self) -> bool {
+        let mut has_moved = false;
+        for row in 0..self.rows.len() {
+            while let Some((at, from)) = self.misplaced(row, Barred::has_zone) {
+                let barred = self.rules.barred(&self.rows[row].cells, at);
+                let Some(to) = self.target(|it| barred.has(it)) else { break };
+                self.shift((row, at), from, to);
+                has_moved = true;
+            }
+        }
+        has_moved
+    }
+
+    /// The first cell of a drive that may move.
+    fn movable(&self, from: usize, is_barred: impl Fn(&Barred) -> bool) -> Option<(usize, usize)> {
+        self.loads[from].cells.iter().copied().find(|&(row, at)| {
+            let cells = &self.rows[row].cells;
+            cells[at].state == CellState::Serving && !is_barred(&self.rules.barred_for_move(cells, at))
+        })
+    }
+
+    fn balance(mut self) {
+        let mut givers: Vec<usize> = (0..self.loads.len()).collect();
+        // Every move makes the fuller of two drives less full, so this ends.
+        let mut has_moved = true;
+        while std::mem::take(&mut has_moved) {
+            let mut takers: Vec<usize> = self.takers().collect();
+            // The drives of a small domain stay the fullest. A round searches them only once for each other domain.
+            let (mut closed_zones, mut closed_racks) = (BTreeSet::new(), BTreeSet::new());
+            while let Some(to) = self.emptiest(takers.iter().copied()) {
+                let (loads, location) = (&self.loads, self.loads[to].location);
+                // An empty draining drive has no place in the order.
+                givers.retain(|from| loads[*from].fill(0) != (0, 0));
+                givers.sort_by(|a, b| compare(loads[*b].fill(0), loads[*a].fill(0)).then(a.cmp(b)));
+                let is_fuller = |from: &usize| compare(loads[*from].fill(0), loads[to].fill(1)).is_gt();
+                let found = givers.iter().copied().take_while(is_fuller).find_map(|from| {
+                    if closed_zones.contains(&(from, location.zone))
+                        || closed_racks.contains(&(from, location.rack))
+                    {
+                        return None;
+                    }
+                    if let Some(cell) = self.movable(from, |barred| barred.has(location)) {
+                        return Some((cell, from));
+                    }
+                    match self.movable(from, |barred| barred.has_zone(location)) {
+                        Some(_) => closed_racks.insert((from, location.rack)),
+                        None => closed_zones.insert((from, location.zone)),
+                    };
+                    None
+                });
+                match found {
+                    Some((cell, from)) => {
+                        self.shift(cell, from, to);
+                        has_moved = true;
+                    }
+                    None => takers.retain(|other| *other != to),
+                }
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The map itself: drives and groups under an epoch, and the changes it can go through.
 
 use crate::group::{Cell, CellState, Group};
+use crate::location::{Location, Rules};
 use crate::planner::{self, PlanError};
 use crate::scheme::{Scheme, SchemeError};
 use crate::table::Table;
@@ -42,7 +43,7 @@ impl DriveState {
 pub struct DriveInfo {
     /// Its id, never reused.
     pub id: DriveId,
-    /// Its failure domain.
+    /// What no two cells of a row share: its rack, or its node while rows follow a change of labels.
     pub domain: DomainId,
     /// Its share of the chunks relative to the others: MiB of its size, say. Above zero.
     pub weight: u32,
@@ -67,6 +68,10 @@ pub struct ClusterMap {
     /// this beside it.
     #[serde(skip)]
     pub tables: Vec<Table>,
+    /// The drives, spares included, that are in a zone or in another rack than their `domain`. A topology derives
+    /// this from its labels.
+    #[serde(skip)]
+    pub locations: BTreeMap<DriveId, Location>,
 }
 
 /// Why a map cannot be, or cannot change so.
@@ -98,17 +103,35 @@ impl ClusterMap {
     /// # Errors
     /// `Scheme` when the drives' domains do not carry the scheme (says what fits), `Bad` for
     /// doubled ids or weights of zero.
-    pub fn create(
+    pub fn create(cluster: [u8; 16], scheme: Scheme, drives: Vec<DriveInfo>) -> Result<ClusterMap, MapError> {
+        ClusterMap::create_in_zones(cluster, scheme, drives, BTreeMap::new())
+    }
+
+    /// [`ClusterMap::create`] for drives with `locations`.
+    ///
+    /// # Errors
+    /// As [`ClusterMap::create`].
+    pub fn create_in_zones(
         cluster: [u8; 16],
         scheme: Scheme,
         mut drives: Vec<DriveInfo>,
+        locations: BTreeMap<DriveId, Location>,
     ) -> Result<ClusterMap, MapError> {
         drives.sort_by_key(|drive| drive.id);
         check_drives(&drives)?;
         let domains: BTreeSet<DomainId> = up(&drives).map(|drive| drive.domain).collect();
         scheme.check_drives(domains.len())?;
-        let groups = planner::plan(&drives, scheme, 1)?;
-        Ok(ClusterMap { epoch: 1, cluster, scheme, drives, groups, tables: Vec::new() })
+        let mut map = ClusterMap {
+            epoch: 1,
+            cluster,
+            scheme,
+            drives,
+            groups: Vec::new(),
+            tables: Vec::new(),
+            locations,
+        };
+        map.groups = planner::plan(&map, scheme)?;
+        Ok(map)
     }
 
     /// Checks a map that came from outside.
@@ -191,9 +214,8 @@ impl ClusterMap {
         let epoch = self.epoch + 1;
         let (mut changed, mut left) = (0, 0);
         for (table, rows) in self.spans().collect::<Vec<_>>() {
-            let drive = |drive: &DriveInfo| DriveInfo { domain: table.domain_of(drive), ..*drive };
-            let drives: Vec<DriveInfo> = self.drives.iter().map(drive).collect();
-            let replaced = planner::replace_lost(&drives, &mut self.groups[rows], epoch);
+            let rules = Rules::new(self, table.scheme, table.per_drive);
+            let replaced = planner::replace_lost(&self.drives, &rules, &mut self.groups[rows], epoch);
             (changed, left) = (changed + replaced.0, left + replaced.1);
         }
         if changed > 0 {
@@ -202,14 +224,17 @@ impl ClusterMap {
         left
     }
 
-    /// Has a filling cell rebuilt on another drive, if that takes cells and its domain is free in the row. Returns
+    /// Has a filling cell rebuilt on another drive, if that takes cells and its rack is free in the row. Returns
     /// whether it did. The chunks on the former drive stay, as strays. It needs cluster version 2.
     pub fn redirect(&mut self, row: usize, index: usize, to: DriveId) -> bool {
         let Some((table, group)) = self.rows().nth(row) else { return false };
-        let domain = |id: DriveId| self.drive(id).map(|drive| table.domain_of(drive));
+        let rack = |id: DriveId| match table.per_drive {
+            true => Some(DomainId(id.0)),
+            false => self.drive(id).map(|drive| self.location(drive).rack),
+        };
         let allows = |(at, cell): (usize, &Cell)| match at == index {
             true => cell.state == CellState::Filling && cell.drive != to,
-            false => cell.state == CellState::Lost || domain(cell.drive) != domain(to),
+            false => cell.state == CellState::Lost || rack(cell.drive) != rack(to),
         };
         if !self.is(to, DriveState::Up)
             || index >= group.cells.len()

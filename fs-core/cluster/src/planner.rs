@@ -4,12 +4,13 @@
 //! equals those that have met the others of the row least, so that a lost drive is rebuilt from all.
 
 use crate::group::{Cell, CellState, Group};
-use crate::map::{DomainId, DriveInfo, DriveState, up};
+use crate::location::{Location, Rules};
+use crate::map::{ClusterMap, DriveInfo, up};
 use crate::scheme::Scheme;
 use std::collections::BTreeMap;
 use types::DriveId;
 
-/// Rows of the group table, at most.
+/// The most groups of a table.
 pub const GROUPS_MAX: usize = 4096;
 
 /// Why there is no layout.
@@ -27,29 +28,35 @@ pub enum PlanError {
 
 struct Ledger<'a> {
     drives: Vec<&'a DriveInfo>,
+    locations: Vec<Location>,
     at: BTreeMap<DriveId, usize>,
     /// Cells given to each drive.
     load: Vec<u64>,
-    /// How often two drives share a row.
-    met: Vec<u32>,
+    /// For each drive, how many rows it shares with each other.
+    met: Vec<BTreeMap<usize, u32>>,
 }
 
 impl<'a> Ledger<'a> {
-    fn new(drives: impl Iterator<Item = &'a DriveInfo>) -> Ledger<'a> {
+    fn new(drives: impl Iterator<Item = &'a DriveInfo>, rules: &Rules) -> Ledger<'a> {
         let drives: Vec<_> = drives.collect();
+        let locations = drives.iter().map(|drive| rules.location(drive.id)).collect();
         let at = drives.iter().enumerate().map(|(n, drive)| (drive.id, n)).collect();
-        let (load, met) = (vec![0; drives.len()], vec![0; drives.len() * drives.len()]);
-        Ledger { drives, at, load, met }
+        let (load, met) = (vec![0; drives.len()], vec![BTreeMap::new(); drives.len()]);
+        Ledger { drives, locations, at, load, met }
     }
 
-    /// The drive that a row with `members` should get next, in none of the `taken` domains.
-    fn best(&self, members: &[usize], taken: &[DomainId], salt: u64) -> Option<usize> {
+    /// The drive that a row with `members` should get next, of those that are not barred.
+    fn best(&self, members: &[usize], is_barred: impl Fn(Location) -> bool, salt: u64) -> Option<usize> {
+        let mut shared_rows = vec![0u64; self.drives.len()];
+        for (other, rows) in members.iter().flat_map(|&m| &self.met[m]) {
+            shared_rows[*other] += u64::from(*rows);
+        }
         let mut best: Option<(usize, u64, u64)> = None;
         for (n, drive) in self.drives.iter().enumerate() {
-            if taken.contains(&drive.domain) {
+            if is_barred(self.locations[n]) {
                 continue;
             }
-            let met = members.iter().map(|&m| u64::from(self.met[m * self.drives.len() + n])).sum();
+            let met = shared_rows[n];
             let tie = mix(salt, u64::from(drive.id.0));
             let better = best.is_none_or(|(b, b_met, b_tie)| {
                 let mine = u128::from(self.load[n] + 1) * u128::from(self.drives[b].weight);
@@ -66,8 +73,8 @@ impl<'a> Ledger<'a> {
     fn join(&mut self, members: &[usize], new: usize) {
         self.load[new] += 1;
         for &m in members {
-            self.met[m * self.drives.len() + new] += 1;
-            self.met[new * self.drives.len() + m] += 1;
+            *self.met[m].entry(new).or_default() += 1;
+            *self.met[new].entry(m).or_default() += 1;
         }
     }
 }
@@ -93,21 +100,23 @@ fn rows(drives: &[&DriveInfo], width: usize) -> usize {
     rows.min(GROUPS_MAX)
 }
 
-/// The table for a new cluster.
-pub(crate) fn plan(drives: &[DriveInfo], scheme: Scheme, epoch: u64) -> Result<Vec<Group>, PlanError> {
-    let mut ledger = Ledger::new(up(drives));
+/// The rows of a new table, under the epoch of `map`.
+pub(crate) fn plan(map: &ClusterMap, scheme: Scheme) -> Result<Vec<Group>, PlanError> {
+    let (rules, epoch) = (Rules::new(map, scheme, false), map.epoch);
+    let mut ledger = Ledger::new(up(&map.drives), &rules);
     let width = scheme.width();
     let mut position_load = vec![0u32; ledger.drives.len() * width];
     let mut groups = Vec::new();
     for row in 0..rows(&ledger.drives, width) {
         let mut members = Vec::with_capacity(width);
-        let mut taken = Vec::with_capacity(width);
+        let mut taken: Vec<Cell> = Vec::with_capacity(width);
         while members.len() < width {
-            let Some(next) = ledger.best(&members, &taken, row as u64) else {
+            let barred = rules.barred(&taken, taken.len());
+            let Some(next) = ledger.best(&members, |it| barred.has(it), row as u64) else {
                 return Err(PlanError::TooFewDomains { there: taken.len(), width });
             };
             ledger.join(&members, next);
-            taken.push(ledger.drives[next].domain);
+            taken.push(Cell { drive: ledger.drives[next].id, state: CellState::Serving, epoch });
             members.push(next);
         }
         // Positions in turn, each to the member that has had it least: reads touch data positions
@@ -135,9 +144,13 @@ pub(crate) fn plan(drives: &[DriveInfo], scheme: Scheme, epoch: u64) -> Result<V
 }
 
 /// Gives lost cells to drives that are up; how many changed, how many stay lost.
-pub(crate) fn replace_lost(drives: &[DriveInfo], groups: &mut [Group], epoch: u64) -> (usize, usize) {
-    let domain_of: BTreeMap<DriveId, DomainId> = drives.iter().map(|d| (d.id, d.domain)).collect();
-    let mut ledger = Ledger::new(drives.iter().filter(|d| d.state == DriveState::Up));
+pub(crate) fn replace_lost(
+    drives: &[DriveInfo],
+    rules: &Rules,
+    groups: &mut [Group],
+    epoch: u64,
+) -> (usize, usize) {
+    let mut ledger = Ledger::new(up(drives), rules);
     let members_of = |group: &Group, at: &BTreeMap<DriveId, usize>| -> Vec<usize> {
         let live = group.cells.iter().filter(|cell| cell.state != CellState::Lost);
         live.filter_map(|cell| at.get(&cell.drive).copied()).collect()
@@ -155,9 +168,10 @@ pub(crate) fn replace_lost(drives: &[DriveInfo], groups: &mut [Group], epoch: u6
                 continue;
             }
             let members = members_of(group, &ledger.at);
-            let live = group.cells.iter().filter(|cell| cell.state != CellState::Lost);
-            let taken: Vec<DomainId> = live.filter_map(|c| domain_of.get(&c.drive).copied()).collect();
-            match ledger.best(&members, &taken, row as u64) {
+            let barred = rules.barred_for_move(&group.cells, index);
+            let best = ledger.best(&members, |it| barred.has(it), row as u64);
+            // A chunk in a crowded zone is better than none.
+            match best.or_else(|| ledger.best(&members, |it| barred.has_rack(it), row as u64)) {
                 Some(next) => {
                     ledger.join(&members, next);
                     let drive = ledger.drives[next].id;

@@ -1,8 +1,8 @@
 //! Planned changes of a cluster map: draining drives, and changing the protection.
 
 use crate::table::{TABLES_MAX, Table};
-use crate::{CellState, ClusterMap, DriveState, MapError, Scheme, planner};
-use std::collections::BTreeSet;
+use crate::{CellState, ClusterMap, DriveState, MapError, Rebalance, Scheme, planner};
+use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
 
 /// The part of a drive that a planned change may fill. The rest is its journal, the space that it holds back, and
@@ -13,7 +13,7 @@ impl ClusterMap {
     /// The number of failure domains with a drive that takes cells.
     #[must_use]
     pub fn domains_up(&self) -> usize {
-        crate::map::up(&self.drives).map(|drive| drive.domain).collect::<BTreeSet<_>>().len()
+        crate::map::up(&self.drives).map(|drive| self.location(drive).rack).collect::<BTreeSet<_>>().len()
     }
 
     /// Whether a drive has this state.
@@ -99,7 +99,7 @@ impl ClusterMap {
         }
         self.list_tables();
         self.epoch += 1;
-        let rows = planner::plan(&self.drives, scheme, self.epoch)?;
+        let rows = planner::plan(self, scheme)?;
         // At most 4,096. Ids start over when they run out; `validate` refuses an overlap.
         let groups = rows.len() as u16;
         let next = u16::try_from(self.table().group_ids().end).ok();
@@ -153,23 +153,36 @@ impl ClusterMap {
         self.epoch += 1;
     }
 
-    /// Checks that the current table, once it is balanced, holds `stored` bytes and leaves the draining drives.
-    fn check_room(&self, stored: u64) -> Result<(), MapError> {
+    /// [`ClusterMap::shares`] after `plan`.
+    pub(crate) fn shares_after(&self, plan: Option<&Rebalance>) -> BTreeMap<DriveId, u64> {
         let mut goal = self.clone();
-        if let Some(plan) = goal.plan_rebalance() {
+        if let Some(plan) = plan {
             goal.split(plan.parts);
             goal.apply_moves(&plan.moves);
         }
-        let shares = goal.shares();
-        if shares.keys().any(|id| goal.is(*id, DriveState::Draining)) {
-            return Err(MapError::Refused("a rebuild is under way; try again when it has finished".into()));
-        }
+        goal.shares()
+    }
+
+    /// The bytes that a planned change may put on drives with these shares.
+    pub(crate) fn room(&self, shares: &BTreeMap<DriveId, u64>) -> u128 {
         let cells = u128::from(shares.values().sum::<u64>());
         let room = |(id, share): (&DriveId, &u64)| {
-            let bytes = u128::from(goal.drive(*id).map_or(0, |drive| drive.weight)) << 20;
+            let bytes = u128::from(self.drive(*id).map_or(0, |drive| drive.weight)) << 20;
             bytes * FILL_PERCENT / 100 * cells / u128::from(*share)
         };
-        let room = shares.iter().map(room).min().unwrap_or(0);
+        shares.iter().map(room).min().unwrap_or(0)
+    }
+
+    /// Checks that the current table, once it is balanced, holds `stored` bytes and leaves the draining drives.
+    ///
+    /// # Errors
+    /// `Refused`.
+    pub fn check_room(&self, stored: u64) -> Result<(), MapError> {
+        let shares = self.shares_after(self.plan_rebalance_for(stored).as_ref());
+        if shares.keys().any(|id| self.is(*id, DriveState::Draining)) {
+            return Err(MapError::Refused("a rebuild is under way; try again when it has finished".into()));
+        }
+        let room = self.room(&shares);
         if u128::from(stored) <= room {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 //! Everything here is pure. [`repair`] decides how the topology changes when nodes and drives fail.
 //! Format: docs/formats/cluster.md.
 
-mod domains;
+pub mod domains;
 pub mod drive_replicas;
 pub mod outage;
 pub mod repair;
@@ -29,7 +29,6 @@ pub const BAYS_MAX: u16 = 100;
 pub const NODES_MAX: u32 = 999;
 /// The distance between the ids of successive drives in one bay; above every drive number.
 pub const GENERATION_STEP: u32 = 100_000;
-const LABEL_BYTES_MAX: usize = 63;
 
 /// The nodes of a cluster, and where its data and metadata are.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -68,7 +67,7 @@ pub struct NodeRecord {
     pub id: u32,
     /// Its cluster port.
     pub address: SocketAddr,
-    /// Nodes with the same label are one failure domain; a node without one is a domain of its own.
+    /// Names its rack and zone; see [`domains`].
     pub label: Option<String>,
     /// It was removed, and its certificate is refused.
     pub removed: bool,
@@ -240,6 +239,7 @@ impl Topology {
                 self.layout = Some(self.plan()?);
             }
         }
+        self.locate_drives();
         Ok(id)
     }
 
@@ -257,15 +257,8 @@ impl Topology {
     fn check(&self, applicant: &Applicant) -> Result<(), TopologyError> {
         let invalid = |why: String| Err(TopologyError::Invalid(why));
         let Applicant { address, label, bays, .. } = applicant;
-        let is_plain = |label: &String| {
-            let plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-            plain && (1..=LABEL_BYTES_MAX).contains(&label.len())
-        };
-        if !label.as_ref().is_none_or(is_plain) {
-            return invalid(format!(
-                "a domain label has 1 to {LABEL_BYTES_MAX} letters, digits, '-', '_' or '.'"
-            ));
-        }
+        domains::check_label(label.as_deref())?;
+        self.check_zone(label.as_deref())?;
         if *bays > BAYS_MAX || (*bays == 0 && self.layout.is_none()) {
             return invalid(format!(
                 "a node of a cluster has 1 to {BAYS_MAX} drives; one that joins later may have none"
@@ -302,7 +295,8 @@ impl Topology {
 
     fn plan(&self) -> Result<Layout, TopologyError> {
         let drives = self.members().flat_map(|node| node.drives.iter().map(|drive| self.drive_info(*drive)));
-        let map = ClusterMap::create(self.cluster, self.scheme, drives.collect())?;
+        let map =
+            ClusterMap::create_in_zones(self.cluster, self.scheme, drives.collect(), self.locations(&[]))?;
         let voters = self.founders(0);
         let founders = voters.iter().map(|voter| voter.id).collect();
         let slots = SlotTable::even(SHARDS)?;

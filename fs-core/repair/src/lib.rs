@@ -189,9 +189,16 @@ impl Worker {
         if store.epoch() != map.epoch {
             return Ok(Next::Again);
         }
-        if planned.as_ref().is_none_or(|(epoch, _)| *epoch != map.epoch) {
+        // Whether the other zones can take more depends on the stored bytes, and not only on the map.
+        let awaits_zones = map.can_spread_over_zones(map.scheme) && !map.crowded_zones().is_empty();
+        if planned
+            .as_ref()
+            .is_none_or(|(epoch, plan)| *epoch != map.epoch || (awaits_zones && plan.is_none()))
+        {
+            let stored = if awaits_zones { bytes_needed(&self.files, map, map.scheme).await? } else { 0 };
             let copy = map.clone();
-            *planned = Some((map.epoch, self.files.workers().blocking(move || copy.plan_rebalance()).await?));
+            let planning = self.files.workers().blocking(move || copy.plan_rebalance_for(stored));
+            *planned = Some((map.epoch, planning.await?));
         }
         let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());
         if plan.is_some() || self.awaits_reencoding(map) {

@@ -112,8 +112,25 @@ impl OwnerAdmin {
                 add("metadata_full", "has no space left for metadata on its drives' file systems".to_owned());
             }
         }
+        conditions.extend(zone_conditions(&topology));
         conditions
     }
+}
+
+/// A condition of the first node in each zone that the data could not do without.
+fn zone_conditions(topology: &Topology) -> Vec<NodeCondition> {
+    let Some(map) = topology.layout.as_ref().map(|layout| &layout.map) else { return Vec::new() };
+    let advice = match map.can_spread_over_zones(map.scheme) {
+        true => "chunks move to the other zones if those have the space".to_owned(),
+        false => format!("some nodes have no zone, or there are too few zones or racks for {}", map.scheme),
+    };
+    let conditions = map.crowded_zones().into_iter().filter_map(|first| {
+        let zone = topology.node(first.0)?.zone()?;
+        let node = topology.members().find(|node| node.zone() == Some(zone))?.id;
+        let message = format!("is in zone {zone}, without which some data could not be read; {advice}");
+        Some(NodeCondition { node, kind: "zone_needed".to_owned(), message })
+    });
+    conditions.collect()
 }
 
 /// What has become of the data of a node that is down, as the end of a sentence.

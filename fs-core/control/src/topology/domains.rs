@@ -1,12 +1,40 @@
 //! The labels that put nodes into failure domains: `RACK`, `ZONE/RACK` or `ZONE/`.
+//!
+//! Zones and changes of labels need cluster version 12. A cluster map is valid only if no row has two cells in one of
+//! its drives' stored domains. While new racks would break that, those domains are the nodes.
 
-use super::{NodeRecord, Topology};
-use cluster::{DomainId, Location};
+#[cfg(test)]
+mod tests;
+
+use super::{NodeRecord, Topology, TopologyError, node_of_drive};
+use cluster::{DomainId, DriveInfo, Location};
+use std::collections::BTreeMap;
+use types::DriveId;
+
+const LABEL_BYTES_MAX: usize = 63;
+
+/// The zone that a label names.
+pub fn zone_of(label: Option<&str>) -> Option<&str> {
+    Some(label?.split_once('/')?.0)
+}
+
+pub(super) fn check_label(label: Option<&str>) -> Result<(), TopologyError> {
+    let Some(label) = label else { return Ok(()) };
+    let is_plain =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let (first, second) = label.split_once('/').unwrap_or((label, ""));
+    if !first.is_empty() && is_plain(first) && is_plain(second) && label.len() <= LABEL_BYTES_MAX {
+        return Ok(());
+    }
+    Err(TopologyError::Invalid(format!(
+        "a domain label has 1 to {LABEL_BYTES_MAX} letters, digits, '-', '_' or '.', as RACK, ZONE/RACK or ZONE/"
+    )))
+}
 
 impl NodeRecord {
     /// The name of its zone.
     pub fn zone(&self) -> Option<&str> {
-        Some(self.label.as_deref()?.split_once('/')?.0)
+        zone_of(self.label.as_deref())
     }
 
     /// The full name of its rack. Racks of different zones may have the same short name.
@@ -23,5 +51,83 @@ impl Topology {
             self.nodes.iter().find(|other| name(other) == Some(own)).map(|first| DomainId(first.id))
         };
         Location { zone: first(NodeRecord::zone), rack: first(NodeRecord::rack).unwrap_or(DomainId(node)) }
+    }
+
+    /// Changes a node's label, if the drives can hold `stored` bytes once the rows have followed.
+    pub fn set_label(&mut self, id: u32, label: Option<&str>, stored: u64) -> Result<(), TopologyError> {
+        check_label(label)?;
+        self.drives_of(id)?;
+        let mut next = self.clone();
+        for node in next.nodes.iter_mut().filter(|node| node.id == id) {
+            node.label = label.map(str::to_owned);
+        }
+        if next.nodes == self.nodes {
+            return Ok(());
+        }
+        let racks = self.layout.as_ref().map_or(0, |layout| layout.map.domains_up());
+        if let Some(layout) = &mut next.layout {
+            layout.map.drives.iter_mut().for_each(|drive| drive.domain = DomainId(node_of_drive(drive.id)));
+            layout.map.epoch += 1;
+        }
+        next.follow_labels();
+        if let Some(layout) = &next.layout {
+            if layout.map.domains_up() < racks {
+                next.scheme.check_domains(layout.map.domains_up())?;
+            }
+            if layout.map.awaits_racks() {
+                layout.map.check_room(stored)?;
+            }
+        }
+        *self = next;
+        Ok(())
+    }
+
+    /// Refuses a new node without a zone if the others have one, since it would end the spreading over zones.
+    pub(super) fn check_zone(&self, label: Option<&str>) -> Result<(), TopologyError> {
+        let mut with_drives = self.members().filter(|node| !node.drives.is_empty()).peekable();
+        if zone_of(label).is_none()
+            && with_drives.peek().is_some()
+            && with_drives.all(|node| node.zone().is_some())
+        {
+            let why = "this cluster's nodes are in zones; join with --domain ZONE/RACK or --domain ZONE/";
+            return Err(TopologyError::Invalid(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The `locations` of a cluster map with these drives.
+    pub(super) fn locations(&self, drives: &[DriveInfo]) -> BTreeMap<DriveId, Location> {
+        let labelled = self.nodes.iter().filter(|node| node.label.is_some());
+        let of_nodes: BTreeMap<u32, Location> =
+            labelled.map(|node| (node.id, self.location(node.id))).collect();
+        let in_bays = self.members().flat_map(|node| &node.drives).map(|id| (*id, None));
+        let all = in_bays.chain(drives.iter().map(|drive| (drive.id, Some(drive.domain))));
+        let differing = all.filter_map(|(id, domain)| {
+            let location = *of_nodes.get(&node_of_drive(id))?;
+            (location.zone.is_some() || domain.unwrap_or(location.rack) != location.rack)
+                .then_some((id, location))
+        });
+        differing.collect()
+    }
+
+    /// Derives the cluster map's `locations`, which are not stored.
+    pub(super) fn locate_drives(&mut self) {
+        let locations = self.layout.as_ref().map(|layout| self.locations(&layout.map.drives));
+        if let Some((layout, locations)) = self.layout.as_mut().zip(locations) {
+            layout.map.locations = locations;
+        }
+    }
+
+    /// Makes the racks the stored domains again, once no row has two cells in one.
+    pub(super) fn follow_labels(&mut self) {
+        self.locate_drives();
+        let Some(layout) = self.layout.as_mut().filter(|layout| layout.map.awaits_racks()) else { return };
+        let mut next = layout.map.clone();
+        next.drives.iter_mut().for_each(|drive| drive.domain = layout.map.location(drive).rack);
+        next.epoch += 1;
+        if next.validate().is_ok() {
+            layout.map = next;
+            self.locate_drives();
+        }
     }
 }

@@ -64,12 +64,14 @@ impl Observed {
 }
 
 impl Topology {
-    /// The node with this id, or else the nodes of the failure domain with this label.
+    /// The node with this id, or else the nodes of the rack or zone with this name.
     pub fn nodes_named(&self, name: &str) -> Result<Vec<u32>, TopologyError> {
         if let Some(node) = self.members().find(|node| name.parse() == Ok(node.id)) {
             return Ok(vec![node.id]);
         }
-        let labelled = self.members().filter(|node| node.label.as_deref() == Some(name));
+        let zone = name.strip_suffix('/').unwrap_or(name);
+        let labelled =
+            self.members().filter(|node| node.label.as_deref() == Some(name) || node.zone() == Some(zone));
         Some(labelled.map(|node| node.id).collect::<Vec<_>>())
             .filter(|nodes| !nodes.is_empty())
             .ok_or_else(|| TopologyError::NotFound(format!("node or failure domain {name:?}")))
@@ -83,8 +85,7 @@ impl Topology {
         let (map, parity) = (&layout.map, layout.map.scheme.parity());
         let takes = |cell: &&Cell| cell.state != CellState::Lost && observed.serving.contains(&cell.drive);
         let mut rows = map.groups[map.current_rows()].iter();
-        // The stripes of a former single node survive no node's failure until they have been spread.
-        let most = if map.tables.iter().any(|table| table.per_drive) { 0 } else { parity };
+        let most = if map.has_crowded_racks() { 0 } else { parity };
         Impact {
             data_failures_left: parity.checked_sub(observed.worst_damage(map)).map(|left| left.min(most)),
             metadata_failures_left: observed.voters_to_spare(&layout.voters),

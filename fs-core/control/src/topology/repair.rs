@@ -87,6 +87,7 @@ impl Topology {
     /// Replaces overdue nodes where others can take all their chunks, gives lost cells to working drives, and
     /// moves voters that cannot run.
     pub fn repair(&mut self, observed: &Observed) {
+        self.follow_labels();
         for &id in &observed.overdue {
             if let Ok(replaced) = self.without_nodes(&[id], observed) {
                 *self = replaced;

@@ -29,6 +29,12 @@ impl Topology {
 
     /// The inverse of [`Topology::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Topology, String> {
+        let mut topology = Topology::decode_stored_fields(bytes)?;
+        topology.locate_drives();
+        Ok(topology)
+    }
+
+    fn decode_stored_fields(bytes: &[u8]) -> Result<Topology, String> {
         type Extended = (Topology, Vec<Table>, Option<Adopted>);
         let ((mut topology, tables, adopted), replicas) = match bytes {
             [EXTENDED, body @ ..] => (snapshot::decode::<Extended>(body)?, None),

@@ -10,7 +10,7 @@ use cluster::CellState;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn applicant(n: u8, label: Option<&str>) -> Applicant {
+pub(super) fn applicant(n: u8, label: Option<&str>) -> Applicant {
     let address = SocketAddr::from(([10, 0, 0, n], 7440));
     Applicant { address, label: label.map(str::to_owned), bays: 2, drive_bytes: 1 << 30 }
 }
@@ -22,7 +22,7 @@ fn formed(founders: u8, spares: u8) -> Topology {
 }
 
 /// All works but the nodes `down`, which are overdue.
-fn observe(topology: &Topology, down: &[u32]) -> Observed {
+pub(super) fn observe(topology: &Topology, down: &[u32]) -> Observed {
     let up = || topology.members().filter(|node| !down.contains(&node.id));
     let serving: BTreeSet<DriveId> = up().flat_map(|node| node.drives.clone()).collect();
     let voters = layout(topology).voters.iter().map(|voter| voter.id);
@@ -41,7 +41,7 @@ fn observe(topology: &Topology, down: &[u32]) -> Observed {
     }
 }
 
-fn layout(topology: &Topology) -> &Layout {
+pub(super) fn layout(topology: &Topology) -> &Layout {
     topology.layout.as_ref().unwrap()
 }
 

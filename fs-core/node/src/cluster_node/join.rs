@@ -223,6 +223,12 @@ impl ClusterNode {
                 "the cluster runs a newer release; upgrade this node first".to_owned(),
             ));
         }
+        if topology::domains::zone_of(applicant.label.as_deref()).is_some()
+            && self.cluster_version() < namespace::VERSION_12
+        {
+            let why = "zones need cluster version 12: run `plexus upgrade finish` first";
+            return Err(NodeError::Refused(why.to_owned()));
+        }
         let mut trial = Topology::clone(&self.topology());
         trial.admit(&applicant)?;
         snapshot::check_size(&trial.encode())?;
