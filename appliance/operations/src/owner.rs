@@ -224,7 +224,9 @@ impl StorageHandler for OwnerAdmin {
         }
         let reports = self.ownership.node().detailed_reports().await;
         let (topology, map) = (self.ownership.node().topology(), self.ownership.store().map());
-        let cells = || map.groups.iter().flat_map(|group| &group.cells);
+        let cells = map.groups.iter().flat_map(|group| &group.cells);
+        let filling: BTreeSet<_> =
+            cells.filter(|cell| cell.state == CellState::Filling).map(|cell| cell.drive).collect();
         let mut drives = Vec::new();
         for node in topology.members() {
             for (bay, &id) in node.drives.iter().enumerate() {
@@ -234,7 +236,7 @@ impl StorageHandler for OwnerAdmin {
                 let report =
                     reports.get(&node.id).and_then(|all| all.drives.iter().find(|drive| drive.id == id));
                 let stat = report.and_then(|report| report.stat.as_ref().ok());
-                let is_filling = cells().any(|cell| cell.drive == id && cell.state == CellState::Filling);
+                let is_filling = filling.contains(&id);
                 drives.push(admin::Drive {
                     id: drive_number(id),
                     path: report.map_or_else(|| format!("drive-{bay}"), |report| report.path.clone()),

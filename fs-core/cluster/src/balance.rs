@@ -5,6 +5,7 @@
 
 use crate::location::{Barred, Location, Rules};
 use crate::planner::{GROUPS_MAX, mix};
+use crate::table::ROWS_MAX;
 use crate::{Cell, CellState, ClusterMap, DriveInfo, DriveState, Group};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -14,6 +15,8 @@ use types::DriveId;
 const CELLS_PER_DRIVE: u128 = 32;
 /// But not beyond this many cells, which a cluster's topology document must hold.
 const CELLS_MAX: usize = 16_384;
+/// The same if the topology may have pages.
+const PAGED_CELLS_MAX: usize = 262_144;
 /// Nothing moves unless some drive's load would change by more than 1 / this.
 const TOLERANCE: u64 = 20;
 
@@ -43,14 +46,15 @@ impl ClusterMap {
     /// Plans the moves that balance the current table; `None` if none is worth it.
     #[must_use]
     pub fn plan_rebalance(&self) -> Option<Rebalance> {
-        self.plan_rebalance_for(0)
+        self.plan_rebalance_for(0, false)
     }
 
     /// [`ClusterMap::plan_rebalance`] for drives that hold `stored` bytes. Zones stay crowded if the others are too
-    /// small for their part, as a zone is whose nodes are still joining.
+    /// small for their part, as a zone is whose nodes are still joining. `has_pages` allows more rows than one
+    /// document holds, which needs cluster version 12.
     #[must_use]
-    pub fn plan_rebalance_for(&self, stored: u64) -> Option<Rebalance> {
-        let parts = self.parts_wanted();
+    pub fn plan_rebalance_for(&self, stored: u64, has_pages: bool) -> Option<Rebalance> {
+        let parts = self.parts_wanted(has_pages);
         let plan = self.plan_moves(parts, true)?;
         if self.crowded_zones().is_empty() || u128::from(stored) <= self.room(&self.shares_after(Some(&plan)))
         {
@@ -123,16 +127,23 @@ impl ClusterMap {
         is_valid
     }
 
-    fn parts_wanted(&self) -> u16 {
+    fn parts_wanted(&self, has_pages: bool) -> u16 {
         let table = self.table();
         let weights = || crate::map::up(&self.drives).map(|drive| u128::from(drive.weight));
         let (least, total) = (weights().min().unwrap_or(1), weights().sum::<u128>());
         let rows = |parts: u16| usize::from(table.groups) * usize::from(parts);
         let cells = |parts: u16| rows(parts) * table.scheme.width();
+        // The limits grow with the drives, so that one tiny drive does not make the map of a few huge.
+        let allowed = if has_pages {
+            (2 * CELLS_PER_DRIVE as usize * weights().count()).min(PAGED_CELLS_MAX)
+        } else {
+            0
+        };
+        let rows_max = (allowed / table.scheme.width()).clamp(GROUPS_MAX, ROWS_MAX);
         let mut parts = table.parts;
         while cells(parts) as u128 * least < CELLS_PER_DRIVE * total
-            && rows(2 * parts) <= GROUPS_MAX
-            && cells(2 * parts) <= CELLS_MAX
+            && 2 * rows(parts) <= rows_max
+            && 2 * cells(parts) <= allowed.max(CELLS_MAX)
         {
             parts *= 2;
         }

@@ -178,7 +178,7 @@ impl ClusterMap {
     /// # Errors
     /// `Refused`.
     pub fn check_room(&self, stored: u64) -> Result<(), MapError> {
-        let shares = self.shares_after(self.plan_rebalance_for(stored).as_ref());
+        let shares = self.shares_after(self.plan_rebalance_for(stored, false).as_ref());
         if shares.keys().any(|id| self.is(*id, DriveState::Draining)) {
             return Err(MapError::Refused("a rebuild is under way; try again when it has finished".into()));
         }

@@ -13,6 +13,8 @@ use types::{DriveId, GroupId, StripeId};
 
 /// The most tables of a map: the current one, and those of unfinished changes of protection.
 pub(crate) const TABLES_MAX: usize = 4;
+/// The most rows of a table. Before cluster version 12 it has at most [`GROUPS_MAX`].
+pub(crate) const ROWS_MAX: usize = 32_768;
 
 /// Consecutive groups of one protection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -183,7 +185,8 @@ impl ClusterMap {
             let ids = table.group_ids();
             let overlaps =
                 |other: &Table| other.group_ids().start < ids.end && ids.start < other.group_ids().end;
-            (1..=GROUPS_MAX).contains(&table.row_count())
+            (1..=ROWS_MAX).contains(&table.row_count())
+                && usize::from(table.groups) <= GROUPS_MAX
                 && ids.end <= 1 << 16
                 && !tables[..at].iter().any(overlaps)
         };

@@ -6,6 +6,7 @@
 pub mod domains;
 pub mod drive_replicas;
 pub mod outage;
+pub mod pages;
 pub mod repair;
 mod resize;
 #[cfg(test)]

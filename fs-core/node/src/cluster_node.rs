@@ -394,8 +394,7 @@ fn start_cluster_tasks(node: &Arc<ClusterNode>, listener: Listener) {
 }
 
 fn topology_of(snapshot: &Snapshot) -> Result<Topology, String> {
-    let document = snapshot.documents.get(topology::DOCUMENT).ok_or("the cluster's topology is missing")?;
-    Topology::decode(&document.content)
+    Topology::decode(&topology::pages::read(snapshot)?)
 }
 
 async fn bind(platform: &dyn Platform, address: SocketAddr) -> Result<Listener, NodeError> {

@@ -196,8 +196,8 @@ impl Worker {
             .is_none_or(|(epoch, plan)| *epoch != map.epoch || (awaits_zones && plan.is_none()))
         {
             let stored = if awaits_zones { bytes_needed(&self.files, map, map.scheme).await? } else { 0 };
-            let copy = map.clone();
-            let planning = self.files.workers().blocking(move || copy.plan_rebalance_for(stored));
+            let (copy, has_pages) = (map.clone(), self.files.cluster_version() >= namespace::VERSION_12);
+            let planning = self.files.workers().blocking(move || copy.plan_rebalance_for(stored, has_pages));
             *planned = Some((map.epoch, planning.await?));
         }
         let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());

@@ -87,12 +87,13 @@ impl ClusterNode {
         if snapshot.revision <= own.revision {
             return;
         }
-        let topology = match topology_of(&snapshot) {
+        let is_new = snapshot.documents.get(topology::DOCUMENT) != own.documents.get(topology::DOCUMENT);
+        let topology = match is_new.then(|| topology_of(&snapshot)).transpose() {
             Ok(topology) => topology,
             Err(error) => return tracing::error!(%error, "ignoring the cluster's newest configuration"),
         };
         *own = Arc::new(snapshot);
-        if *self.topology() != topology {
+        if let Some(topology) = topology.filter(|new| *self.topology() != *new) {
             self.topology.send_replace(Arc::new(topology));
         }
         self.revision.send_replace(own.revision);
@@ -137,7 +138,7 @@ impl ClusterNode {
             let (version, old) = self.versioned_topology();
             let mut new = Topology::clone(&old);
             let result = change(&mut new)?;
-            match self.put(topology::DOCUMENT, version, new.encode()).await {
+            match put_topology(self, None, version, &new).await {
                 Err(DocumentError::Conflict) => {}
                 done => return Ok(done.map(|()| result)?),
             }
@@ -183,6 +184,35 @@ impl ClusterNode {
         }
         ((result, snapshot), Bytes::new())
     }
+}
+
+/// Replaces the topology if its document has this version. The first owner passes its `control` shard.
+pub(super) fn put_topology<'a>(
+    node: &'a ClusterNode,
+    control: Option<&'a ControlStore>,
+    version: u64,
+    new: &Topology,
+) -> PutFuture<'a> {
+    let put = move |name: String, expected: u64, content: Bytes| async move {
+        match control {
+            Some(control) => control.put(&name, expected, content).await,
+            None => node.put(&name, expected, content).await,
+        }
+    };
+    let current = move || node.snapshot.read().clone();
+    let (content, begun) = (new.encode(), tokio::time::Instant::now());
+    let is_large = content.len() > control::documents::DOCUMENT_BYTES_MAX;
+    let replacing: PutFuture<'a> =
+        Box::pin(topology::pages::replace(version, content, &*node.settings.random, current, put));
+    Box::pin(async move {
+        let result = replacing.await;
+        if is_large && result == Err(DocumentError::Conflict) {
+            // Writers of pages that retry at once could take the claim from each other for ever.
+            let pause = begun.elapsed().clamp(RETRY_PAUSE, 10 * RETRY_PAUSE);
+            sleep(pause * node.settings.random.below(8) as u32).await;
+        }
+        result
+    })
 }
 
 fn unavailable(error: impl std::fmt::Display) -> DocumentError {

@@ -5,7 +5,7 @@ use crate::platform::SystemPlatform;
 use bytes::Bytes;
 use cluster::Scheme;
 use control::authority::{self, Authority};
-use control::documents::{DocumentError, Documents};
+use control::documents::DocumentError;
 use control::node_directory::NodeState;
 use control::node_keys::{self, NodeKeys};
 use control::snapshot::{self, Snapshot};
@@ -231,7 +231,7 @@ impl ClusterNode {
         }
         let mut trial = Topology::clone(&self.topology());
         trial.admit(&applicant)?;
-        snapshot::check_size(&trial.encode())?;
+        topology::pages::documents(&self.snapshot.read(), trial.encode())?;
         self.update(TOKENS_DOCUMENT, redeem).await?;
         // The key is listed first: after the last founding node is added, changes need an owner.
         let (node, credentials) = loop {
@@ -240,7 +240,7 @@ impl ClusterNode {
             let node = new.admit_for(&applicant, self.owner_count().limit())?;
             let credentials = self.authority()?.issue(node, now).map_err(NodeError::failed)?;
             key_rotation::list(self, node, &key_rotation::entry(&new, node, &credentials)).await?;
-            match self.put(topology::DOCUMENT, version, new.encode()).await {
+            match super::documents::put_topology(self, None, version, &new).await {
                 Err(DocumentError::Conflict) => {}
                 added => break added.map(|()| (node, credentials))?,
             }

@@ -4,7 +4,7 @@ mod outages;
 mod storage;
 
 use super::claims::Registrar;
-use super::documents::ControlStore;
+use super::documents::{ControlStore, put_topology};
 use super::owner_links::{Links, Phase, Service};
 use super::tenure_start::{self, Started};
 use super::wire::{DriveReport, NodeReport};
@@ -292,7 +292,7 @@ impl Ownership {
                 return self.storage.adopt(&layout_of(&new)?.map);
             }
             layout_of(&new)?.map.validate().map_err(TopologyError::from)?;
-            match self.control()?.put(topology::DOCUMENT, version, new.encode()).await {
+            match put_topology(&self.node, Some(self.control()?.as_ref()), version, &new).await {
                 Err(DocumentError::Conflict) => continue,
                 done => done?,
             }

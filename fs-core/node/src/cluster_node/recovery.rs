@@ -224,7 +224,9 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
         recovery.apply(&mut topology)?;
         let epoch: u32 = newest.record(EPOCH_DOCUMENT).map_err(NodeError::Failed)?.unwrap_or(0);
         newest.revision += REVISION_GAP;
-        newest.set(topology::DOCUMENT, topology.encode())?;
+        for (name, content) in topology::pages::documents(&newest, topology.encode())? {
+            newest.set(&name, content)?;
+        }
         newest.set(EPOCH_DOCUMENT, snapshot::encode(&epoch.saturating_add(EPOCH_GAP)))?;
         newest.set(VERSION_DOCUMENT, snapshot::encode(&newest.cluster_version().max(VERSION_6)))?;
         if let Some(layout) = topology.layout.as_ref().filter(|_| newest.cluster_version() >= VERSION_9) {

@@ -38,7 +38,7 @@ fn settle(topology: &mut Topology, stored: u64) {
         topology.follow_labels();
         *topology = Topology::decode(&topology.encode()).unwrap();
         let map = &mut topology.layout.as_mut().unwrap().map;
-        let Some(plan) = map.plan_rebalance_for(stored) else { return };
+        let Some(plan) = map.plan_rebalance_for(stored, true) else { return };
         map.split(plan.parts);
         let batch: Vec<_> = plan.moves.chunk_by(|a, b| a.row == b.row).take(32).flatten().copied().collect();
         assert!(map.apply_moves(&batch));

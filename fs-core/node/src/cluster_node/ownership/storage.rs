@@ -34,7 +34,7 @@ impl Storage {
     }
 
     pub(super) fn adopt(&self, map: &ClusterMap) -> Result<(), NodeError> {
-        if self.store.map().epoch < map.epoch {
+        if self.store.epoch() < map.epoch {
             let mut peers = self.peers.lock();
             *peers = peers_of(&self.node, &self.tenure, map, self.writer, &peers);
             fence(map, &peers, self.writer);
