@@ -58,6 +58,9 @@ impl AddressStore {
         if let Some(member) = own.topology().members().find(|member| member.address.ip() == address.ip()) {
             return conflict(format!("it is the address of node {}", member.id));
         }
+        if node::cluster_node::neighbours(own).second_addresses.values().any(|it| it.ip() == address.ip()) {
+            return conflict("it is the second address of a node".to_owned());
+        }
         let server_id =
             self.update(|table| table.add(address, request.interface.clone())).await?.map_err(refused)?;
         let entry =

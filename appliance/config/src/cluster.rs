@@ -29,6 +29,28 @@ pub(crate) const LISTEN: OptionSpec<Config> = OptionSpec {
     show: |config| config.cluster_listen.map_or("\"auto\"".to_owned(), |address| format!("\"{address}\"")),
 };
 
+pub(crate) const SECOND_LISTEN: OptionSpec<Config> = OptionSpec {
+    key: "cluster.second_listen",
+    flag: None,
+    default: "\"off\"",
+    unit: "",
+    meaning: "The address of the cluster port on a second network. Other nodes connect to it when the first address \
+              does not answer. It needs cluster version 12. A single node ignores it.",
+    fits: "\"off\", or an address and a port that the other nodes can reach, such as \"10.1.0.1:7440\"",
+    reload: Reload::Cold,
+    read: |config, value| {
+        config.cluster_second_listen = if value.is("off") {
+            None
+        } else {
+            Some(value.listen_address().filter(|at| !at.ip().is_unspecified() && at.port() != 0)?)
+        };
+        Some(())
+    },
+    show: |config| {
+        config.cluster_second_listen.map_or("\"off\"".to_owned(), |address| format!("\"{address}\""))
+    },
+};
+
 pub(crate) const DIRECT_IO: OptionSpec<Config> = OptionSpec {
     key: "cluster.direct_io",
     flag: None,

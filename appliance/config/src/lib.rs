@@ -125,6 +125,8 @@ pub struct Config {
     /// The cluster port's address where `cluster create` or `join` names none; `None`: the machine's routed
     /// address with [`CLUSTER_PORT`].
     pub cluster_listen: Option<SocketAddr>,
+    /// The cluster port's address on a second network.
+    pub cluster_second_listen: Option<SocketAddr>,
     /// How long a node may be down before it is replaced.
     pub cluster_replace_after: Duration,
     /// What this daemon does as a node of a cluster.

@@ -162,7 +162,7 @@ impl Config {
     }
 
     /// The options that name a listen address, with their values.
-    pub(crate) fn listeners(&self) -> [(&'static str, Option<SocketAddr>); 7] {
+    pub(crate) fn listeners(&self) -> [(&'static str, Option<SocketAddr>); 8] {
         [
             ("smb.listen", self.smb_listen.address().filter(|_| self.smb_listen != SmbListen::Default)),
             ("s3.listen", self.s3_listen),
@@ -171,6 +171,7 @@ impl Config {
             ("admin.listen", Some(self.admin_listen)),
             ("admin.tls_listen", self.admin_tls_listen),
             ("cluster.listen", self.cluster_listen),
+            ("cluster.second_listen", self.cluster_second_listen),
         ]
     }
 

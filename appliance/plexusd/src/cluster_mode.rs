@@ -304,7 +304,9 @@ pub(crate) async fn run(
 fn follow_cluster(config: &Config, node: &Arc<ClusterNode>) -> std::io::Result<JoinSet<()>> {
     env::spawn(master_keys::follow(node.clone()));
     operations::location::follow(node);
-    local_mounts::start(&config.data, node)
+    let mut tasks = local_mounts::start(&config.data, node)?;
+    tasks.spawn(node::cluster_node::serve_second_network(node.clone(), config.cluster_second_listen));
+    Ok(tasks)
 }
 
 /// Completes when a stopping node should wait for an owner no longer. A standalone node waits while it is one.

@@ -1,7 +1,7 @@
 //! A node's certificate, and the TLS 1.3 configurations that present and verify certificates.
 
-use crate::FabricError;
 use crate::port::LocalRoute;
+use crate::{FabricError, Neighbours};
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -87,6 +87,7 @@ pub struct Identity {
     configs: Arc<RwLock<Configs>>,
     accepts_server: Arc<OnceLock<KeyCheck>>,
     routes: Arc<RwLock<BTreeMap<u32, SocketAddr>>>,
+    neighbours: Arc<RwLock<Arc<Neighbours>>>,
     local_route: Option<LocalRoute>,
 }
 
@@ -119,6 +120,7 @@ impl Identity {
             connections: crate::KeyedConnections::default(),
             configs,
             routes: Arc::default(),
+            neighbours: Arc::default(),
             accepts_server: Arc::default(),
             local_route: None,
         })
@@ -179,10 +181,21 @@ impl Identity {
         self.routes.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
+    /// Replaces what is known of the other nodes, also for links that exist.
+    pub fn set_neighbours(&self, neighbours: Neighbours) {
+        *self.neighbours.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(neighbours);
+    }
+
+    /// The value of the last [`Identity::set_neighbours`].
+    #[must_use]
+    pub fn neighbours(&self) -> Arc<Neighbours> {
+        self.neighbours.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// The same credentials, for a connection to exactly the address that it names.
     #[must_use]
     pub fn without_routes(&self) -> Identity {
-        Identity { routes: Arc::default(), local_route: None, ..self.clone() }
+        Identity { routes: Arc::default(), neighbours: Arc::default(), local_route: None, ..self.clone() }
     }
 
     /// The same credentials for a mount, which reaches its own node through the Unix socket at `path`.

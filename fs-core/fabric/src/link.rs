@@ -66,8 +66,10 @@ impl Address {
                 let name = ServerName::try_from(node_name(*node))
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
                 let address = identity.route(*node).unwrap_or(*address);
+                let second = identity.neighbours().second_addresses.get(node).copied();
                 tls::connect(
                     address,
+                    second,
                     name,
                     identity.configs().client,
                     Some(identity.clone()),
@@ -79,7 +81,7 @@ impl Address {
             Address::Pinned { address, fingerprint } => {
                 let config = pinned_config(*fingerprint, None)
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
-                tls::connect(*address, address.ip().into(), config, None, service, limits).await
+                tls::connect(*address, None, address.ip().into(), config, None, service, limits).await
             }
             Address::Supplied { node, network } => {
                 supplied::connect(network.connect(*node), service, limits).await

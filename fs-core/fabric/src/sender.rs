@@ -36,7 +36,7 @@ impl SenderCredentials {
     ) -> Result<Client<Q, A>, FabricError> {
         let config = pinned_config(self.fingerprint, Some(self))
             .map_err(|error| FabricError::Certificate(error.to_string()))?;
-        tls::connect(address, address.ip().into(), config, None, service, limits).await
+        tls::connect(address, None, address.ip().into(), config, None, service, limits).await
     }
 }
 

@@ -43,10 +43,11 @@ pub fn stop_runtime() {
     }
 }
 
-/// Connects to `service` on the port at `address`. Nothing is sent before `config`, and the caller's `identity`
-/// if it has one, have accepted the server.
+/// Connects to `service` on the port at `address`, or else at `second`. Nothing is sent before `config`, and the
+/// caller's `identity` if it has one, have accepted the server.
 pub(crate) async fn connect<Q: Query, A: Message>(
     address: SocketAddr,
+    second: Option<SocketAddr>,
     name: ServerName<'static>,
     config: Arc<ClientConfig>,
     identity: Option<Identity>,
@@ -57,11 +58,12 @@ pub(crate) async fn connect<Q: Query, A: Message>(
     let connecting = async move {
         let connector = TlsConnector::from(config);
         let handshake = async {
-            let stream = TcpStream::connect(address).await?;
+            let stream = crate::neighbours::dial(address, second, TcpStream::connect).await?;
             stream.set_nodelay(true)?;
             connector.connect(name.clone(), stream).await
         };
         let stream = timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
+        let address = stream.get_ref().0.peer_addr().unwrap_or(address);
         let is_listed = |session: &rustls::ClientConnection| {
             let certificate = session.peer_certificates().and_then(|chain| chain.first());
             identity.as_ref().is_none_or(|own| certificate.is_some_and(|leaf| own.accepts_server(leaf)))

@@ -32,6 +32,7 @@ mod wire;
 mod witness;
 mod workers;
 
+pub use locator::networks::{neighbours, serve_second_network};
 pub use ownership::Ownership;
 pub use peers::{Availability, ClusterClock, GroupOutage};
 pub use recovery::RecoveryPlan;

@@ -3,8 +3,10 @@
 //! The file has the line `plexus-vfs-cluster 1`; the authority's certificate, the mounts' certificate and their
 //! key, each as one line of hexadecimal digits; and one line per node with its ID and cluster address. Only
 //! its owner can read it. It stays while the daemon is down.
+//!
+//! Mounts of earlier releases refuse further lines, so the [`Neighbours`] are in a second file.
 
-use fabric::{Address, Credentials, Identity};
+use fabric::{Address, Credentials, Identity, Neighbours};
 use std::fmt::Write;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -13,6 +15,8 @@ use std::path::{Path, PathBuf};
 
 const NAME: &str = "vfs.cluster";
 const FIRST_LINE: &str = "plexus-vfs-cluster 1";
+const NEIGHBOURS_NAME: &str = "vfs.neighbours";
+const NEIGHBOURS_FIRST_LINE: &str = "plexus-vfs-neighbours 1";
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The nodes of a cluster, and the credentials with which mounts on this node reach them.
@@ -36,6 +40,21 @@ impl ClusterEndpoint {
             return Ok(());
         }
         env::durable::replace_secret(&data_dir.join(NAME), endpoint.text().as_bytes())
+    }
+
+    /// Writes the file of neighbours in `data_dir`, unless it is up to date.
+    ///
+    /// # Errors
+    /// Any file system error.
+    pub fn write_neighbours(data_dir: &Path, neighbours: &Neighbours) -> io::Result<()> {
+        let path = data_dir.join(NEIGHBOURS_NAME);
+        if read_neighbours(&path).unwrap_or_default() == *neighbours {
+            return Ok(());
+        }
+        let mut text = format!("{NEIGHBOURS_FIRST_LINE}\n");
+        text.extend(neighbours.in_zone.iter().map(|node| format!("{node} zone\n")));
+        text.extend(neighbours.second_addresses.iter().map(|(node, address)| format!("{node} {address}\n")));
+        env::durable::replace_secret(&path, text.as_bytes())
     }
 
     /// Reads the endpoint file in `data_dir`. Returns `None` for a node that is not in a cluster.
@@ -66,6 +85,9 @@ impl ClusterEndpoint {
     pub fn addresses(&self) -> io::Result<Vec<Address>> {
         let identity =
             Identity::new(&self.credentials).map_err(io::Error::other)?.with_socket(self.socket.clone());
+        identity.set_neighbours(
+            read_neighbours(&self.socket.with_file_name(NEIGHBOURS_NAME)).unwrap_or_default(),
+        );
         let address = |&(node, address)| Address::Node { address, node, identity: identity.clone() };
         Ok(self.nodes.iter().map(address).collect())
     }
@@ -96,11 +118,37 @@ impl ClusterEndpoint {
     }
 }
 
+fn read_neighbours(path: &Path) -> Option<Neighbours> {
+    let text = io::read_to_string(File::open(path).ok()?.take(BYTES_MAX)).ok()?;
+    let (mut lines, mut neighbours) = (text.lines(), Neighbours::default());
+    lines.next().filter(|first| *first == NEIGHBOURS_FIRST_LINE)?;
+    for line in lines {
+        let (node, value) = line.split_once(' ')?;
+        if value == "zone" {
+            neighbours.in_zone.insert(node.parse().ok()?);
+        } else {
+            neighbours.second_addresses.insert(node.parse().ok()?, value.parse().ok()?);
+        }
+    }
+    Some(neighbours)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn the_file_of_neighbours_is_frozen() {
+        let dir = tempfile::tempdir().unwrap();
+        let neighbours =
+            Neighbours { in_zone: [1].into(), second_addresses: [(2, "[::1]:8".parse().unwrap())].into() };
+        ClusterEndpoint::write_neighbours(dir.path(), &neighbours).unwrap();
+        let path = dir.path().join(NEIGHBOURS_NAME);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "plexus-vfs-neighbours 1\n1 zone\n2 [::1]:8\n");
+        assert_eq!(read_neighbours(&path), Some(neighbours));
+    }
 
     #[test]
     fn the_file_is_private_and_its_format_is_frozen() {

@@ -78,7 +78,8 @@ fn bind(socket: &Path) -> io::Result<UnixListener> {
 
 fn write_endpoint(data: &Path, node: &ClusterNode) -> io::Result<()> {
     let nodes: Vec<_> = node.topology().members().map(|member| (member.id, member.address)).collect();
-    ClusterEndpoint::write(data, &mount_credentials(data, node)?, &nodes)
+    ClusterEndpoint::write(data, &mount_credentials(data, node)?, &nodes)?;
+    ClusterEndpoint::write_neighbours(data, &node::cluster_node::neighbours(node))
 }
 
 /// The mounts' credentials. The stored ones stay until the node's certificate changes.

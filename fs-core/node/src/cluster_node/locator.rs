@@ -4,6 +4,8 @@
 //! Such an address is only a hint: it becomes a node's route once that node's certificate has answered there.
 //! Each node then puts its own address into the topology.
 
+pub(super) mod networks;
+
 use super::{ClusterNode, NodeError, wire};
 use crate::platform::{Listener, Platform};
 use bytes::Bytes;
@@ -204,7 +206,7 @@ impl ClusterNode {
 
 /// Runs until the task is aborted.
 pub(super) async fn run(node: Arc<ClusterNode>) {
-    tokio::join!(find_others(&node), record_own_address(&node));
+    tokio::join!(networks::follow(&node), find_others(&node), record_own_address(&node));
 }
 
 async fn find_others(node: &ClusterNode) {
