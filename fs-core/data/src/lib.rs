@@ -7,6 +7,7 @@ mod error;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod health;
+mod near;
 mod peer;
 mod place;
 mod store;
@@ -14,6 +15,7 @@ mod store;
 pub use codec::{Cauchy, Codec};
 pub use drive::Purpose;
 pub use error::DataError;
+pub use near::NearRead;
 pub use peer::{ChunkPeer, PeerFuture, RemoteDrive, register_drive};
 pub use place::StripePlace;
 pub use store::{

@@ -21,6 +21,11 @@ pub type PeerFuture = Pin<Box<dyn Future<Output = Result<DriveReply, DriveError>
 pub trait ChunkPeer: Send + Sync + 'static {
     /// Asks; dropping the answer does not undo what was asked.
     fn call(&self, request: DriveRequest) -> PeerFuture;
+
+    /// Whether the drive is in the caller's zone.
+    fn is_near(&self) -> bool {
+        false
+    }
 }
 
 impl ChunkPeer for Arc<ChunkStore> {

@@ -8,7 +8,7 @@ use crate::wire::{self, ChunkCall, ChunkReply, Refusal};
 use bytes::Bytes;
 use data::Cauchy;
 use drive::DriveError;
-use fabric::{Address, Client, FabricError, Link};
+use fabric::{Address, Client, FabricError, Link, Neighbours};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ const DEADLINE: Duration = Duration::from_secs(3);
 const RECONNECT_WAIT: Duration = Duration::from_millis(250);
 /// How long reads avoid a drive that did not answer.
 const AWAY_FOR: Duration = Duration::from_secs(5);
+/// How long the list of the nodes in the client's zone is used. A mount reads it from a file.
+const NEIGHBOURS_TTL: Duration = Duration::from_secs(60);
 
 /// Lists the addresses of some of the cluster's nodes. Their credentials are used for the other nodes too.
 pub type Nodes = Box<dyn Fn() -> Vec<Address> + Send + Sync>;
@@ -64,14 +66,15 @@ pub struct DirectClient {
     /// The moving average of chunk reads.
     latency: Mutex<Option<Duration>>,
     has_timed_out: AtomicBool,
+    neighbours: Mutex<Option<(Instant, Arc<Neighbours>)>>,
 }
 
 impl DirectClient {
     /// Connects to nothing yet.
     #[must_use]
     pub fn new(nodes: Nodes) -> DirectClient {
-        let (codec, links, avoided, latency, has_timed_out) = Default::default();
-        DirectClient { nodes, codec, links, avoided, latency, has_timed_out }
+        let (codec, links, avoided, latency, has_timed_out, neighbours) = Default::default();
+        DirectClient { nodes, codec, links, avoided, latency, has_timed_out, neighbours }
     }
 
     /// Whether any node says that the cluster offers direct I/O.
@@ -157,6 +160,17 @@ impl DirectClient {
         let (mut avoided, now) = (self.avoided.lock(), Instant::now());
         avoided.retain(|_, until| *until > now);
         avoided.insert(drive, now + time);
+    }
+
+    /// Whether a drive is in the zone of this client's node. A client with a token has none.
+    fn is_near(&self, target: Target) -> bool {
+        let mut cached = self.neighbours.lock();
+        cached.take_if(|(read, _)| read.elapsed() >= NEIGHBOURS_TTL);
+        let (_, neighbours) = cached.get_or_insert_with(|| match (self.nodes)().first() {
+            Some(Address::Node { identity, .. }) => (Instant::now(), identity.neighbours()),
+            _ => (Instant::now(), Arc::default()),
+        });
+        neighbours.in_zone.contains(&target.node)
     }
 
     fn is_avoided(&self, drive: DriveId) -> bool {

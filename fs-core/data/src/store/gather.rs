@@ -312,7 +312,8 @@ impl<'a> Gather<'a> {
             .collect();
         // Cached, since other tasks change the keys.
         candidates.sort_by_cached_key(|&index| {
-            drive(index).map(|d| (d.health.is_suspect(), d.health.lags(), d.health.in_flight()))
+            drive(index)
+                .map(|d| (d.health.is_suspect(), d.health.lags(), !d.peer.is_near(), d.health.in_flight()))
         });
         for index in candidates {
             if coming >= self.place.scheme.data() {

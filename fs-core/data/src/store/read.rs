@@ -2,8 +2,9 @@
 
 use super::gather::{Gather, Window};
 use super::{Inner, count};
-use crate::{DataError, StripePlace};
+use crate::{DataError, NearRead, StripePlace};
 use bytes::Bytes;
+use cluster::{Cell, CellState};
 use env::aligned::joined;
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,7 +29,13 @@ pub(super) async fn read(
         let end = range.end.min((index + 1) * length) - index * length;
         wanted.push(Part { index: index as usize, begin, end });
     }
-    let windows = wanted.iter().map(|part| (part.index, part.window())).collect();
+    let near = NearRead::plan(place, range, |index| is_near(inner, &cells[index]));
+    let windows = match &near {
+        Some(NearRead { chunks, blocks, .. }) => {
+            chunks.iter().map(|index| (*index, Window { first: blocks.start, end: blocks.end })).collect()
+        }
+        None => wanted.iter().map(|part| (part.index, part.window())).collect(),
+    };
     let gathered = Gather::new(inner, place, cells, windows).run().await?;
     if gathered.reconstructed {
         count(&inner.counters.reconstructed);
@@ -36,11 +43,21 @@ pub(super) async fn read(
     if !gathered.faulty.is_empty() {
         super::repair::later(inner, place, &gathered.faulty);
     }
+    if let Some(near) = near {
+        let fetched = gathered.chunks.into_iter().map(|(_, bytes)| bytes).collect();
+        return near.decode(&*inner.codec, fetched).map(joined);
+    }
     let parts = wanted.iter().zip(gathered.chunks).map(|(part, (window, bytes))| {
         let origin = u32::from(window.first) * BLOCK_BYTES as u32;
         bytes.slice((part.begin - origin) as usize..(part.end - origin) as usize)
     });
     Ok(joined(parts.collect()))
+}
+
+fn is_near(inner: &Inner, cell: &Cell) -> bool {
+    let view = inner.view();
+    let drive = view.drive_of(cell).filter(|_| cell.state == CellState::Serving);
+    drive.is_some_and(|drive| drive.peer.is_near() && !drive.health.is_suspect() && !drive.health.lags())
 }
 
 /// Bytes of one chunk.

@@ -83,6 +83,10 @@ impl StripeStore {
 pub struct WorkerDrive<P>(pub P);
 
 impl<P: ChunkPeer> ChunkPeer for WorkerDrive<P> {
+    fn is_near(&self) -> bool {
+        self.0.is_near()
+    }
+
     fn call(&self, request: DriveRequest) -> PeerFuture {
         match request {
             DriveRequest::Free { .. } => {

@@ -7,6 +7,7 @@ mod moves;
 mod sharing;
 mod slow;
 mod space;
+mod zones;
 
 use super::*;
 use crate::peer::PeerFuture;

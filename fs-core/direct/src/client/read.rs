@@ -6,7 +6,7 @@ use super::{DEADLINE, DirectClient, DirectError};
 use crate::Terms;
 use crate::wire::{ChunkCall, ChunkReply};
 use bytes::Bytes;
-use data::Codec;
+use data::{Codec, NearRead};
 use env::aligned::joined;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -67,6 +67,16 @@ impl DirectClient {
         let end =
             run.at.checked_add(run.length).filter(|end| (run.at + 1..=terms.place.length).contains(end));
         let (end, chunk) = (end.ok_or(DirectError::Malformed)?, terms.place.chunk_length());
+        let is_near = |index: usize| {
+            terms.target(index).is_some_and(|it| self.is_near(it) && !self.is_avoided(it.drive))
+        };
+        if let Some(near) = NearRead::plan(&terms.place, run.at..end, is_near) {
+            let (first, count) = (near.blocks.start, near.blocks.end - near.blocks.start);
+            let blocks = Blocks { grant: &run.grant, terms, first, count };
+            let reads: Vec<_> = near.chunks.iter().map(|index| self.read_chunk(blocks, *index)).collect();
+            let fetched = try_join_all(reads).await?;
+            return near.decode(&self.codec, fetched).map_err(|_| DirectError::Malformed);
+        }
         let part = |index: u32| async move {
             let origin = index * chunk;
             let (from, to) = (run.at.max(origin) - origin, (end - origin).min(chunk));

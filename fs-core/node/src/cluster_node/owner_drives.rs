@@ -89,6 +89,10 @@ impl Inner {
 }
 
 impl ChunkPeer for OwnerDrive {
+    fn is_near(&self) -> bool {
+        self.0.node.identity.neighbours().in_zone.contains(&node_of_drive(self.0.id))
+    }
+
     fn call(&self, request: DriveRequest) -> PeerFuture {
         let inner = self.0.clone();
         Box::pin(async move {

@@ -102,6 +102,10 @@ fn peers_of(
 struct LeasedDrive(OwnerDrive, Tenure);
 
 impl ChunkPeer for LeasedDrive {
+    fn is_near(&self) -> bool {
+        self.0.is_near()
+    }
+
     fn call(&self, request: DriveRequest) -> PeerFuture {
         if !matches!(request, DriveRequest::Free { .. }) {
             return self.0.call(request);
