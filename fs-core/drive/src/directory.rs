@@ -3,6 +3,7 @@
 use crate::DriveError;
 use crate::chunk::{CHUNK_BLOCKS_MAX, Incarnation};
 use crate::headroom::Headroom;
+use crate::index::Paging;
 use crate::log::{DriveLog, LogError, LogOptions};
 use crate::map::{DriveMap, MapOpenError, MapOptions};
 use crate::store::ChunkStore;
@@ -206,7 +207,8 @@ impl DriveDirectory {
         let failed = |error| IdentityError::Chunks { path: path.into(), error };
         let file = devices.open(chunks, Some(identity.size)).map_err(|e| failed(e.into()))?;
         ChunkStore::format(&file, drive, Incarnation(incarnation), random).await.map_err(failed)?;
-        let store = ChunkStore::open(file, random).await.map_err(failed)?;
+        let store =
+            ChunkStore::open_paged(file, random, Some(&Paging::of_drive(path))).await.map_err(failed)?;
         for part in ["log", "map"] {
             match std::fs::create_dir(path.join(part)) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(io(error)),
@@ -243,7 +245,8 @@ impl DriveDirectory {
         let lock = take_lock(path)?;
         let failed = |error| IdentityError::Chunks { path: path.into(), error };
         let file = devices.open(path.join("chunks"), None).map_err(|e| failed(e.into()))?;
-        let store = ChunkStore::open(file, random).await.map_err(failed)?;
+        let store =
+            ChunkStore::open_paged(file, random, Some(&Paging::of_drive(path))).await.map_err(failed)?;
         if store.drive() != drive || hex(&store.incarnation().0) != identity.incarnation {
             return Err(IdentityError::Mixed { path: path.into() });
         }
@@ -277,7 +280,7 @@ impl DriveDirectory {
             env::space::hold(&chunks, recorded).map_err(io)?;
             env::space::hold(&chunks, size).map_err(io)?;
             std::fs::File::open(&chunks).and_then(|file| file.sync_all()).map_err(io)?;
-            result = ChunkStore::grow(open()?, random).await.map_err(failed);
+            result = ChunkStore::grow(open()?, random, Some(&Paging::of_drive(path))).await.map_err(failed);
             if matches!(result, Err(IdentityError::Chunks { error: DriveError::Invalid(_), .. })) {
                 env::space::hold(&chunks, recorded).map_err(io)?;
             }

@@ -1,13 +1,16 @@
 //! Which chunks are on the drive and where: ordered by group, stripe, index.
 
 mod packed;
+mod paged;
 mod record;
+mod scratch;
 #[cfg(test)]
 mod tests;
 
-use crate::chunk::{ChunkInfo, ChunkKey};
+use crate::chunk::ChunkInfo;
+use packed::PackedIndex;
 
-pub(crate) use packed::PackedIndex;
+pub(crate) use paged::{PagedIndex, Paging};
 
 /// A chunk and the unit of its header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,14 +24,4 @@ impl Located {
     pub(crate) fn units(&self) -> u64 {
         u64::from(self.info.blocks) + 1
     }
-}
-
-/// What the store needs of an index.
-pub(crate) trait ChunkIndex: Send {
-    fn get(&self, key: &ChunkKey) -> Option<Located>;
-    fn insert(&mut self, chunk: Located) -> Option<Located>;
-    fn remove(&mut self, key: &ChunkKey) -> Option<Located>;
-    /// Up to `limit` chunks from `from` on, in order.
-    fn list(&self, from: ChunkKey, limit: usize) -> Vec<Located>;
-    fn len(&self) -> usize;
 }

@@ -2,12 +2,13 @@
 //! what is on the drive.
 
 use crate::chunk::{ChunkHeader, HeaderError, get};
-use crate::index::{ChunkIndex, Located, PackedIndex};
+use crate::index::{Located, PagedIndex, Paging};
 use crate::space::FreeSpace;
 use crate::superblock::Superblock;
 use env::BlockError;
 use env::block::SharedBlockFile;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use types::limits::BLOCK_BYTES;
 
 const STRIDE: u64 = 1024;
@@ -15,14 +16,18 @@ const STRIDE: u64 = 1024;
 /// What the headers say. Freed chunks whose place was not used again are among them: the drive does
 /// not decide what lives, metadata does.
 pub(crate) struct Scanned {
-    pub(crate) index: PackedIndex,
+    pub(crate) index: Arc<PagedIndex>,
     pub(crate) fences: BTreeMap<u64, u64>,
     /// Above every sequence number found.
     pub(crate) sequence: u64,
 }
 
 /// Reads the whole data area.
-pub(crate) async fn scan(file: &SharedBlockFile, layout: &Superblock) -> Result<Scanned, BlockError> {
+pub(crate) async fn scan(
+    file: &SharedBlockFile,
+    layout: &Superblock,
+    paging: Option<&Paging>,
+) -> Result<Scanned, BlockError> {
     let mut found: Vec<(u64, Located)> = Vec::new();
     let mut fences = BTreeMap::new();
     let mut at = layout.data_at();
@@ -56,11 +61,12 @@ pub(crate) async fn scan(file: &SharedBlockFile, layout: &Superblock) -> Result<
     // The newest chunk of a name or of a place wins.
     found.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
     let sequence = found.first().map_or(0, |(sequence, _)| sequence + 1);
-    let mut index = PackedIndex::default();
+    let index = PagedIndex::new(paging);
     let mut claimed = FreeSpace::none(layout.data_at()..layout.data_end());
     for (_, located) in found {
-        if index.get(&located.info.key).is_none() && claimed.give(located.unit, located.units()) {
-            index.insert(located);
+        if index.get(located.info.key)?.is_none() && claimed.give(located.unit, located.units()) {
+            index.insert(located)?;
+            index.trim();
         }
     }
     Ok(Scanned { index, fences, sequence })

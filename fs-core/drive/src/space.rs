@@ -81,23 +81,33 @@ impl FreeSpace {
         taken: impl Iterator<Item = (u64, u64)> + Clone,
     ) -> Option<FreeSpace> {
         let mut space = FreeSpace::none(units);
-        let mut counts = vec![0; space.regions.len()];
+        let mut counts = vec![0usize; space.regions.len()];
         for (start, length) in taken.clone() {
             space.parts(start, length)?.for_each(|(region, _)| counts[region] += 1);
         }
-        space.regions = counts.into_iter().map(Vec::with_capacity).collect();
-        for (start, length) in taken {
-            for (region, part) in space.parts(start, length)? {
-                space.regions[region].push(Run { at: part.start, length: part.end - part.start });
+        // The taken runs are collected for some regions at a time, so that they fit a budget.
+        let runs_max = if cfg!(test) { 7 } else { env::share::index_bytes() / size_of::<Run>() };
+        let (units, mut window) = (space.units.end - space.units.start, 0..0usize);
+        while window.end < counts.len() {
+            let mut runs = 0;
+            window.start = window.end;
+            while window.end < counts.len() && runs < runs_max {
+                space.regions[window.end].reserve_exact(counts[window.end]);
+                runs += counts[window.end];
+                window.end += 1;
             }
-        }
-        let units = space.units.end - space.units.start;
-        for (region, runs) in space.regions.iter_mut().enumerate() {
-            let end = (units - region as u64 * REGION).min(REGION) as u16;
-            *runs = between(runs, end)?;
-            for run in runs {
-                space.lengths[run.class()].add(region);
-                space.free += u64::from(run.length);
+            for (start, length) in taken.clone() {
+                for (region, part) in space.parts(start, length)?.filter(|part| window.contains(&part.0)) {
+                    space.regions[region].push(Run { at: part.start, length: part.end - part.start });
+                }
+            }
+            for region in window.clone() {
+                let end = (units - region as u64 * REGION).min(REGION) as u16;
+                space.regions[region] = between(&mut space.regions[region], end)?;
+                for run in &space.regions[region] {
+                    space.lengths[run.class()].add(region);
+                    space.free += u64::from(run.length);
+                }
             }
         }
         Some(space)

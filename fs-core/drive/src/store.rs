@@ -11,10 +11,8 @@ mod verify;
 mod write;
 
 use crate::chunk::{ChunkHeader, ChunkKey, Incarnation};
-use crate::index::{ChunkIndex, Located};
-use crate::service::{
-    ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, LIST_MAX, WriteChunk, Writer,
-};
+use crate::index::{Located, PagedIndex};
+use crate::service::{ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, WriteChunk, Writer};
 use crate::space::FreeSpace;
 use crate::superblock::Superblock;
 use commit::{Change, Commit};
@@ -49,6 +47,8 @@ struct Shared {
     /// `None` after [`ChunkStore::release`].
     file: Mutex<Option<SharedBlockFile>>,
     layout: Superblock,
+    /// Only the committer changes it, while it holds `state`.
+    index: Arc<PagedIndex>,
     state: Mutex<State>,
     headers: Mutex<HeaderCache>,
     corrupt: AtomicU64,
@@ -61,7 +61,6 @@ struct Shared {
 }
 
 struct State {
-    index: Box<dyn ChunkIndex>,
     space: FreeSpace,
     /// Chunks whose data are on their way.
     writing: HashSet<ChunkKey>,
@@ -103,9 +102,12 @@ impl ChunkStore {
                 self.read(key, first, count).await.map(DriveReply::Data)
             }
             DriveRequest::Free { keys, writer } => self.free(keys, writer).await.map(|()| DriveReply::Done),
-            DriveRequest::List { from, limit } => self.list(from, limit as usize).map(DriveReply::Chunks),
+            DriveRequest::List { from, limit } => {
+                let listed = self.shared.index.run(move |index| list::list(index, from, limit as usize));
+                Ok(DriveReply::Chunks(listed.await?))
+            }
             DriveRequest::ListSlots { from, limit, runs } => {
-                self.list_slots(from, limit as usize, &runs).map(DriveReply::Chunks)
+                self.list_slots(from, limit as usize, runs).await.map(DriveReply::Chunks)
             }
             DriveRequest::Stat => Ok(DriveReply::Stat(self.stat())),
             DriveRequest::Fence { writer } => self.fence(writer).await.map(|()| DriveReply::Done),
@@ -149,19 +151,18 @@ impl ChunkStore {
         send(&self.sender()?, Change::Fence(writer)).await
     }
 
-    /// Up to `limit` chunks in order, beginning at `from`.
+    /// Up to `limit` chunks in order, beginning at `from`. Unlike [`ChunkStore::call`], it may block on the disk.
     ///
     /// # Errors
     /// `Failed` when the index cannot be trusted.
     pub fn list(&self, from: ChunkKey, limit: usize) -> Result<Vec<crate::ChunkInfo>, DriveError> {
-        let listed = self.shared.state.lock().index.list(from, limit.min(LIST_MAX));
-        Ok(listed.into_iter().map(|located| located.info).collect())
+        Ok(list::list(&self.shared.index, from, limit)?)
     }
 
-    /// Where a chunk lies in the `chunks` file: offset of its header in bytes.
+    /// Where a chunk lies in the `chunks` file: offset of its header in bytes. May block on the disk.
     #[must_use]
     pub fn locate(&self, key: ChunkKey) -> Option<u64> {
-        let located = self.shared.state.lock().index.get(&key)?;
+        let located = self.shared.index.get(key).ok()??;
         Some(located.unit * BLOCK_BYTES as u64)
     }
 
@@ -175,7 +176,7 @@ impl ChunkStore {
             free: state.space.free() * block,
             held_back: self.shared.held_back() * block,
             longest: state.space.longest() * block,
-            chunks: state.index.len() as u64,
+            chunks: self.shared.index.len() as u64,
             corrupt: self.shared.corrupt.load(Ordering::Relaxed),
             errors: self.shared.errors.load(Ordering::Relaxed),
             failed: state.failed.is_some(),
@@ -198,6 +199,7 @@ impl ChunkStore {
     pub fn release(&self) {
         let file = self.shared.file.lock().take();
         drop(file);
+        self.shared.index.close();
         *self.shared.lock.lock() = None;
     }
 
@@ -221,6 +223,10 @@ async fn send(commits: &mpsc::Sender<Commit>, change: Change) -> Result<(), Driv
 impl Shared {
     fn file(&self) -> Result<SharedBlockFile, DriveError> {
         self.file.lock().clone().ok_or(DriveError::Closed)
+    }
+
+    async fn find(&self, key: ChunkKey) -> Result<Option<Located>, DriveError> {
+        self.index.find(key).await.map_err(|error| self.device(error))
     }
 
     fn data_units(&self) -> u64 {

@@ -34,6 +34,12 @@ pub fn memory_bytes() -> u64 {
     MEMORY_BYTES.get().copied().unwrap_or(FULL_BYTES)
 }
 
+/// The budget of a table with an entry for each stored chunk. Unlike the others, it grows with any amount of memory.
+#[must_use]
+pub fn index_bytes() -> usize {
+    (memory_bytes().max(SMALLEST_BYTES) / 16) as usize
+}
+
 /// Scales a budget, in bytes or in buffers, from its `full` size to this process's memory. It is rounded up.
 #[must_use]
 pub fn budget(full: usize) -> usize {

@@ -1,7 +1,7 @@
-//! The index in memory: pages of packed chunks, found by the first key that may be in them.
+//! A segment of the index in memory: pages of packed chunks, found by the first key that may be in them.
 
+use super::Located;
 use super::record::{Reader, write};
-use super::{ChunkIndex, Located};
 use crate::chunk::ChunkKey;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,13 +33,13 @@ impl Default for PackedIndex {
     }
 }
 
-impl ChunkIndex for PackedIndex {
-    fn get(&self, key: &ChunkKey) -> Option<Located> {
+impl PackedIndex {
+    pub(super) fn get(&self, key: &ChunkKey) -> Option<Located> {
         let (_, page) = self.pages.range(..=key).next_back()?;
         Reader::new(page).seek(key).filter(|chunk| chunk.info.key == *key)
     }
 
-    fn insert(&mut self, chunk: Located) -> Option<Located> {
+    pub(super) fn insert(&mut self, chunk: Located) -> Option<Located> {
         if self.last.is_none_or(|last| last.info.key < chunk.info.key) {
             self.append(chunk);
             return None;
@@ -47,22 +47,20 @@ impl ChunkIndex for PackedIndex {
         self.change(&chunk.info.key, Some(chunk))
     }
 
-    fn remove(&mut self, key: &ChunkKey) -> Option<Located> {
+    pub(super) fn remove(&mut self, key: &ChunkKey) -> Option<Located> {
         self.change(key, None)
     }
 
-    fn list(&self, from: ChunkKey, limit: usize) -> Vec<Located> {
+    pub(super) fn list(&self, from: ChunkKey, limit: usize) -> Vec<Located> {
         let first = self.pages.range(..=from).next_back().map_or(from, |(key, _)| *key);
         let chunks = self.pages.range(first..).flat_map(|(_, page)| Reader::new(page));
         chunks.skip_while(|chunk| chunk.info.key < from).take(limit).collect()
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.count
     }
-}
 
-impl PackedIndex {
     /// All chunks, in order.
     pub(crate) fn all(&self) -> impl Iterator<Item = Located> + Clone {
         self.pages.values().flat_map(|page| Reader::new(page))

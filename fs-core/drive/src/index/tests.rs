@@ -1,16 +1,16 @@
 //! The packed index against a plain map.
 
 use super::*;
-use crate::chunk::Shape;
+use crate::chunk::{ChunkKey, Shape};
 use env::{Random, SeededRandom};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use types::{ChunkId, GroupId, StripeId};
 
-type Model = BTreeMap<ChunkKey, Located>;
+pub(super) type Model = BTreeMap<ChunkKey, Located>;
 
 /// What a drive has: files of one size and of any, few schemes, units that follow each other and others that do not.
-fn chunk(random: &SeededRandom, spread: u64) -> Located {
+pub(super) fn chunk(random: &SeededRandom, spread: u64) -> Located {
     let pick = |from: &[u64]| from[random.below(from.len() as u64) as usize];
     let stripe = StripeId(random.below(spread.min(1 << 16)) << 48 | random.below(spread));
     let index = pick(&[0, 0, 0, 3]) as u8;
@@ -26,7 +26,7 @@ fn chunk(random: &SeededRandom, spread: u64) -> Located {
 }
 
 /// A key that is there, or one close to it.
-fn near(model: &Model, random: &SeededRandom) -> ChunkKey {
+pub(super) fn near(model: &Model, random: &SeededRandom) -> ChunkKey {
     let some = chunk(random, 1 << 16).info.key;
     let mut key = model.range(some..).next().or(model.first_key_value()).map_or(some, |(key, _)| *key);
     if random.below(3) == 0 {

@@ -7,6 +7,7 @@ use super::{BATCH_RECORDS_MAX, Record};
 use crate::chunk::ChunkKey;
 use crate::index::Located;
 use env::BlockError;
+use env::block::IoFuture;
 
 /// Pages copied beside each page of a batch.
 const PACE: usize = 8;
@@ -18,7 +19,7 @@ const BESIDE_A_PAGE: usize = if cfg!(test) { 1 } else { PART };
 /// What a checkpoint has to hold: the state that all durable batches have led to.
 pub(crate) trait Living: Send + std::marker::Sync {
     /// Up to `limit` chunks from `from` on, in order.
-    fn chunks(&self, from: ChunkKey, limit: usize) -> Vec<Located>;
+    fn chunks(&self, from: ChunkKey, limit: usize) -> IoFuture<Vec<Located>>;
     /// How many there are.
     fn count(&self) -> usize;
     /// A record of each writer's newest life.
@@ -29,8 +30,8 @@ pub(crate) trait Living: Send + std::marker::Sync {
 
 /// A new drive.
 impl Living for () {
-    fn chunks(&self, _: ChunkKey, _: usize) -> Vec<Located> {
-        Vec::new()
+    fn chunks(&self, _: ChunkKey, _: usize) -> IoFuture<Vec<Located>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     fn count(&self) -> usize {
@@ -85,7 +86,7 @@ impl Checkpoint {
         let mut part = std::mem::take(&mut self.changed);
         if let Some(from) = self.next {
             let count = records.saturating_sub(part.len()).max(BESIDE_A_PAGE);
-            let chunks = living.chunks(from, count);
+            let chunks = living.chunks(from, count).await?;
             self.next = chunks.last().filter(|_| chunks.len() == count).and_then(|last| last.info.key.next());
             part.extend(chunks.into_iter().map(Record::Put));
         }

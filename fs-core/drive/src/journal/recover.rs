@@ -5,11 +5,12 @@ use super::page::{Page, PageError, PageKind, RECORDS_PER_PAGE};
 use super::writer::HalfWriter;
 use super::{BATCH_RECORDS_MAX, Journal, Record, work};
 use crate::chunk::ChunkKey;
-use crate::index::{ChunkIndex, PackedIndex};
+use crate::index::{PagedIndex, Paging};
 use crate::superblock::Superblock;
 use env::BlockError;
 use env::block::SharedBlockFile;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use types::limits::BLOCK_BYTES;
 
 /// Pages read at once.
@@ -20,7 +21,7 @@ const LOOK_AHEAD: u64 = 8 * (BATCH_RECORDS_MAX / RECORDS_PER_PAGE) as u64;
 /// What the journal says.
 pub(crate) struct Recovered {
     pub(crate) journal: Journal,
-    pub(crate) index: PackedIndex,
+    pub(crate) index: Arc<PagedIndex>,
     pub(crate) fences: BTreeMap<u64, u64>,
     /// Sequence numbers below this have been given to chunks that count.
     pub(crate) sequence: u64,
@@ -49,7 +50,7 @@ struct Half {
     gap: bool,
     /// As [`Journal`] counts it.
     replayed: u64,
-    index: PackedIndex,
+    index: Arc<PagedIndex>,
     fences: BTreeMap<u64, u64>,
     tail: Vec<ChunkKey>,
 }
@@ -59,6 +60,7 @@ pub(crate) async fn recover(
     file: &SharedBlockFile,
     layout: &Superblock,
     session: u64,
+    paging: Option<&Paging>,
 ) -> Result<Recovered, RecoverError> {
     let mut newest = Vec::new();
     for number in 0..2 {
@@ -75,7 +77,7 @@ pub(crate) async fn recover(
     let mut chosen = None;
     for (_, number) in newest {
         // An incomplete newer half is a checkpoint that was cut off, unless the older one says otherwise.
-        chosen = read_half(file, layout, number).await?.filter(|half| half.complete);
+        chosen = read_half(file, layout, number, paging).await?.filter(|half| half.complete);
         if chosen.is_some() {
             break;
         }
@@ -106,6 +108,7 @@ async fn read_half(
     file: &SharedBlockFile,
     layout: &Superblock,
     number: usize,
+    paging: Option<&Paging>,
 ) -> Result<Option<Half>, RecoverError> {
     let mut half: Option<Half> = None;
     let mut ended_at = None;
@@ -134,8 +137,8 @@ async fn read_half(
             }
             match page {
                 Some((page, records, crc)) if follows(half.as_ref(), &page, n) => {
-                    let half = half.get_or_insert_with(|| Half::new(number, page));
-                    half.take(page, records, crc);
+                    let half = half.get_or_insert_with(|| Half::new(number, page, paging));
+                    half.take(page, records, crc)?;
                 }
                 None if half.is_some() && block.iter().any(|byte| *byte != 0) => {
                     tracing::warn!(page = n, "the chunk journal ends at a torn or damaged page");
@@ -166,7 +169,7 @@ fn follows(half: Option<&Half>, page: &Page, number: u64) -> bool {
 }
 
 impl Half {
-    fn new(number: usize, first: Page) -> Half {
+    fn new(number: usize, first: Page, paging: Option<&Paging>) -> Half {
         Half {
             number,
             last: first,
@@ -175,13 +178,13 @@ impl Half {
             superseded: false,
             gap: false,
             replayed: 0,
-            index: PackedIndex::default(),
+            index: PagedIndex::new(paging),
             fences: BTreeMap::new(),
             tail: Vec::new(),
         }
     }
 
-    fn take(&mut self, page: Page, records: Vec<Record>, crc: u32) {
+    fn take(&mut self, page: Page, records: Vec<Record>, crc: u32) -> Result<(), BlockError> {
         if page.batch != self.last.batch {
             self.tail.clear();
         }
@@ -191,13 +194,13 @@ impl Half {
         for record in records {
             match record {
                 Record::Put(chunk) => {
-                    self.index.insert(chunk);
+                    self.index.insert(chunk)?;
                     if page.kind == PageKind::Batch {
                         self.tail.push(chunk.info.key);
                     }
                 }
                 Record::Free(key) => {
-                    self.index.remove(&key);
+                    self.index.remove(key)?;
                 }
                 Record::Fence(writer) => {
                     let newest = self.fences.entry(writer.id).or_default();
@@ -209,5 +212,7 @@ impl Half {
         self.superseded |= page.kind == PageKind::Superseded;
         self.last = page;
         self.last_crc = crc;
+        self.index.trim();
+        Ok(())
     }
 }

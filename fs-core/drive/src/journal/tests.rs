@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::chunk::{ChunkInfo, Incarnation, Shape};
-use crate::index::{ChunkIndex, PackedIndex};
+use crate::index::PagedIndex;
+use env::block::IoFuture;
 use env::sim::SimDisk;
 use env::{Random, SeededRandom};
 use std::collections::BTreeMap;
@@ -13,8 +14,9 @@ const BYTES: u64 = 8 << 20;
 type Model = BTreeMap<ChunkKey, Located>;
 
 impl Living for Model {
-    fn chunks(&self, from: ChunkKey, limit: usize) -> Vec<Located> {
-        self.range(from..).take(limit).map(|(_, chunk)| *chunk).collect()
+    fn chunks(&self, from: ChunkKey, limit: usize) -> IoFuture<Vec<Located>> {
+        let chunks: Vec<Located> = self.range(from..).take(limit).map(|(_, chunk)| *chunk).collect();
+        Box::pin(std::future::ready(Ok(chunks)))
     }
 
     fn count(&self) -> usize {
@@ -59,8 +61,13 @@ fn apply(model: &mut Model, records: &[Record]) {
     }
 }
 
-fn found(index: &PackedIndex) -> Model {
-    index.list(ChunkKey::FIRST, usize::MAX).into_iter().map(|chunk| (chunk.info.key, chunk)).collect()
+fn found(index: &PagedIndex) -> Model {
+    index
+        .list(ChunkKey::FIRST, usize::MAX)
+        .unwrap()
+        .into_iter()
+        .map(|chunk| (chunk.info.key, chunk))
+        .collect()
 }
 
 /// Writes batches until power goes or `batches` are written; the one that was cut off comes back.
@@ -100,7 +107,7 @@ async fn cuts_leave_all_batches_and_at_most_the_begin_of_one_more() {
             let cut_off = history(&mut journal, &mut model, &random, 60).await;
             disk.cut_power();
             disk.power_on();
-            let recovered = recover(&disk.file(), &layout(), session).await.unwrap();
+            let recovered = recover(&disk.file(), &layout(), session, None).await.unwrap();
             let found = found(&recovered.index);
             let matches = (0..=cut_off.len()).step_by(RECORDS_PER_PAGE).chain([cut_off.len()]).find(|&n| {
                 let mut possible = model.clone();
@@ -131,7 +138,7 @@ async fn rot_is_noticed_or_harmless() {
             _ => layout.journal_at(0) + random.below(2 * layout.journal_units),
         };
         disk.flip_bit(page * 4096 + random.below(4096), 3);
-        match recover(&disk.file(), &layout, 9).await {
+        match recover(&disk.file(), &layout, 9, None).await {
             Ok(recovered) => {
                 assert!(
                     found(&recovered.index) == model,

@@ -3,10 +3,11 @@
 
 use super::{Shared, State};
 use crate::chunk::{ChunkHeader, ChunkKey};
-use crate::index::Located;
+use crate::index::{Located, PagedIndex};
 use crate::journal::{BATCH_RECORDS_MAX, Journal, Living, Record};
 use crate::service::{DriveError, FREE_MAX, Writer};
 use env::BlockError;
+use env::block::IoFuture;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -37,9 +38,14 @@ pub(super) struct Commit {
 pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mpsc::Receiver<Commit>) {
     let mut held: Option<Commit> = None;
     loop {
+        trim(&shared.index).await;
         let Some(first) = (match held.take() {
             Some(commit) => Some(commit),
-            None => queue.recv().await,
+            None => tokio::select! {
+                biased;
+                commit = queue.recv() => commit,
+                () = shared.index.squeezed.notified() => continue,
+            },
         }) else {
             break;
         };
@@ -64,6 +70,38 @@ pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mp
     }
 }
 
+async fn trim(index: &Arc<PagedIndex>) {
+    if index.is_over_budget() {
+        let index = index.clone();
+        // It fails only when the runtime ends.
+        let _ = tokio::task::spawn_blocking(move || index.trim()).await;
+    }
+}
+
+/// Brings the keys of a batch into memory, so that the index does not block while the state is locked.
+async fn load(shared: &Shared, batch: &[Commit]) {
+    let mut absent = Vec::new();
+    for commit in batch {
+        match &commit.change {
+            Change::Put { header, .. } => absent.push(header.info.key),
+            Change::Free { keys, .. } => absent.extend_from_slice(keys),
+            Change::Fence(_) => {}
+        }
+    }
+    absent.retain(|key| shared.index.peek(*key).is_none());
+    if !absent.is_empty()
+        && let Err(error) =
+            shared.index.run(move |index| absent.into_iter().try_for_each(|key| index.load(key))).await
+    {
+        fail(shared, &mut shared.state.lock(), &error);
+    }
+}
+
+fn fail(shared: &Shared, state: &mut State, error: &BlockError) {
+    shared.device(error.clone());
+    state.failed.get_or_insert_with(|| error.to_string());
+}
+
 fn weight(change: &Change) -> usize {
     match change {
         Change::Put { .. } => 2,
@@ -73,12 +111,13 @@ fn weight(change: &Change) -> usize {
 }
 
 impl Living for Shared {
-    fn chunks(&self, from: ChunkKey, limit: usize) -> Vec<Located> {
-        self.state.lock().index.list(from, limit)
+    fn chunks(&self, from: ChunkKey, limit: usize) -> IoFuture<Vec<Located>> {
+        let index = self.index.clone();
+        Box::pin(async move { index.run(move |index| index.list(from, limit)).await })
     }
 
     fn count(&self) -> usize {
-        self.state.lock().index.len()
+        self.index.len()
     }
 
     fn fences(&self) -> Vec<Record> {
@@ -92,13 +131,14 @@ impl Living for Shared {
 }
 
 async fn commit(shared: &Shared, journal: &mut Journal, batch: Vec<Commit>) {
+    load(shared, &batch).await;
     let mut records = Vec::new();
     let mut replaces = false;
     let mut accepted = Vec::with_capacity(batch.len());
     {
         let mut state = shared.state.lock();
         for Commit { change, reply } in batch {
-            match prepare(&mut state, &change, &mut records) {
+            match prepare(&shared.index, &mut state, &change, &mut records) {
                 Ok(()) => {
                     replaces |= matches!(change, Change::Put { replace: true, .. });
                     accepted.push(Commit { change, reply });
@@ -117,26 +157,33 @@ async fn commit(shared: &Shared, journal: &mut Journal, batch: Vec<Commit>) {
     let result = persist(shared, journal, &records, replaces).await;
     let mut state = shared.state.lock();
     if let Err(error) = &result {
-        shared.device(error.clone());
         // After a failed sync nobody knows what is on the device: what is written next could rest on nothing.
-        state.failed.get_or_insert_with(|| error.to_string());
+        fail(shared, &mut state, error);
     }
     for Commit { change, reply } in accepted {
-        if result.is_ok() {
-            apply(shared, &mut state, change);
-        }
+        let applied = result.clone().and_then(|()| {
+            apply(shared, &mut state, change).inspect_err(|error| fail(shared, &mut state, error))
+        });
         // On failure units stay taken and keys stay "writing": the drive takes no more writes anyway.
-        let _ = reply.send(result.clone().map_err(DriveError::from));
+        let _ = reply.send(applied.map_err(DriveError::from));
     }
 }
 
 /// Decides about one change and adds its records.
-fn prepare(state: &mut State, change: &Change, records: &mut Vec<Record>) -> Result<(), DriveError> {
+fn prepare(
+    index: &PagedIndex,
+    state: &mut State,
+    change: &Change,
+    records: &mut Vec<Record>,
+) -> Result<(), DriveError> {
     state.check_failed()?;
     match change {
-        Change::Put { header, fence, .. } => {
+        Change::Put { header, fence, replace } => {
             let writer = Writer { id: header.writer, epoch: header.epoch };
             state.check_fence(writer)?;
+            if !*replace && index.peek(header.info.key) != Some(None) {
+                return Err(DriveError::Busy);
+            }
             if *fence {
                 records.push(Record::Fence(writer));
             }
@@ -147,7 +194,7 @@ fn prepare(state: &mut State, change: &Change, records: &mut Vec<Record>) -> Res
                 return Err(DriveError::Busy);
             }
             records.extend(fence.map(Record::Fence));
-            let there = keys.iter().filter(|key| state.index.get(key).is_some());
+            let there = keys.iter().filter(|key| index.peek(**key) != Some(None));
             records.extend(there.map(|key| Record::Free(*key)));
         }
         Change::Fence(writer) => records.push(Record::Fence(*writer)),
@@ -171,14 +218,14 @@ async fn persist(
     journal.append(records, shared).await
 }
 
-fn apply(shared: &Shared, state: &mut State, change: Change) {
+fn apply(shared: &Shared, state: &mut State, change: Change) -> Result<(), BlockError> {
     match change {
         Change::Put { header, fence, .. } => {
             if fence {
                 state.fence_is_durable(Writer { id: header.writer, epoch: header.epoch });
             }
             state.writing.remove(&header.info.key);
-            if let Some(old) = state.index.insert(located(&header)) {
+            if let Some(old) = shared.index.insert(located(&header))? {
                 state.release(&old);
             }
             shared.headers.lock().insert(header);
@@ -188,7 +235,7 @@ fn apply(shared: &Shared, state: &mut State, change: Change) {
                 state.fence_is_durable(writer);
             }
             for key in keys {
-                if let Some(old) = state.index.remove(&key) {
+                if let Some(old) = shared.index.remove(key)? {
                     shared.headers.lock().remove(&key);
                     state.release(&old);
                 }
@@ -196,6 +243,7 @@ fn apply(shared: &Shared, state: &mut State, change: Change) {
         }
         Change::Fence(writer) => state.fence_is_durable(writer),
     }
+    Ok(())
 }
 
 pub(super) fn located(header: &ChunkHeader) -> Located {

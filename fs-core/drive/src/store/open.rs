@@ -2,15 +2,16 @@
 
 use super::{BLOCKS_IN_FLIGHT, COMMIT_QUEUE, ChunkStore, Fence, HeaderCache, Shared, State, commit, read};
 use crate::chunk::{ChunkKey, Incarnation};
-use crate::index::PackedIndex;
+use crate::index::{Located, PagedIndex, Paging};
 use crate::journal::{Journal, Record, RecoverError, recover};
 use crate::scan::scan;
-use crate::service::DriveError;
+use crate::service::{DriveError, LIST_MAX};
 use crate::space::FreeSpace;
 use crate::superblock::{COPIES, FILE_BYTES_MIN, Superblock};
 use env::block::SharedBlockFile;
-use env::{AlignedBuf, Random};
+use env::{AlignedBuf, BlockError, Random};
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -25,7 +26,7 @@ const GENERATION_SKIP: u64 = 1 << 32;
 
 struct Recovered {
     journal: Journal,
-    index: PackedIndex,
+    index: Arc<PagedIndex>,
     fences: BTreeMap<u64, u64>,
     sequence: u64,
     tail: Vec<ChunkKey>,
@@ -63,30 +64,44 @@ impl ChunkStore {
     }
 
     /// Opens a store: replays the journal, checks what was in flight, and rebuilds the index from
-    /// the chunks when it is damaged.
+    /// the chunks when it is damaged. The whole index stays in memory, since there is no directory for it.
     ///
     /// # Errors
     /// `Invalid` when the file is no store of this release, `Failed` with the device's words.
     #[env::boxed]
     pub async fn open(file: SharedBlockFile, random: &dyn Random) -> Result<ChunkStore, DriveError> {
+        ChunkStore::open_paged(file, random, None).await
+    }
+
+    /// [`ChunkStore::open`] with a budget for the index.
+    #[env::boxed]
+    pub(crate) async fn open_paged(
+        file: SharedBlockFile,
+        random: &dyn Random,
+        paging: Option<&Paging>,
+    ) -> Result<ChunkStore, DriveError> {
         let layout = superblock(&file).await?;
-        let recovered = replay(&file, &layout, random.next()).await?;
-        ChunkStore::start(file, layout, recovered, random).await
+        let recovered = replay(&file, &layout, random.next(), paging).await?;
+        ChunkStore::start(file, layout, recovered, random, paging).await
     }
 
     /// Makes a closed store use all of its file, which has been extended with zeros. The index goes into a new journal
     /// in the added space, and the superblock switches to it, so a crash leaves the old store or the new one.
-    pub(crate) async fn grow(file: SharedBlockFile, random: &dyn Random) -> Result<(), DriveError> {
+    pub(crate) async fn grow(
+        file: SharedBlockFile,
+        random: &dyn Random,
+        paging: Option<&Paging>,
+    ) -> Result<(), DriveError> {
         let old = superblock(&file).await?;
         let too_little = || DriveError::Invalid("a drive must grow by at least 2 %".to_owned());
         let layout = old.grown(file.len()).ok_or_else(too_little)?;
-        let recovered = replay(&file, &old, random.next()).await?;
-        if free_space(&old, &recovered.index).is_none() {
+        let recovered = replay(&file, &old, random.next(), paging).await?;
+        if free_space(&old, &recovered.index)?.is_none() {
             return Err(DriveError::Failed("the index lists overlapping chunks".into()));
         }
         let journal = Journal::start(file.clone(), layout, random.next(), 0);
         let recovered = Recovered { journal, rebuilt: true, ..recovered };
-        ChunkStore::start(file.clone(), layout, recovered, random).await?.close().await;
+        ChunkStore::start(file.clone(), layout, recovered, random, paging).await?.close().await;
         for copy in 0..COPIES {
             write_superblock(&file, &layout, copy).await?;
         }
@@ -103,19 +118,19 @@ impl ChunkStore {
         layout: Superblock,
         mut recovered: Recovered,
         random: &dyn Random,
+        paging: Option<&Paging>,
     ) -> Result<ChunkStore, DriveError> {
-        let space = match free_space(&layout, &recovered.index) {
+        let space = match free_space(&layout, &recovered.index)? {
             Some(space) => space,
             None => {
                 tracing::error!(drive = layout.drive.0, "the index lists overlapping chunks");
-                recovered = rebuild(&file, &layout, random.next(), GENERATION_SKIP).await?;
-                free_space(&layout, &recovered.index)
+                recovered = rebuild(&file, &layout, random.next(), GENERATION_SKIP, paging).await?;
+                free_space(&layout, &recovered.index)?
                     .ok_or_else(|| DriveError::Failed("chunks overlap after a rebuild".into()))?
             }
         };
         let Recovered { mut journal, index, fences, sequence, tail, rebuilt } = recovered;
         let state = State {
-            index: Box::new(index),
             space,
             writing: HashSet::new(),
             fences: fences.into_iter().map(|(id, epoch)| (id, Fence { epoch, durable: true })).collect(),
@@ -125,6 +140,7 @@ impl ChunkStore {
         let shared = Arc::new(Shared {
             file: Mutex::new(Some(file)),
             layout,
+            index,
             state: Mutex::new(state),
             headers: Mutex::new(HeaderCache::default()),
             corrupt: AtomicU64::new(0),
@@ -167,8 +183,13 @@ async fn write_superblock(file: &SharedBlockFile, layout: &Superblock, copy: u64
     Ok(file.sync().await?)
 }
 
-async fn replay(file: &SharedBlockFile, layout: &Superblock, session: u64) -> Result<Recovered, DriveError> {
-    match recover(file, layout, session).await {
+async fn replay(
+    file: &SharedBlockFile,
+    layout: &Superblock,
+    session: u64,
+    paging: Option<&Paging>,
+) -> Result<Recovered, DriveError> {
+    match recover(file, layout, session, paging).await {
         Ok(found) => Ok(Recovered {
             journal: found.journal,
             index: found.index,
@@ -179,7 +200,7 @@ async fn replay(file: &SharedBlockFile, layout: &Superblock, session: u64) -> Re
         }),
         Err(RecoverError::Damaged { generation }) => {
             tracing::error!(drive = layout.drive.0, "the index is damaged: reading all chunks");
-            rebuild(file, layout, session, generation + GENERATION_SKIP).await
+            rebuild(file, layout, session, generation + GENERATION_SKIP, paging).await
         }
         Err(RecoverError::Device(error)) => Err(error.into()),
         Err(error @ RecoverError::Version(_)) => Err(DriveError::Invalid(error.to_string())),
@@ -191,8 +212,9 @@ async fn rebuild(
     layout: &Superblock,
     session: u64,
     generation: u64,
+    paging: Option<&Paging>,
 ) -> Result<Recovered, DriveError> {
-    let scanned = scan(file, layout).await?;
+    let scanned = scan(file, layout, paging).await?;
     Ok(Recovered {
         journal: Journal::start(file.clone(), *layout, session, generation),
         index: scanned.index,
@@ -204,11 +226,15 @@ async fn rebuild(
 }
 
 /// What no chunk takes; `None` when chunks overlap or lie outside.
-fn free_space(layout: &Superblock, index: &PackedIndex) -> Option<FreeSpace> {
-    FreeSpace::beside(
-        layout.data_at()..layout.data_end(),
-        index.all().map(|chunk| (chunk.unit, chunk.units())),
-    )
+fn free_space(layout: &Superblock, index: &PagedIndex) -> Result<Option<FreeSpace>, BlockError> {
+    let failure = Cell::new(None);
+    let page = |from: ChunkKey| index.list(from, LIST_MAX).map_err(|error| failure.set(Some(error))).ok();
+    let pages = std::iter::successors(page(ChunkKey::FIRST), |last: &Vec<Located>| {
+        page(last.last()?.info.key.next()?)
+    });
+    let taken = pages.flatten().map(|chunk| (chunk.unit, chunk.units()));
+    let space = FreeSpace::beside(layout.data_at()..layout.data_end(), taken);
+    failure.take().map_or(Ok(space), Err)
 }
 
 /// Chunks of the last batch count only if they are whole: the cut may have come before their data.
@@ -221,7 +247,7 @@ async fn drop_torn(
 ) -> Result<(), DriveError> {
     let mut torn = Vec::new();
     for key in tail {
-        let Some(chunk) = shared.state.lock().index.get(key) else { continue };
+        let Some(chunk) = shared.index.find(*key).await? else { continue };
         match read::read(shared, *key, 0, chunk.info.blocks).await {
             Ok(_) | Err(DriveError::NotFound) => {}
             Err(DriveError::Corrupt(_)) => torn.push(*key),
@@ -233,7 +259,7 @@ async fn drop_torn(
     {
         let mut state = shared.state.lock();
         for key in &torn {
-            if let Some(old) = state.index.remove(key) {
+            if let Some(old) = shared.index.remove(*key)? {
                 state.release(&old);
             }
         }

@@ -33,7 +33,7 @@ pub(super) async fn read(
 }
 
 async fn read_once(shared: &Shared, key: ChunkKey, first: u16, count: u16) -> Result<ChunkData, DriveError> {
-    let Some(chunk) = shared.state.lock().index.get(&key) else { return Err(DriveError::NotFound) };
+    let Some(chunk) = shared.find(key).await? else { return Err(DriveError::NotFound) };
     let end = first.checked_add(count).filter(|&end| count > 0 && end <= chunk.info.blocks);
     let Some(end) = end else {
         return Err(DriveError::Invalid(format!("blocks {first}+{count} of {}", chunk.info.blocks)));
@@ -44,7 +44,7 @@ async fn read_once(shared: &Shared, key: ChunkKey, first: u16, count: u16) -> Re
     drop(budget);
     if let Err(DriveError::Corrupt(why)) = &result {
         // Freed or replaced while it was read: that is no damage.
-        match shared.state.lock().index.get(&key) {
+        match shared.find(key).await? {
             Some(now) if now == chunk => {}
             Some(_) => return Err(DriveError::Busy),
             None => return Err(DriveError::NotFound),

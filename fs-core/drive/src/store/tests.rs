@@ -389,3 +389,35 @@ async fn a_file_of_something_else_is_refused() {
     let opened = ChunkStore::open(disk.file(), &SeededRandom::new(1)).await;
     assert!(matches!(opened.err(), Some(DriveError::Invalid(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_store_works_with_all_of_its_index_paged_out() {
+    let (disk, directory) = (SimDisk::new(1, DISK_BYTES), tempfile::tempdir().unwrap());
+    let paging = crate::index::Paging::new(directory.path(), 0);
+    formatted(&disk).await.close().await;
+    for round in 0..4u64 {
+        let store = ChunkStore::open_paged(disk.file(), &SeededRandom::new(100 + round), Some(&paging))
+            .await
+            .unwrap();
+        assert_eq!(store.stat().chunks, round * 50);
+        for stripe in round * 100..(round + 1) * 100 {
+            let write = |version| store.write(request(key(stripe), content(stripe, version, 1)));
+            write(0).await.unwrap();
+            assert_eq!((write(0).await, write(1).await), (Ok(()), Err(DriveError::Conflict)));
+        }
+        store.free((0..400).step_by(2).map(key).collect(), WRITER).await.unwrap();
+        // Its commit follows the eviction of what the last one has loaded.
+        store.free(Vec::new(), WRITER).await.unwrap();
+        assert_eq!(store.shared.index.peek(key(1)), None);
+        for stripe in 0..(round + 1) * 100 {
+            let expected =
+                if stripe % 2 == 1 { Ok(content(stripe, 0, 1)) } else { Err(DriveError::NotFound) };
+            assert!(store.read(key(stripe), 0, 1).await.map(|read| read.data) == expected, "{stripe}");
+        }
+        let listed = store.call(DriveRequest::List { from: ChunkKey::FIRST, limit: 999 }).await;
+        assert!(matches!(listed, Ok(DriveReply::Chunks(all)) if all.len() as u64 == (round + 1) * 50));
+        disk.cut_power();
+        store.close().await;
+        disk.power_on();
+    }
+}

@@ -17,7 +17,7 @@ impl ChunkStore {
     pub async fn verify(&self, key: ChunkKey) -> Result<ChunkInfo, DriveError> {
         // What is in memory proves nothing about what is on the device.
         self.shared.headers.lock().remove(&key);
-        let found = self.shared.state.lock().index.get(&key);
+        let found = self.shared.find(key).await?;
         let chunk = found.ok_or(DriveError::NotFound)?;
         match self.verify_pieces(chunk.info).await {
             Err(DriveError::Failed(why)) if self.shared.file()?.read_at(0, BLOCK_BYTES).await.is_ok() => {

@@ -16,7 +16,7 @@ pub(super) async fn write(
     write: WriteChunk,
 ) -> Result<(), DriveError> {
     check(&write)?;
-    if let Some(existing) = existing(shared, &write)? {
+    if let Some(existing) = existing(shared, &write).await? {
         return same(shared, &existing, &write).await;
     }
     let blocks = (write.data.len() / BLOCK_BYTES) as u32 + 1;
@@ -78,13 +78,15 @@ fn info(write: &WriteChunk) -> ChunkInfo {
 }
 
 /// The chunk that already has the name, unless it is to be replaced.
-fn existing(shared: &Shared, write: &WriteChunk) -> Result<Option<ChunkInfo>, DriveError> {
-    let state = shared.state.lock();
-    state.check_fence(write.writer)?;
-    if state.writing.contains(&write.key) {
-        return Err(DriveError::Busy);
+async fn existing(shared: &Shared, write: &WriteChunk) -> Result<Option<ChunkInfo>, DriveError> {
+    {
+        let state = shared.state.lock();
+        state.check_fence(write.writer)?;
+        if state.writing.contains(&write.key) {
+            return Err(DriveError::Busy);
+        }
     }
-    Ok(state.index.get(&write.key).filter(|_| !write.replace).map(|found| found.info))
+    Ok(shared.find(write.key).await?.filter(|_| !write.replace).map(|found| found.info))
 }
 
 /// A retry of a write that had its effect is answered well; anything else is a conflict.
@@ -104,7 +106,8 @@ fn place(shared: &Shared, write: &WriteChunk) -> Result<(Arc<ChunkHeader>, bool)
     if state.writing.contains(&write.key) {
         return Err(DriveError::Busy);
     }
-    if !write.replace && state.index.get(&write.key).is_some() {
+    // If that part of the index is not in memory, the committer refuses it.
+    if !write.replace && shared.index.peek(write.key).flatten().is_some() {
         return Err(DriveError::Busy);
     }
     let known = state.hear(write.writer)?;
@@ -114,7 +117,7 @@ fn place(shared: &Shared, write: &WriteChunk) -> Result<(Arc<ChunkHeader>, bool)
         Purpose::Essential => 0,
     };
     let least = units + held_back;
-    let live = state.index.len() + state.writing.len() + WRITERS_MAX;
+    let live = shared.index.len() + state.writing.len() + WRITERS_MAX;
     if state.space.free() < least || live > Journal::capacity(&shared.layout) {
         return Err(DriveError::NoSpace);
     }
