@@ -22,6 +22,7 @@ use crate::reclaim::ReclaimState;
 use crate::recycle::RecycleState;
 use crate::removals::RemovalState;
 use crate::snapshots::SnapshotState;
+use crate::spread::Spread;
 use crate::tier::TierState;
 use crate::usage::Ledger;
 use crate::watch::WatchState;
@@ -127,6 +128,7 @@ pub struct Core {
     pub(crate) read_ahead: ReadAhead,
     /// Held while a directory is being split.
     pub(crate) splitting: AsyncMutex<()>,
+    pub(crate) spread: Spread,
     /// The last count of inodes, for `statfs`.
     pub(crate) counted: AsyncMutex<Option<Counted>>,
     /// Space usage of files.
@@ -211,6 +213,7 @@ impl Frontend {
             folded_names: NameLocks::default(),
             locks: LockTable::default(),
             splitting: AsyncMutex::default(),
+            spread: Spread::default(),
             counted: AsyncMutex::default(),
             ledger: Ledger::default(),
             services,

@@ -45,6 +45,7 @@ mod restripe;
 mod routing;
 pub mod sim;
 mod snapshots;
+mod spread;
 mod tier;
 mod usage;
 mod version;

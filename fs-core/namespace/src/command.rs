@@ -643,6 +643,16 @@ pub enum NodeSpec {
     /// A directory that shares its slot with others, where it would have one of its own: it gets one of so many, a power of
     /// two, which lie evenly apart.
     DirectoryAmong(u32),
+    /// A directory in this slot, at any depth.
+    DirectoryIn(Slot),
+}
+
+impl NodeSpec {
+    /// Whether it is any kind of directory.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        matches!(self, NodeSpec::Directory | NodeSpec::DirectoryAmong(_) | NodeSpec::DirectoryIn(_))
+    }
 }
 
 /// What to do about an existing name.

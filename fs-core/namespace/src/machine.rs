@@ -112,10 +112,8 @@ impl Command {
     pub fn crosses(&self) -> bool {
         let away = |ino: InodeId| ino.slot() != self.home();
         match &self.action {
-            // A directory near the root gets a slot of its own.
-            Action::Create(create) => {
-                matches!(create.node, crate::NodeSpec::Directory | crate::NodeSpec::DirectoryAmong(_))
-            }
+            // A directory may get a slot of its own.
+            Action::Create(create) => create.node.is_directory(),
             Action::Tier(action) => matches!(action, crate::tier::TierAction::SetPolicy { .. }),
             Action::Link { ino, .. } => away(*ino),
             Action::Quota(action) => action.crosses(),

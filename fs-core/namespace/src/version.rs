@@ -36,6 +36,7 @@ impl Action {
         match self {
             Action::ReserveInodes { .. } | Action::Batch { .. } => VERSION_5,
             Action::ReserveInExisting { .. } => VERSION_11,
+            Action::Create(crate::Create { node: crate::NodeSpec::DirectoryIn(_), .. }) => VERSION_12,
             Action::Clone(_) | Action::SetArchive { .. } => VERSION_3,
             Action::Snapshot(_) => VERSION_2,
             Action::Arrival(_) => VERSION_5,

@@ -2,19 +2,15 @@
 
 use crate::Frontend;
 use crate::propose::unexpected;
+use crate::spread::NewDirectory;
 use namespace::{Action, Create, Exists, NodeSpec, Reply};
 use types::{FileId, FsError, Mode};
 use vfs::{CreateReply, Ctx, DirChange, Mkdir, Mknod, NodeKind, Symlink};
 
-/// Slots per shard that new directories near the root share. Fewer slots let concurrently written files share
-/// stripes more often; more slots let a shard hand over more of its load.
-const SLOTS_OF_SHARD: usize = 16;
-
 pub(crate) async fn mkdir(fe: &Frontend, ctx: &Ctx, request: Mkdir) -> Result<CreateReply, FsError> {
     let Mkdir { dir, name, mode, set } = request;
-    // A cluster has at most 4,096 shards.
-    let slots = (fe.shards.count() * SLOTS_OF_SHARD).next_power_of_two() as u32;
-    let node = NodeSpec::DirectoryAmong(slots);
+    let new = NewDirectory::begin(fe, dir);
+    let node = new.node().await;
     make(fe, ctx, dir, Create { dir: dir.ino, name, node, mode, set, exists: Exists::Fail, verifier: None })
         .await
 }

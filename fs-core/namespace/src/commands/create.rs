@@ -9,8 +9,8 @@ use crate::split::Place;
 use types::limits::SYMLINK_BYTES_MAX;
 use types::{AccessMask, Device, FileKind, FsError, InodeId, Mode, SetAttr, Slot};
 
-/// Levels below the root over which new directories spread; deeper ones stay with their parent.
-const SPREAD_DEPTH: u16 = 2;
+/// Levels below the root over which new directories spread by their names.
+pub(crate) const SPREAD_DEPTH: u16 = 2;
 /// All that there are.
 const SLOTS: u32 = 1 << 16;
 
@@ -34,7 +34,7 @@ pub(crate) fn create_numbered(
     if let Some((_, entry)) = work.find(holder, &dir, &create.name)? {
         return found(work, &create, &dir, &entry);
     }
-    let is_directory = matches!(create.node, NodeSpec::Directory | NodeSpec::DirectoryAmong(_));
+    let is_directory = create.node.is_directory();
     work.allow_adding(&dir, if is_directory { FileKind::Directory } else { FileKind::File })?;
     let (kind, device, body) = node(work, &create.node, &dir, create.dir)?;
     let slot = slot_of(&create, holder, dir.as_directory()?);
@@ -94,7 +94,7 @@ fn node(work: &Work<'_>, node: &NodeSpec, dir: &Inode, dir_ino: InodeId) -> Step
         NodeSpec::File => {
             (FileKind::File, none, Body::File(File { inline: Some(Default::default()), ..File::default() }))
         }
-        NodeSpec::Directory | NodeSpec::DirectoryAmong(_) => {
+        NodeSpec::Directory | NodeSpec::DirectoryAmong(_) | NodeSpec::DirectoryIn(_) => {
             if dir.links >= u32::MAX - 1 {
                 return Err(FsError::TooManyLinks.into());
             }
@@ -119,6 +119,7 @@ fn slot_of(create: &Create, holder: InodeId, parent: &Directory) -> Slot {
     let among = match create.node {
         NodeSpec::Directory => SLOTS,
         NodeSpec::DirectoryAmong(slots) => slots.clamp(1, SLOTS),
+        NodeSpec::DirectoryIn(slot) => return slot,
         _ => return holder.slot(),
     };
     if parent.depth >= SPREAD_DEPTH {

@@ -2,8 +2,11 @@
 
 use super::{Answer, reader};
 use crate::command::{Action, Command};
+use crate::commands::create::SPREAD_DEPTH;
 use crate::inodes::Stop;
+use crate::keys;
 use crate::machine::{first_answer_in, is_answered};
+use crate::records::Counters;
 use crate::split::{PARTS, Place, may_split};
 use map::OrderedMap;
 use types::{FileId, InodeId, Name};
@@ -73,4 +76,28 @@ pub fn near(map: &dyn OrderedMap, dir: FileId, name: &Name) -> Answer<FileId> {
     let read = reader(map, dir.fs);
     let place = read.place(dir.ino, &read.inode(dir.ino)?, name)?;
     Ok(read.file(place.of(dir.ino)))
+}
+
+/// How large the tree below a directory may be.
+#[derive(Clone, Copy, Debug)]
+pub struct Growth {
+    /// Its subdirectories, without those in parts.
+    pub subdirectories: usize,
+    /// The inode numbers that its slot has given out after its own. No more were created below it in that slot.
+    pub later_inodes: u64,
+}
+
+/// The growth of `dir`, or `None` if it is so near the root that its subdirectories always spread.
+///
+/// # Errors
+/// [`types::FsError::NotDirectory`], [`types::FsError::Stale`].
+pub fn growth(map: &dyn OrderedMap, dir: FileId) -> Answer<Option<Growth>> {
+    let read = reader(map, dir.fs);
+    let inode = read.inode(dir.ino)?;
+    if inode.as_directory()?.depth < SPREAD_DEPTH {
+        return Ok(None);
+    }
+    let counters: Counters = read.record(&keys::counters(dir.fs, dir.ino.slot()))?.unwrap_or_default();
+    let later_inodes = counters.inode.saturating_sub(dir.ino.sequence());
+    Ok(Some(Growth { subdirectories: inode.links.saturating_sub(2) as usize, later_inodes }))
 }

@@ -255,6 +255,7 @@ enums! {
         5 => CharDevice(value: Device),
         6 => BlockDevice(value: Device),
         7 => DirectoryAmong(value: u32),
+        8 => DirectoryIn(value: Slot),
     }
     Exists {
         0 => Fail,

@@ -281,6 +281,7 @@ fn parts_of_actions_are_frozen() {
     frozen(NodeSpec::CharDevice(Device { major: 202, minor: 203 }), "05ca01cb01");
     frozen(NodeSpec::BlockDevice(Device { major: 202, minor: 203 }), "06ca01cb01");
     frozen(NodeSpec::DirectoryAmong(201), "07c901");
+    frozen(NodeSpec::DirectoryIn(Slot(201)), "08c901");
     frozen(Exists::Fail, "00");
     frozen(Exists::Accept, "01");
     frozen(Exists::Exchange, "02");

@@ -1,0 +1,100 @@
+//! Decides when new inodes leave the owner of their directory.
+//!
+//! Each decision travels in a command. The state here only guides them, and a restart may lose it.
+
+use crate::Frontend;
+use map::OrderedMap;
+use metadata::Locking;
+use namespace::NodeSpec;
+use namespace::queries::route::{self, Growth};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use types::{FileId, Slot};
+use vfs::{OwnerId, OwnerMap};
+
+const SLOTS: usize = 1 << 16;
+/// Slots per shard that new directories share. Fewer slots let concurrently written files share stripes more
+/// often; more slots let a shard hand over more of its load.
+const SLOTS_OF_SHARD: usize = 16;
+/// A directory keeps this many subdirectories in its slot. Jobs often create theirs before any file.
+const LOCAL_SUBDIRECTORIES: usize = 12;
+/// It keeps no further one after its slot has given out this many inode numbers.
+const LOCAL_INODES: u64 = 4096;
+
+/// What an owner knows about the growth of its directories.
+#[derive(Default)]
+pub(crate) struct Spread {
+    /// Counts the directories that this owner has spread.
+    turn: AtomicUsize,
+    /// The subdirectories that are being created in each directory.
+    pending: Mutex<BTreeMap<FileId, usize>>,
+}
+
+/// Whether this cluster spreads its trees and directories. A sole owner would gain nothing.
+pub(crate) fn applies(fe: &Frontend) -> bool {
+    !fe.owners().is_alone() && fe.cluster_version() >= namespace::VERSION_12
+}
+
+/// A subdirectory that is being created. Concurrent ones count for each other.
+pub(crate) struct NewDirectory<'a> {
+    fe: &'a Frontend,
+    parent: FileId,
+    earlier: usize,
+}
+
+impl<'a> NewDirectory<'a> {
+    pub(crate) fn begin(fe: &'a Frontend, parent: FileId) -> NewDirectory<'a> {
+        let mut pending = fe.spread.pending.lock();
+        let count = pending.entry(parent).or_default();
+        *count += 1;
+        NewDirectory { fe, parent, earlier: *count - 1 }
+    }
+
+    /// Where the directory is to be created.
+    pub(crate) async fn node(&self) -> NodeSpec {
+        let slots = (self.fe.shards.count() * SLOTS_OF_SHARD).next_power_of_two().min(SLOTS);
+        let slot = if applies(self.fe) { Box::pin(self.slot_among(slots)).await } else { None };
+        slot.map_or(NodeSpec::DirectoryAmong(slots as u32), NodeSpec::DirectoryIn)
+    }
+
+    async fn slot_among(&self, slots: usize) -> Option<Slot> {
+        let (fe, parent) = (self.fe, self.parent);
+        let read = |map: &dyn OrderedMap| route::growth(map, parent);
+        // The command reports any error.
+        let Growth { subdirectories, later_inodes } =
+            fe.query_each_shard(Locking::Nobody, read).await.ok()??;
+        let (siblings, map) = (subdirectories + self.earlier, fe.owners().map());
+        if siblings < LOCAL_SUBDIRECTORIES && later_inodes < LOCAL_INODES {
+            return None;
+        }
+        // The parent's owner is passed over until the others have as many as it may have kept.
+        let is_ahead = (LOCAL_SUBDIRECTORIES..LOCAL_SUBDIRECTORIES * map.count()).contains(&siblings);
+        let mut owners: Vec<OwnerId> = map.owners().map(|(owner, _)| owner).collect();
+        // Each owner begins with the one after it, so that they do not all choose the same.
+        let own = owners.iter().position(|owner| *owner == map.of_file(parent))?;
+        owners.rotate_left(own + 1);
+        let (turn, choices) =
+            (fe.spread.turn.fetch_add(1, Ordering::Relaxed), owners.len() - usize::from(is_ahead));
+        slot_of(map, owners[turn.checked_rem(choices)?], SLOTS / slots, parent.ino.0 ^ turn as u64)
+    }
+}
+
+impl Drop for NewDirectory<'_> {
+    fn drop(&mut self) {
+        let mut pending = self.fe.spread.pending.lock();
+        if let Some(count @ 2..) = pending.remove(&self.parent) {
+            pending.insert(self.parent, count - 1);
+        }
+    }
+}
+
+/// One of every `step` slots of `owner`, chosen by a hash of `seed`.
+fn slot_of(map: &OwnerMap, owner: OwnerId, step: usize, seed: u64) -> Option<Slot> {
+    let mut slots: Vec<u16> = Vec::new();
+    for (first, end) in map.runs_of(owner) {
+        slots.extend((first.0..=end.map_or(u16::MAX, |end| end.0.saturating_sub(1))).step_by(step));
+    }
+    let hash = (seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize;
+    slots.get(hash * slots.len() / SLOTS).copied().map(Slot)
+}
