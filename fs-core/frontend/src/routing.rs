@@ -1,13 +1,15 @@
 //! Routes commands that change directory entries to the part of the directory that holds them, and splits a
-//! directory that has grown too large.
+//! directory that has grown too large or too busy.
 
 use crate::Frontend;
+use crate::spread::{self, LARGE_ENTRIES};
 use map::{MapError, OrderedMap};
 use metadata::Locking;
 use namespace::queries::route::{Route, route};
 use namespace::queries::{Answer, QueryError, inode};
-use namespace::{Action, Command, DirChange, Outcome, Place, Reply};
-use types::{Cred, FileId, FsError};
+use namespace::{Action, Command, Create, DirChange, Outcome, Place, Reply};
+use types::{Cred, FileId, FsError, InodeId};
+use vfs::OwnerId;
 
 /// The change attributes of a command's directories, for those that are split and can be read without
 /// waiting: a command never waits for parts that it does not need.
@@ -21,16 +23,25 @@ impl Frontend {
             Box::pin(self.recycle_bins().refuse_additions(command.fs, &command.action)).await?;
         }
         let (mut route, mut before) = self.route(&command, again).await?;
-        if let Some(ino) = route.outgrown {
+        if let Some(ino) = route.outgrown
+            && is_due(self, &command, ino, route.outgrown_entries)
+        {
             Box::pin(self.split(FileId { fs: command.fs, ino })).await;
             (route, before) = self.route(&command, again).await?;
         }
         command.places = route.places;
-        let mut outcome = self.submit(&command, again).await?;
+        let mut outcome = match part_owner(self, &command).filter(|_| !again) {
+            Some(owner) => Box::pin(crate::owners::holds::submit_at(self, owner, &command)).await?,
+            None => self.submit(&command, again).await?,
+        };
         if let Ok(reply) = &mut outcome
             && route.places != [Place::Whole; 2]
         {
-            let now = |map: &dyn OrderedMap| changes(map, &command, route.places);
+            if !sums_parts(self, &route) {
+                of_whole(reply, &command, [before; 2], false);
+                return Ok(outcome);
+            }
+            let now = |map: &dyn OrderedMap| changes(map, &command, route.places, true);
             let exact = self.query_each_shard(Locking::AllOthers(None), now).await.unwrap_or_default();
             let is_exact = (0..2).all(|at| exact[at].is_some() || route.places[at] == Place::Whole);
             let past = |map: &dyn OrderedMap| now(&namespace::clones::CloneView::new(map));
@@ -42,12 +53,13 @@ impl Frontend {
 
     async fn route(&self, command: &Command, again: bool) -> Result<(Route, Changes), FsError> {
         let entries_max = match self.options.split_entries {
+            entries @ 1.. if spread::applies(self) => entries.min(LARGE_ENTRIES),
             entries @ 1.. if self.shards.count() > 1 => entries,
             _ => u64::MAX,
         };
         let look = |map: &dyn OrderedMap| {
             let route = route(map, command, again, entries_max)?;
-            Ok((route, changes(map, command, route.places)?))
+            Ok((route, changes(map, command, route.places, sums_parts(self, &route))?))
         };
         // Ignore locks; the command itself queues for them. No transaction moves an entry back to the base,
         // and the shard checks everything else.
@@ -66,7 +78,33 @@ impl Frontend {
     }
 }
 
-fn changes(map: &dyn OrderedMap, command: &Command, places: [Place; 2]) -> Answer<Changes> {
+/// Whether a large directory is to be split before `command` adds a name. Subdirectories spread without a split,
+/// and a rename adds no inode.
+fn is_due(fe: &Frontend, command: &Command, ino: InodeId, entries: u64) -> bool {
+    let adds_file = match &command.action {
+        Action::Create(create) => !create.node.is_directory(),
+        action => matches!(action, Action::Put(put) if put.dir == ino),
+    };
+    entries >= fe.options.split_entries
+        || (adds_file && fe.spread.note_entries(FileId { fs: command.fs, ino }, entries))
+}
+
+/// The other owner that is to submit a command, because it has the part of the directory.
+fn part_owner(fe: &Frontend, command: &Command) -> Option<OwnerId> {
+    let (Action::Create(Create { dir, .. }) | Action::Remove { dir, .. }) = command.action else {
+        return None;
+    };
+    let part = FileId { fs: command.fs, ino: command.places[0].of(dir) };
+    fe.holds.foreign(part).filter(|_| part.ino != dir && spread::applies(fe))
+}
+
+/// Whether a reply has the exact change attributes of split directories. That costs two reads of every part, so
+/// among several owners a large directory reports that of its base, which is a lower bound.
+fn sums_parts(fe: &Frontend, route: &Route) -> bool {
+    route.base_entries < LARGE_ENTRIES || !spread::applies(fe)
+}
+
+fn changes(map: &dyn OrderedMap, command: &Command, places: [Place; 2], with_parts: bool) -> Answer<Changes> {
     let mut changes = Changes::default();
     // The reply to a put does not describe the directory.
     if matches!(command.action, Action::Put(_)) {
@@ -74,7 +112,9 @@ fn changes(map: &dyn OrderedMap, command: &Command, places: [Place; 2]) -> Answe
     }
     for (at, (ino, _)) in command.action.names().into_iter().flatten().enumerate() {
         if places[at] != Place::Whole {
-            changes[at] = match inode::inode(map, FileId { fs: command.fs, ino }) {
+            let dir = FileId { fs: command.fs, ino };
+            let found = if with_parts { inode::inode(map, dir) } else { inode::base(map, dir) };
+            changes[at] = match found {
                 Err(QueryError::Fs(_) | QueryError::Map(MapError::Locked(_) | MapError::Away(_))) => None,
                 found => Some(found?.change),
             };

@@ -10,6 +10,8 @@ use namespace::queries::route::{self, Growth};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
 use types::{FileId, Slot};
 use vfs::{OwnerId, OwnerMap};
 
@@ -22,6 +24,14 @@ const LOCAL_SUBDIRECTORIES: usize = 12;
 /// It keeps no further one after its slot has given out this many inode numbers.
 const LOCAL_INODES: u64 = 4096;
 
+/// A directory of this many entries is large.
+pub(crate) const LARGE_ENTRIES: u64 = 1024;
+/// A large directory is busy once it gains this many entries within [`BUSY_PERIOD`].
+const BUSY_ENTRIES: u64 = 8192;
+const BUSY_PERIOD: Duration = Duration::from_secs(600);
+/// The most directories whose growth is followed.
+const COUNTED_MAX: usize = 1024;
+
 /// What an owner knows about the growth of its directories.
 #[derive(Default)]
 pub(crate) struct Spread {
@@ -29,6 +39,36 @@ pub(crate) struct Spread {
     turn: AtomicUsize,
     /// The subdirectories that are being created in each directory.
     pending: Mutex<BTreeMap<FileId, usize>>,
+    large: Mutex<BTreeMap<FileId, LargeDirectory>>,
+}
+
+struct LargeDirectory {
+    /// Its entries when it was last seen.
+    entries: u64,
+    /// The entries that it has gained after `since`.
+    gained: u64,
+    since: Instant,
+}
+
+impl Spread {
+    /// Notes the entries of a large directory. Returns whether the directory is busy.
+    pub(crate) fn note_entries(&self, dir: FileId, entries: u64) -> bool {
+        let (mut large, now) = (self.large.lock(), Instant::now());
+        // Halving the counts displaces the least busy.
+        while large.len() > COUNTED_MAX {
+            large.retain(|_, known| {
+                known.gained /= 2;
+                known.gained > 0
+            });
+        }
+        let known = large.entry(dir).or_insert(LargeDirectory { entries, gained: 0, since: now });
+        known.gained = known.gained.saturating_add(entries.saturating_sub(known.entries));
+        known.entries = entries;
+        if now.duration_since(known.since) > BUSY_PERIOD {
+            (known.gained, known.since) = (0, now);
+        }
+        known.gained >= BUSY_ENTRIES
+    }
 }
 
 /// Whether this cluster spreads its trees and directories. A sole owner would gain nothing.
@@ -97,4 +137,23 @@ fn slot_of(map: &OwnerMap, owner: OwnerId, step: usize, seed: u64) -> Option<Slo
     }
     let hash = (seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize;
     slots.get(hash * slots.len() / SLOTS).copied().map(Slot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{FsId, InodeId};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_directory_that_gets_names_quickly_is_busy() {
+        let (spread, dir) = (Spread::default(), |number| FileId { fs: FsId(1), ino: InodeId(number) });
+        // Opens that find their files add nothing.
+        assert!((0..2 * BUSY_ENTRIES).all(|_| !spread.note_entries(dir(1), 0)));
+        assert!(!spread.note_entries(dir(1), BUSY_ENTRIES - 1));
+        tokio::time::advance(2 * BUSY_PERIOD).await;
+        assert!(!spread.note_entries(dir(1), BUSY_ENTRIES));
+        assert!(spread.note_entries(dir(1), 2 * BUSY_ENTRIES));
+        assert!((2..10_000).all(|number| !spread.note_entries(dir(number), 0)));
+        assert!(spread.large.lock().len() <= COUNTED_MAX + 1);
+    }
 }

@@ -12,8 +12,8 @@ mod claims;
 pub(crate) mod files;
 mod steps;
 
-pub(crate) use claims::submit;
 pub use claims::{Claim, under};
+pub(crate) use claims::{submit, submit_at};
 pub use steps::AwaitSessions;
 pub(crate) use steps::Step;
 

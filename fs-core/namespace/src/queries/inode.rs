@@ -17,6 +17,14 @@ pub fn inode(map: &dyn OrderedMap, file: FileId) -> Answer<Inode> {
     Ok(reader(map, file.fs).whole(file.ino)?)
 }
 
+/// Like [`inode`], without the parts of a split directory. It reads one shard.
+///
+/// # Errors
+/// [`FsError::Stale`] when it is gone.
+pub fn base(map: &dyn OrderedMap, file: FileId) -> Answer<Inode> {
+    Ok(reader(map, file.fs).inode(file.ino)?)
+}
+
 /// The attributes of an inode as it is stored.
 #[must_use]
 pub fn attr_of(file: FileId, inode: &Inode) -> Attr {

@@ -18,6 +18,10 @@ pub struct Route {
     pub places: [Place; 2],
     /// A directory that gets a name, and is large enough to be split first.
     pub outgrown: Option<InodeId>,
+    /// The entries of that directory.
+    pub outgrown_entries: u64,
+    /// The most entries in the base of a split directory that the command changes.
+    pub base_entries: u64,
     /// Where a directory is split: the request has taken effect before.
     pub answered: bool,
 }
@@ -43,7 +47,10 @@ pub fn route(map: &dyn OrderedMap, command: &Command, again: bool, entries_max: 
         let leaves = at == 0
             && matches!(command.action, Action::Remove { .. } | Action::Recycle(_) | Action::Rename { .. });
         if !leaves && inode.size >= entries_max && may_split(dir, inode.as_directory()?) {
-            route.outgrown = Some(dir);
+            (route.outgrown, route.outgrown_entries) = (Some(dir), inode.size);
+        }
+        if inode.split().is_some() {
+            route.base_entries = route.base_entries.max(inode.size);
         }
     }
     let [Some((dir, _)), _] = names else { return Ok(route) };
@@ -62,7 +69,7 @@ pub fn route(map: &dyn OrderedMap, command: &Command, again: bool, entries_max: 
             is_answered(map, command, slot)?
         };
         if answered {
-            return Ok(Route { places: [place, route.places[1]], outgrown: None, answered: true });
+            return Ok(Route { places: [place, route.places[1]], outgrown: None, answered: true, ..route });
         }
     }
     Ok(route)

@@ -10,7 +10,7 @@ use crate::Frontend;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use metadata::{Courier, Course, MetadataError, Proposal, Run, Verdict};
-use namespace::Command;
+use namespace::{Command, Outcome};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -159,6 +159,25 @@ pub(crate) async fn submit(
         Ok(_) | Err(MetadataError::Busy | MetadataError::Refused(_) | MetadataError::TooLarge(_))
     ) {
         claims.iter().for_each(|claim| claim.status.is_in_doubt.store(true, Ordering::Release));
+    }
+    result
+}
+
+/// Has `owner` admit and submit a change of entries. The caller's own guards count as one more hold.
+pub(crate) async fn submit_at(fe: &Frontend, owner: OwnerId, command: &Command) -> FsResult<Outcome> {
+    let (holds, mut claims) = (&fe.holds, current());
+    if claims.iter().any(Claim::has_ended) {
+        return Err(FsError::Delay);
+    }
+    let ticket = holds.ticket();
+    claims.push(Claim { holder: holds.owners().own(), run: holds.0.run, ticket, status: Arc::default() });
+    let call = holds.call::<Outcome>(owner, FileCall::Submit(claims.clone(), command.encode()?));
+    let result = holds.0.kept.during(ticket, call).await;
+    if matches!(result, Err(FsError::Uncertain)) {
+        claims.iter().for_each(|claim| claim.status.is_in_doubt.store(true, Ordering::Release));
+        // The command may have changed an inode of this owner, and left an orphan or an intent to drain.
+        fe.ledger.mark_all();
+        fe.maintenance().needs_scan.store(true, Ordering::Relaxed);
     }
     result
 }

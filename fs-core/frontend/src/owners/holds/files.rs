@@ -7,7 +7,7 @@ use crate::owners::encode;
 use crate::{Frontend, OwnerCall, Topic};
 use bytes::Bytes;
 use metadata::{Proposal, Run};
-use namespace::{Move, Removed};
+use namespace::{Command, Move, Removed};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,6 +37,8 @@ pub(crate) enum FileCall {
     StoreFetched(FsId, Bytes, Vec<Move>),
     /// Reads or stores a part of the changes between two snapshots.
     Replica(crate::snapshots::ReplicaCall),
+    /// Submits an encoded command under these claims. Replies with its [`namespace::Outcome`]. Needs cluster version 12.
+    Submit(Vec<Claim>, Bytes),
 }
 
 impl OwnerCall for FileCall {
@@ -75,6 +77,10 @@ impl Frontend {
             FileCall::Removed(removed) => Box::pin(owners::removed(self, &removed)).await,
             FileCall::Propose(claims, proposal) => {
                 return encode(&claims::accept(self, &claims, proposal).await?);
+            }
+            FileCall::Submit(claims, command) => {
+                let command = Command::decode(&command).ok_or(FsError::Invalid)?;
+                return encode(&claims::under(claims, Box::pin(self.submit(&command, false))).await?);
             }
             FileCall::Step(claims, step) => return Box::pin(steps::answer(self, claims, *step)).await,
             FileCall::StoreArchived(fs, pieces) => {
