@@ -20,7 +20,7 @@ macro_rules! records {
 }
 
 records! {
-    Buried Scrub Unfolded Reserved Client Ended IdFloor Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Intent Replay
+    Buried Scrub Unfolded Reserved Client Ended IdFloor Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Intent Replay Size
 }
 
 impl Record for Account {
@@ -150,6 +150,12 @@ pub(crate) struct Counters {
 pub(crate) struct Renames {
     #[expect(dead_code, reason = "any number will do")]
     count: u64,
+}
+
+/// The size of a directory. It may be out of date, and may outlast the directory.
+#[derive(Deserialize)]
+pub(crate) struct Size {
+    _sums: [u64; 6],
 }
 
 #[derive(Deserialize)]

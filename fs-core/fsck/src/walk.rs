@@ -229,6 +229,7 @@ impl Walk<'_> {
             keys::XATTR => self.xattr(raw, key, value),
             keys::SYSTEM => self.system(raw, key, value),
             keys::STREAM => self.stream(raw, key, value),
+            keys::SIZE if key.inode().is_some() => drop(self.read::<records::Size>(raw, value)),
             keys::ORPHAN => self.orphan(raw, key, value),
             keys::INTENT => self.intent(raw, key, value),
             keys::REPLAY => self.replay(raw, key, value),

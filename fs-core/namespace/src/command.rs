@@ -510,6 +510,11 @@ pub enum Action {
         /// The step.
         action: crate::replica::ReplicaAction,
     },
+    /// Stores the sizes of directories, and deletes the records of those that are gone.
+    SetSizes {
+        /// At most [`crate::sizes::PER_COMMAND`]. The command is at home with the first.
+        sizes: Vec<(InodeId, crate::sizes::Size)>,
+    },
 }
 
 /// Channels of a client.
@@ -554,6 +559,7 @@ impl Action {
             | Action::CreateStream { .. }
             | Action::MakeSystem
             | Action::SplitDirectory { .. }
+            | Action::SetSizes { .. }
             | Action::ReserveInodes { .. }
             | Action::ReserveInExisting { .. }
             | Action::CloneRange { .. } => Claim::New,

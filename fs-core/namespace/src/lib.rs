@@ -29,6 +29,7 @@ pub mod quotas;
 pub mod records;
 pub mod recycle;
 pub mod replica;
+pub mod sizes;
 pub mod snapshots;
 mod split;
 mod stored;

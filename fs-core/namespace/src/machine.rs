@@ -59,6 +59,7 @@ impl Command {
             Action::ReserveInodes { root, .. }
             | Action::ReserveInExisting { root }
             | Action::Batch { root, .. } => root.slot(),
+            Action::SetSizes { sizes } => sizes.first().map_or(Slot(0), |(dir, _)| dir.slot()),
             Action::CloneRange { to, .. } => to.slot(),
             Action::Quota(action) => action.home(),
             Action::SetAttr { ino, .. }
@@ -443,6 +444,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::Put(args) => put::put(work, places, args),
         Action::SplitDirectory { dir } => work.split(dir),
         Action::Encoding(action) => crate::encoding::run(work, action),
+        Action::SetSizes { sizes } => crate::sizes::set(work, &sizes),
         Action::MakeSystem => system::make(work),
         Action::SetSystem { ino, name, value, if_content, if_value } => {
             system::set(work, ino, &name, value, if_content, if_value)

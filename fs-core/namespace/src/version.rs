@@ -50,6 +50,7 @@ impl Action {
             Action::PutClients { .. } | Action::EndClientsIn { .. } | Action::DropClientsIn { .. } => {
                 VERSION_9
             }
+            Action::SetSizes { .. } => VERSION_12,
             Action::NoteListed { .. } => VERSION_8,
             Action::SkipIds { .. } => VERSION_6,
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {

@@ -160,7 +160,7 @@ impl Audit {
         let rest = || body.get(6..);
         let is = *key.get(keys::PREFIX_BYTES - 1)?;
         // `fsck` checks these.
-        if namespace::quotas::keys::is_of_quotas(key) {
+        if namespace::quotas::keys::is_of_quotas(key) || is == namespace::sizes::KIND {
             return Some(());
         }
         if self.going.filesystems.contains(&fs)

@@ -11,6 +11,7 @@ use crate::command::{
 };
 use crate::outcome::{DirChange, Failure, Outcome, Removed, Reply};
 use crate::records::{Kept, Scrub, ScrubAt};
+use crate::sizes::Size;
 use crate::split::Place;
 use bytes::Bytes;
 use locking::Holds;
@@ -159,6 +160,7 @@ structs! {
     }
     Extent { offset: u64, source: Changed }
     Move { ino: InodeId, offset: u64, length: u32, seen: Seen, at: u32 }
+    Size { bytes: u64, used: u64, files: u64, directories: u64, uncounted: u64, entries: u64 }
     Removed { file: FileId, kind: FileKind, links: u32, kept: bool, drain: bool }
 }
 
@@ -239,6 +241,7 @@ enums! {
         234 => DropClientsIn { slot: Slot, clients: Vec<u128> },
         32 => Touch { ino: InodeId, at: Time, change_at_least: u64 },
         33 => SplitDirectory { dir: InodeId },
+        188 => SetSizes { sizes: Vec<(InodeId, Size)> },
         168 => ReserveInodes { root: InodeId, extends: bool },
         169 => Batch { root: InodeId, steps: Vec<(Time, crate::BatchStep)> },
         170 => ReserveInExisting { root: InodeId },

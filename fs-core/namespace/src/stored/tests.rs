@@ -218,6 +218,8 @@ fn actions_are_frozen() {
     frozen(Action::CreateUnnamed { near: InodeId(1), modes: (Mode(2), Mode(3)), uid: 4 }, "950101020304");
     frozen(Action::NoteRead { ino: InodeId(1) }, "960101");
     frozen(Action::NoteListed { ino: InodeId(1) }, "970101");
+    let size = crate::sizes::Size { bytes: 2, used: 3, files: 4, directories: 5, uncounted: 6, entries: 7 };
+    frozen(Action::SetSizes { sizes: vec![(InodeId(9), size)] }, "bc010109020304050607");
     let (stripe, group) = (StripeId(203), GroupId(5));
     let new =
         NewStripe { stripe, group, data_chunks: 2, parity_chunks: 1, cells: 7, length: 9, encoding: None };
