@@ -21,6 +21,7 @@ use crate::read_cache::ReadCache;
 use crate::reclaim::ReclaimState;
 use crate::recycle::RecycleState;
 use crate::removals::RemovalState;
+use crate::sizes::SizeState;
 use crate::snapshots::SnapshotState;
 use crate::spread::Spread;
 use crate::tier::TierState;
@@ -87,6 +88,7 @@ services! {
     pub quotas: Quotas, Arc<QuotaState>;
     pub snapshots: Snapshots, Arc<SnapshotState>;
     pub recycle_bins: RecycleBins, RecycleState;
+    pub sizes: Sizes, SizeState;
     pub tier: Tier, TierState;
     pub encodings: Encodings, EncodingState;
     pub removals: Removals, Arc<RemovalState>;
@@ -187,6 +189,7 @@ impl Frontend {
             quotas: QuotaState::new(clock.monotonic()),
             snapshots: Arc::default(),
             recycle_bins: RecycleState::default(),
+            sizes: SizeState::default(),
             tier: TierState::default(),
             encodings: EncodingState::default(),
             removals,

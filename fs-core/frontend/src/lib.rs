@@ -13,7 +13,7 @@
 //! - `inode`: in-memory state of inodes in use: opens, locks, pending creates and the dirty-data overlay.
 //! - `owners`: the slots that this frontend owns, calls to the other owners, and holds at them.
 //! - The services: [`WriteBack`], [`Quotas`], [`Snapshots`], [`Tier`], [`Encodings`], [`Removals`],
-//!   [`ArchiveRestore`], [`Maintenance`], [`Peers`], [`RecycleBins`], and `watch`, `reclaim` and `audit`.
+//!   [`ArchiveRestore`], [`Maintenance`], [`Peers`], [`RecycleBins`], [`Sizes`], and `watch`, `reclaim` and `audit`.
 
 #![forbid(unsafe_code)]
 
@@ -44,6 +44,7 @@ mod removals;
 mod restripe;
 mod routing;
 pub mod sim;
+mod sizes;
 mod snapshots;
 mod spread;
 mod tier;
@@ -80,6 +81,7 @@ pub use reclaim::sessions::SessionList;
 pub use recycle::{BinEntry, BinSettings, BinWalk, RECYCLE_BIN_NAME, RecycleBins, Shortage};
 pub use removals::{FilesystemRemoval, Removals, RemoveError};
 pub use restripe::StripeTotals;
+pub use sizes::Sizes;
 pub use snapshots::{
     Acceptance, CloneOrigin, Delivery, DiffWindow, Offer, ReplicaState, SnapshotHold, Snapshots,
 };

@@ -145,6 +145,7 @@ async fn upkeep(
         env::spawn(crate::snapshots::run(weak.clone()));
     }
     env::spawn(abandoned::run(weak.clone()));
+    env::spawn(crate::sizes::run(weak.clone(), options.size_period));
     env::spawn(scrub::run(weak, options.scrub_period));
     // Nothing is ever sent.
     let _ = ended.await;

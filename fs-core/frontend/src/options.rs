@@ -35,6 +35,8 @@ pub struct Options {
     pub open_archive: Option<OpenArchive>,
     /// Number of entries at which a directory is split over shards; zero disables splitting.
     pub split_entries: u64,
+    /// Interval at which changed directories are recounted; with zero their sizes are not kept.
+    pub size_period: Duration,
     /// The threads that run background work.
     pub workers: Workers,
     /// The slots that this frontend owns, and the other owners.
@@ -58,6 +60,7 @@ impl Default for Options {
             tier_wait: Duration::from_secs(20),
             open_archive: None,
             split_entries: 1_000_000,
+            size_period: Duration::ZERO,
             workers: Workers::default(),
             owners: Owners::default(),
         }

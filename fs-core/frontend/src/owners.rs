@@ -50,6 +50,8 @@ pub enum Topic {
     Listings,
     /// Whether an owner holds up its clients, for `status`.
     Status,
+    /// The sizes of directories.
+    Sizes,
 }
 
 /// A message between owners.

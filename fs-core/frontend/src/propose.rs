@@ -116,6 +116,7 @@ impl Frontend {
         let mut awaited = quotas.await_reply(command.fs);
         crate::metrics::COMMANDS.fetch_add(1, Ordering::Relaxed);
         let submitted = crate::owners::holds::submit(self, command, command.encode()?, course(command)).await;
+        self.sizes().note(command);
         let encoded = submitted.map_err(|error| match error {
             // A cross-shard command that moves a directory to a place with too many ancestors.
             MetadataError::TooLarge(_) => FsError::NameTooLong,

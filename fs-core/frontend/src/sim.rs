@@ -31,3 +31,8 @@ pub fn end_holds_early(frontend: &Frontend) {
 pub fn prepare_without_hold(frontend: &Frontend) {
     frontend.holds.ignore_claims();
 }
+
+/// Plants a bug that tests must find: this owner does not recount its directories after an owner was lost.
+pub fn skip_size_sweeps(frontend: &Frontend) {
+    frontend.sizes().state.skips_sweeps.store(true, std::sync::atomic::Ordering::Relaxed);
+}

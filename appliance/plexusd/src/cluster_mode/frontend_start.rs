@@ -32,6 +32,7 @@ pub(crate) async fn start_frontend(
         grace: config.nfs_grace,
         destage_age: config.destage_age,
         split_entries: config.directory_split,
+        size_period: std::time::Duration::from_secs(5),
         scrub_period: config.scrub_period,
         tier_wait: config.tier_wait,
         open_archive: Some(archive::open_archive),

@@ -13,7 +13,11 @@ use vfs::{
 
 pub(crate) async fn getxattr(fe: &Frontend, ctx: &Ctx, request: GetXattr) -> Result<GetXattrReply, FsError> {
     let look = || fe.query(|map| xattr::get(map, &ctx.cred, request.file, &request.name));
-    Ok(GetXattrReply { value: fe.unlocked(look).await? })
+    let value = match fe.unlocked(look).await {
+        Err(FsError::NoAttribute) => fe.sizes().attribute(&ctx.cred, request.file, &request.name).await?,
+        stored => stored?,
+    };
+    Ok(GetXattrReply { value })
 }
 
 pub(crate) async fn listxattr(

@@ -53,6 +53,7 @@ impl Frontend {
             return;
         }
         crate::watch::answer(self);
+        crate::sizes::answer(self);
         let weak = Arc::downgrade(&self.0);
         self.owners().handle(move |call: FileCall| {
             let this = weak.upgrade().map(Frontend);
