@@ -142,6 +142,8 @@ crate::declare::operations! {
         space(query path: String) -> SpaceReport, GET "/v1/usage/space", Admin, shared(&["/path"], &[]);
         /// Starts measuring a directory in the background.
         space_scan(body request: ScanSpace) -> (), POST "/v1/usage/space", Admin, shared(&["/request/path"], &[]);
+        /// The stored sizes of a directory and its subdirectories. The path begins with the filesystem's name.
+        directory_sizes(query path: String) -> DirectorySizes, GET "/v1/usage/sizes", Admin, shared(&["/path"], &[]);
         /// The paths of up to 100 inodes in their filesystems. Each is `FILESYSTEM_ID:INODE`; commas separate them.
         inode_paths(query inodes: String) -> ResolvedNames, GET "/v1/inode-paths", Admin, CLUSTER;
     }

@@ -22,6 +22,34 @@ pub struct DirectorySpace {
     pub files: u64,
 }
 
+/// All that was below a directory when it was last counted.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DirectorySize {
+    /// Its name; `.` for the directory that was asked for.
+    pub name: String,
+    /// The lengths of the files.
+    pub bytes: u64,
+    /// File data, without holes, and before compression and protection.
+    pub used: u64,
+    /// The names that are not directories.
+    pub files: u64,
+    /// The directories, without this one.
+    pub directories: u64,
+    /// The directories whose contents have not been counted yet.
+    pub uncounted: u64,
+}
+
+/// `plexus du`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DirectorySizes {
+    /// The directory itself.
+    pub total: DirectorySize,
+    /// Up to 1000 of its subdirectories, largest first.
+    pub subdirectories: Vec<DirectorySize>,
+    /// Whether it may have further subdirectories. The total includes them.
+    pub truncated: bool,
+}
+
 /// The files of one user.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct OwnerSpace {

@@ -30,6 +30,12 @@ pub(super) async fn check(daemon: &dyn Control, call: &ControlCall) -> Result<()
         let why = "a directory's policy needs cluster version 7: run `plexus upgrade finish` first";
         return Err(ControlError::new(ErrorKind::Conflict, why));
     }
+    if matches!(call, ControlCall::directory_sizes { .. })
+        && daemon.upgrade_status().await?.version < namespace::VERSION_12
+    {
+        let why = "the sizes of directories need cluster version 12: run `plexus upgrade finish` first";
+        return Err(ControlError::new(ErrorKind::Conflict, why));
+    }
     match new_feature(call) {
         Some(feature) if daemon.upgrade_status().await?.version < namespace::VERSION_3 => {
             Err(ControlError::new(

@@ -335,6 +335,10 @@ impl FilesystemHandler for CoreAdmin {
         self.scans.start(&self.files, &request.path).await
     }
 
+    async fn directory_sizes(&self, path: String) -> Result<admin::DirectorySizes, ControlError> {
+        crate::space::directory_sizes(&self.files, &path).await
+    }
+
     async fn inode_paths(&self, inodes: String) -> Result<admin::ResolvedNames, ControlError> {
         crate::space::inode_paths(&self.files, &inodes).await
     }

@@ -6,13 +6,14 @@
 mod walk;
 
 use admin::errors::{conflict, failed, invalid};
-use admin::{ControlError, ResolvedNames, SpaceReport};
+use admin::{ControlError, DirectorySize, DirectorySizes, ResolvedNames, SpaceReport};
 use frontend::Frontend;
+use namespace::sizes::Size;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use types::{FileId, FsError, FsId, InodeId};
+use types::{Cred, FileId, FsError, FsId, InodeId};
 use walk::Walk;
 
 const RESULTS_MAX: usize = 64;
@@ -114,6 +115,24 @@ async fn run(
         let pause = if retries > 0 { PAUSE_MAX } else { (begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX) };
         tokio::time::sleep(pause).await;
     }
+}
+
+/// The stored sizes of a directory and its subdirectories. They need no scan.
+pub(crate) async fn directory_sizes(files: &Frontend, path: &str) -> Result<DirectorySizes, ControlError> {
+    let (dir, sizes) = (find(files, path).await?, files.sizes());
+    if !dir.fs.is_live() {
+        return Err(invalid("a snapshot has no stored sizes: measure it with `plexus usage space`"));
+    }
+    let refused = |error: FsError| conflict(format!("{path}: {error}"));
+    let total = sizes.of(&Cred::root(), dir).await.map_err(refused)?;
+    let (below, is_all) = sizes.of_subdirectories(dir).await.map_err(refused)?;
+    let row = |name: &[u8], Size { bytes, used, files, directories, uncounted, .. }: Size| {
+        let name = String::from_utf8_lossy(name).into_owned();
+        DirectorySize { name, bytes, used, files, directories, uncounted }
+    };
+    let mut subdirectories: Vec<_> = below.iter().map(|(name, size)| row(name.as_bytes(), *size)).collect();
+    subdirectories.sort_by(|one, other| (other.used, &one.name).cmp(&(one.used, &other.name)));
+    Ok(DirectorySizes { total: row(b".", total), subdirectories, truncated: !is_all })
 }
 
 /// The paths of `inodes`, which are pairs `FILESYSTEM_ID:INODE`, separated by commas.

@@ -89,6 +89,12 @@ pub(crate) enum Command {
     /// Show who uses the space and the load
     #[command(subcommand)]
     Usage(crate::usage::UsageCommand),
+    /// Show the bytes and files below a directory and its subdirectories, without a scan
+    Du {
+        /// FILESYSTEM or FILESYSTEM/DIRECTORY
+        #[arg(default_value = "default")]
+        path: String,
+    },
     /// List and silence alerts, and set their thresholds and where they are sent
     #[command(subcommand)]
     Alert(crate::alert::AlertCommand),

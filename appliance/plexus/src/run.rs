@@ -38,6 +38,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             out.report(&report, |report| status::text(report, verbose) + &devices)?
         }
         Command::Top { once } => crate::top::run(once || arguments.json, &client, &out).await?,
+        Command::Du { path } => out.report(&client.directory_sizes(&path).await?, crate::usage::sizes)?,
         Command::Usage(command) => crate::usage::run(command, &client, &out).await?,
         Command::Alert(command) => return crate::alert::run(command, &client, &out).await,
         Command::Events { limit } => crate::events::run(limit, &client, &out).await?,

@@ -1,4 +1,4 @@
-//! `plexus usage`: who uses the space and the load.
+//! `plexus usage` and `plexus du`: who uses the space and the load.
 
 use crate::events::date;
 use crate::failure::Failure;
@@ -7,7 +7,8 @@ use crate::snapshot::duration;
 use crate::status::Lines;
 use crate::text::{bytes, table};
 use admin::{
-    BusiestReport, BusyEntry, Client, Growth, Load, LoadSample, Performance, ScanSpace, SpaceReport,
+    BusiestReport, BusyEntry, Client, DirectorySize, DirectorySizes, Growth, Load, LoadSample, Performance,
+    ScanSpace, SpaceReport,
 };
 use clap::Subcommand;
 use std::io;
@@ -106,6 +107,21 @@ fn space(report: &SpaceReport) -> String {
     }
     let directories = table(["SIZE", "SHARE", "FILES", "DIRECTORY"], &directories);
     format!("{}\n{directories}\n{}", lines.0, table(["SIZE", "SHARE", "FILES", "OWNER"], &owners))
+}
+
+pub(crate) fn sizes(report: &DirectorySizes) -> String {
+    let row = |it: &DirectorySize| {
+        let name =
+            if it.uncounted > 0 { format!("{} (still being counted)", it.name) } else { it.name.clone() };
+        [bytes(it.used), bytes(it.bytes), it.files.to_string(), it.directories.to_string(), name]
+    };
+    let rows: Vec<_> = [&report.total].into_iter().chain(&report.subdirectories).map(row).collect();
+    let more = if report.truncated {
+        "further subdirectories are not listed; the total includes them\n"
+    } else {
+        ""
+    };
+    table(["USED", "LENGTH", "FILES", "DIRECTORIES", "NAME"], &rows) + more
 }
 
 fn growth(report: &Growth) -> String {
