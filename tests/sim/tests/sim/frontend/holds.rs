@@ -13,7 +13,11 @@ use std::time::Duration;
 use types::{Cookie, Cred, Delegation, FileId, FsError, Mode, SetAttr};
 use vfs::*;
 
-async fn rename(tenure: &Tenure, from: (FileId, &str), to: (FileId, &str)) -> FsResult<RenameReply> {
+pub(crate) async fn rename(
+    tenure: &Tenure,
+    from: (FileId, &str),
+    to: (FileId, &str),
+) -> FsResult<RenameReply> {
     let (from_name, to_name, how) = (name(from.1), name(to.1), RenameHow::Replace);
     tenure.vfs.rename(&root(), Rename { from_dir: from.0, from_name, to_dir: to.0, to_name, how }).await
 }

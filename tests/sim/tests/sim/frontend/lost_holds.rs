@@ -55,7 +55,7 @@ fn is_open_ended<T>(result: &FsResult<T>) -> bool {
 }
 
 /// Resends a request as a client does.
-async fn until_answered<T>(send: impl AsyncFn() -> FsResult<T>) -> FsResult<T> {
+pub(crate) async fn until_answered<T>(send: impl AsyncFn() -> FsResult<T>) -> FsResult<T> {
     for _ in 0..600 {
         let result = send().await;
         if !is_open_ended(&result) {
