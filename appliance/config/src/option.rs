@@ -535,7 +535,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         default: "1000000",
         unit: "entries",
         meaning: "A directory with this many entries is split: further entries go to 16 parts in other \
-                  shards. It stays split until it is removed. 0 never splits.",
+                  shards. A cluster splits a busy one earlier. It stays split until it is removed. \
+                  0 never splits.",
         fits: "a number from 0 to 1000000000",
         reload: Reload::Cold,
         read: |config, value| {
