@@ -18,5 +18,5 @@ pub use location::Location;
 pub use map::{ClusterMap, DomainId, DriveInfo, DriveState, MapError};
 pub use planner::{GROUPS_MAX, PlanError};
 pub use scheme::{Scheme, SchemeError};
-pub use slots::{SHARDS_MAX, SlotTable};
+pub use slots::{BLOCK_SLOTS, SHARDS_MAX, SlotTable};
 pub use table::Table;

@@ -6,6 +6,12 @@ use types::{ShardId, Slot};
 
 /// Most shards of a cluster.
 pub const SHARDS_MAX: u16 = 4096;
+/// The slots of a block, which is what each of a cluster's first 16 shards has.
+pub const BLOCK_SLOTS: u16 = 4096;
+/// The fewest slots of a shard. Directories are spread over slots that are this far apart.
+const SHARD_SLOTS_MIN: u16 = 256;
+/// Stands for all other shards in [`SlotTable::only`].
+const ELSEWHERE: ShardId = ShardId(SHARDS_MAX - 1);
 
 /// The slots from `first` to the next one's first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -15,7 +21,7 @@ struct Run {
     shard: ShardId,
 }
 
-/// The shards of all 65,536 slots. It is fixed when a cluster is made: moving slots between shards is not there.
+/// The shards of all 65,536 slots. It changes only when a shard is split.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SlotTable(Vec<Run>);
@@ -39,6 +45,57 @@ impl SlotTable {
     #[must_use]
     pub fn single(shard: ShardId) -> SlotTable {
         SlotTable(vec![Run { first: Slot(0), shard }])
+    }
+
+    /// The table as a shard sees it that knows only its own slots, which are in one block.
+    #[must_use]
+    pub fn only(shard: ShardId, first: Slot, last: Slot) -> SlotTable {
+        let mut table = SlotTable::single(ELSEWHERE);
+        for end in [last.0, last.0 | (BLOCK_SLOTS - 1)] {
+            if let Some(next) = end.checked_add(1) {
+                table.split(Slot(next), ELSEWHERE);
+            }
+        }
+        table.split(first, shard);
+        table
+    }
+
+    /// Gives `shard` the slots from `at` to the end of their run.
+    pub fn split(&mut self, at: Slot, shard: ShardId) {
+        match self.0.binary_search_by_key(&at, |run| run.first) {
+            Ok(index) => self.0[index].shard = shard,
+            Err(index) => self.0.insert(index, Run { first: at, shard }),
+        }
+    }
+
+    /// The table before the shards from `first_child` on were split off.
+    #[must_use]
+    pub fn before_splits(&self, first_child: ShardId) -> SlotTable {
+        SlotTable(self.0.iter().copied().filter(|run| run.shard < first_child).collect())
+    }
+
+    /// The first and the last slot of a shard's first run.
+    #[must_use]
+    pub fn run_of(&self, shard: ShardId) -> Option<(Slot, Slot)> {
+        self.runs().find(|run| run.2 == shard).map(|(first, last, _)| (first, last))
+    }
+
+    /// The first slot of a shard's upper half, if the shard can be split.
+    #[must_use]
+    pub fn middle_of(&self, shard: ShardId) -> Option<Slot> {
+        let (Slot(first), Slot(last)) = self.run_of(shard)?;
+        let half = (last - first).div_ceil(2);
+        (first / BLOCK_SLOTS == last / BLOCK_SLOTS && half >= SHARD_SLOTS_MIN).then_some(Slot(first + half))
+    }
+
+    /// The shard of `slot`, and then the shards that lie wholly in the rest of its block.
+    pub fn sharers(&self, slot: Slot) -> impl Iterator<Item = ShardId> + '_ {
+        let after = self.0.partition_point(|run| run.first <= slot);
+        let last_of =
+            move |index: usize| self.0.get(index + 1).map_or(u16::MAX, |next| next.first.0.saturating_sub(1));
+        let within = (after..self.0.len())
+            .take_while(move |index| last_of(*index) / BLOCK_SLOTS == slot.0 / BLOCK_SLOTS);
+        std::iter::once(self.shard(slot)).chain(within.map(move |index| self.0[index].shard))
     }
 
     /// Whether every slot has one shard.
@@ -113,6 +170,27 @@ mod tests {
             assert_eq!(table.shards().len(), usize::from(shards));
         }
         assert!(SlotTable::even(0).is_err() && SlotTable::even(SHARDS_MAX + 1).is_err());
+    }
+
+    #[test]
+    fn halves_share_their_block_down_to_the_smallest_shard() {
+        let (mut table, parent, block) = (SlotTable::even(16).unwrap(), ShardId(15), Slot(0xf000));
+        let mut next = 17;
+        while let Some(at) = table.middle_of(parent) {
+            table.split(at, ShardId(next));
+            next += 1;
+        }
+        table.validate().unwrap();
+        assert_eq!(table.run_of(parent), Some((block, Slot(0xf0ff))));
+        assert!(table.sharers(block).eq([15, 20, 19, 18, 17].map(ShardId)));
+        assert!(table.sharers(Slot(0xe000)).eq([ShardId(14)]));
+        assert_eq!(table.before_splits(ShardId(17)), SlotTable::even(16).unwrap());
+        for (first, last, shard) in table.runs() {
+            let (own, block) = (SlotTable::only(shard, first, last), Slot(first.0 & 0xf000));
+            assert_eq!(own.run_of(shard), Some((first, last)));
+            assert!(own.sharers(block).any(|it| it == shard));
+            assert_eq!(own.sharers(block).count() > 1, table.sharers(block).count() > 1);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::Checked;
 use crate::damage::{Findings, Kind};
 use crate::transactions::{self, HostPart};
 use bytes::Bytes;
-use cluster::SlotTable;
+use cluster::{BLOCK_SLOTS, SlotTable};
 use map::{MapError, OrderedMap, Visit};
 use std::collections::BTreeMap;
 use types::{ShardId, Slot};
@@ -23,6 +23,16 @@ pub struct Shards<M> {
 pub(crate) fn slot(key: &[u8]) -> Slot {
     let byte = |at: usize| key.get(at).copied().unwrap_or(0);
     Slot(u16::from_be_bytes([byte(0), byte(1)]))
+}
+
+/// Whether a key is an id floor, a state record of snapshots or quotas, or a lineage record.
+fn is_shared(key: &[u8]) -> bool {
+    matches!(key.get(10), Some(0x0c | 0x83 | 0x90 | 0xa0))
+}
+
+/// Whether `shard` keeps a copy of `key` (`docs/formats/splits.md`).
+pub(crate) fn is_copy(slots: &SlotTable, shard: ShardId, key: &[u8]) -> bool {
+    is_shared(key) && slots.sharers(slot(key)).any(|sharer| sharer == shard)
 }
 
 fn stored(key: &[u8]) -> Vec<u8> {
@@ -94,22 +104,59 @@ impl Checked {
     pub fn look_at_shards<M: OrderedMap>(&mut self, shards: &Shards<M>) -> Result<(), MapError> {
         let mut parts = BTreeMap::new();
         for (shard, map) in &shards.stored {
-            parts.insert(*shard, HostPart::read(&mut self.findings, *shard, map)?);
-            misplaced(&mut self.findings, &shards.slots, *shard, map)?;
+            let part = HostPart::read(&mut self.findings, *shard, map)?;
+            misplaced(&mut self.findings, &shards.slots, (*shard, &part), map)?;
+            parts.insert(*shard, part);
+        }
+        for block in (0..=u16::MAX).step_by(BLOCK_SLOTS.into()).map(Slot) {
+            compare_copies(&mut self.findings, shards, block)?;
         }
         transactions::compare(&mut self.findings, &shards.slots, &parts);
         Ok(())
     }
 }
 
+/// The shards of a split block must have the same shared records.
+fn compare_copies<M: OrderedMap>(
+    findings: &mut Findings,
+    shards: &Shards<M>,
+    block: Slot,
+) -> Result<(), MapError> {
+    if shards.slots.sharers(block).count() == 1 {
+        return Ok(());
+    }
+    let ([from, to], mut original) = ([block.0, block.0 + 1].map(|slot| stored(&slot.to_be_bytes())), None);
+    for shard in shards.slots.sharers(block) {
+        let mut records = Vec::new();
+        shards.of(shard)?.scan(&from, &to, &mut |key, value| {
+            records.extend(is_shared(&key[1..]).then(|| (key.to_vec(), value.to_vec())));
+            true
+        })?;
+        if *original.get_or_insert_with(|| records.clone()) != records {
+            findings.add(Kind::Record, None, || {
+                format!("shard {} has wrong copies of the shared records of slot {}", shard.0, block.0)
+            });
+        }
+    }
+    Ok(())
+}
+
 /// Keys of the machine that no look comes to, as their slot is another shard's.
 fn misplaced(
     findings: &mut Findings,
     slots: &SlotTable,
-    shard: ShardId,
+    (shard, part): (ShardId, &HostPart),
     map: &dyn OrderedMap,
 ) -> Result<(), MapError> {
+    if part.slots().is_some_and(|own| Some(own) != slots.run_of(shard)) {
+        findings.add(Kind::Record, None, || {
+            format!("shard {} has other slots than the slot table gives it", shard.0)
+        });
+    }
     let mut name = |key: &[u8], _: &[u8]| {
+        if key.strip_prefix(&[MACHINE]).is_some_and(|key| is_copy(slots, shard, key)) {
+            return true;
+        }
         findings.add(Kind::Record, None, || {
             format!(
                 "the record at {} is in shard {}, which does not hold its slot",
@@ -119,7 +166,9 @@ fn misplaced(
         });
         true
     };
-    for (first, last, _) in slots.runs().filter(|(.., holder)| *holder != shard) {
+    for (first, last, _) in
+        slots.runs().filter(|(first, _, holder)| *holder != shard && !part.is_purging(*first))
+    {
         let from = stored(&first.0.to_be_bytes());
         let to = last.0.checked_add(1).map_or(MACHINE_KEY_END.to_vec(), |after| stored(&after.to_be_bytes()));
         map.scan(&from, &to, &mut name)?;

@@ -1,14 +1,14 @@
 //! What transactions have left in the shards (`docs/formats/transactions.md`), and whether the shards agree about it.
 
 use crate::damage::{Findings, Kind};
-use crate::shards::{MACHINE, slot};
+use crate::shards::{MACHINE, is_copy, slot};
 use bytes::Bytes;
 use cluster::SlotTable;
 use map::{MapError, OrderedMap};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use types::ShardId;
+use types::{ShardId, Slot};
 
 /// First byte of the host's keys.
 const HOST: u8 = 0;
@@ -48,6 +48,24 @@ struct Elder {
     _held_back: Vec<(u64, u32, u64)>,
 }
 
+/// `docs/formats/splits.md`.
+#[derive(Deserialize)]
+struct Split {
+    first: u16,
+    last: u16,
+    _journal: (u64, u64),
+    phase: Phase,
+}
+
+#[derive(Deserialize)]
+enum Phase {
+    Whole,
+    Sending { _attempt: u64, _at: u16 },
+    Cut,
+    Purging { _key: Bytes },
+    Receiving { _journal: u64, _key: Bytes },
+}
+
 /// `executor u32, epoch u32, number u64`.
 type Id = u128;
 
@@ -69,6 +87,7 @@ pub(crate) struct HostPart {
     prepared: BTreeMap<Id, Prepared>,
     decided: BTreeMap<Id, Decided>,
     executors: BTreeMap<u32, Executor>,
+    split: Option<Split>,
 }
 
 impl HostPart {
@@ -103,9 +122,23 @@ impl HostPart {
             }
             Some(b'e') if key.len() == 2 => drop(decode::<Elder>(value)?),
             Some(b'v') if key.len() == 2 => drop(decode::<std::num::NonZeroU32>(value)?),
+            Some(b's') if key.len() == 2 => self.split = Some(decode(value)?),
+            Some(b'j') if key.len() == 10 => {}
             Some(_) => return None,
         }
         Some(())
+    }
+
+    /// The first and the last slot that a split has stored.
+    pub(crate) fn slots(&self) -> Option<(Slot, Slot)> {
+        self.split.as_ref().map(|split| (Slot(split.first), Slot(split.last)))
+    }
+
+    /// Whether the shard has yet to delete the keys of `slot`, which a split has moved.
+    pub(crate) fn is_purging(&self, slot: Slot) -> bool {
+        self.split.as_ref().is_some_and(|split| {
+            slot.0 > split.last && matches!(split.phase, Phase::Cut | Phase::Purging { .. })
+        })
     }
 
     /// Whether a transaction has ended here: by epoch, by floor, or by number.
@@ -175,7 +208,7 @@ fn look_at_prepared(findings: &mut Findings, parts: &Parts, shard: ShardId, id: 
 fn look_at_keys(findings: &mut Findings, slots: &SlotTable, (shard, id): (ShardId, Id), prepared: &Prepared) {
     let ranges = prepared.ranges.iter().map(|(from, _)| from);
     let keys = prepared.reads.iter().chain(prepared.writes.iter().map(|(key, _)| key)).chain(ranges);
-    for key in keys.filter(|key| slots.shard(slot(key)) != shard) {
+    for key in keys.filter(|key| slots.shard(slot(key)) != shard && !is_copy(slots, shard, key)) {
         add(findings, shard, id, || {
             format!("holds {}, of a slot that is another shard's", key.escape_ascii())
         });

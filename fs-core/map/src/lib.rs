@@ -81,6 +81,12 @@ pub trait Machine: Send + Sync + 'static {
         true
     }
 
+    /// Whether commands anywhere in a block of slots read `key`, which must be in the block's first slot. Each shard of a
+    /// split block has a copy of such a key, so it is cheap to get and costly to write.
+    fn is_shared(&self, _key: &[u8]) -> bool {
+        false
+    }
+
     /// The lowest cluster version at which `command` may be logged.
     ///
     /// # Errors

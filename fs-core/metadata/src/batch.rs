@@ -32,7 +32,7 @@ impl Batch {
     }
 
     /// `count u16, (kind u8, length u32, bytes)*`, big endian; kind 0 is the machine's, 1 a transaction's,
-    /// 2 a cluster version.
+    /// 2 a cluster version, 3 a step of a split.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(2 + self.bytes() as usize + 5 * self.0.len());
         // At most COMMANDS_MAX commands of at most COMMAND_BYTES_MAX are ever put into a batch.
@@ -42,6 +42,7 @@ impl Batch {
                 Kind::Machine => 0,
                 Kind::Record => 1,
                 Kind::Version => 2,
+                Kind::Split => 3,
             });
             out.put_u32(command.len() as u32);
             out.put_slice(&command.bytes);
@@ -60,6 +61,7 @@ impl Batch {
                 Ok(0) => Kind::Machine,
                 Ok(1) => Kind::Record,
                 Ok(2) => Kind::Version,
+                Ok(3) => Kind::Split,
                 _ => return Err(damaged("a command of an unknown kind")),
             };
             let length = bytes.try_get_u32().map_err(|_| damaged("no length"))? as usize;

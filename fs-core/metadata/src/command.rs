@@ -13,6 +13,8 @@ pub(crate) enum Kind {
     Record,
     /// Raises the cluster version.
     Version,
+    /// A step of a split.
+    Split,
 }
 
 /// An entry of a shard's log asks for this.

@@ -122,7 +122,7 @@ pub struct ShardConfig {
     pub voter: u64,
     /// What the commands mean.
     pub machine: Arc<dyn Machine>,
-    /// Which shard holds which slot; never another table for the same log.
+    /// Which shard holds which slot; never another table for the same log. A split stores the slots in the shard.
     pub slots: Arc<SlotTable>,
     /// The homes of the log that can be reached, each on another drive.
     pub homes: Vec<Home>,

@@ -9,6 +9,7 @@ mod executors;
 mod guard;
 mod participant;
 mod pending;
+pub mod split;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,15 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot(u16::from_be_bytes([byte(0), byte(1)]))
 }
 
+/// The shards that store a machine's key: that of its slot, and then those with a copy.
+pub(crate) fn holders<'a>(
+    slots: &'a SlotTable,
+    machine: &dyn Machine,
+    key: &[u8],
+) -> impl Iterator<Item = ShardId> + use<'a> {
+    slots.sharers(slot_of(key)).take(if machine.is_shared(key) { usize::MAX } else { 1 })
+}
+
 /// The first and the last slot that keys of `from..to` can have; `None` for an empty range.
 #[must_use]
 pub fn slots_of_range(from: &[u8], to: &[u8]) -> Option<(Slot, Slot)> {
@@ -69,6 +79,8 @@ pub struct Host {
     executors: Executors,
     elder: Option<Elder>,
     cluster_version: u32,
+    /// `None` unless the shard has had a part in a split.
+    split: Option<split::State>,
 }
 
 /// What a host is made of, over any copy of its map.
@@ -105,7 +117,18 @@ impl Host {
         let cluster_version = version::load(&*machine, stored)?;
         let pending = Pending { prepared: participant::load(stored)?, decided: coordinator::load(stored)? };
         let (executors, elder) = (Executors::load(stored)?, Elder::load(stored)?);
-        Ok(Host { shard, slots, machine, pending: Arc::new(pending), executors, elder, cluster_version })
+        let split = split::State::read(stored)?;
+        let slots = split.as_ref().map_or(slots, |it| Arc::new(SlotTable::only(shard, it.first, it.last)));
+        Ok(Host {
+            shard,
+            slots,
+            machine,
+            pending: Arc::new(pending),
+            executors,
+            elder,
+            cluster_version,
+            split,
+        })
     }
 
     /// The transactions that have not ended.
@@ -124,7 +147,19 @@ impl Host {
         stored: &mut dyn OrderedMapMut,
         command: &Command,
     ) -> Result<Result<Bytes, Refused>, MapError> {
+        match self.split.as_ref().and_then(split::State::first_leaving) {
+            Some(leaving) if command.kind != Kind::Split => self.apply_journaled(stored, command, leaving),
+            _ => self.dispatch(stored, command),
+        }
+    }
+
+    fn dispatch(
+        &mut self,
+        stored: &mut dyn OrderedMapMut,
+        command: &Command,
+    ) -> Result<Result<Bytes, Refused>, MapError> {
         match command.kind {
+            Kind::Split => self.split_step(stored, &command.bytes).map(|()| Ok(Bytes::new())),
             Kind::Machine => self.machine_command(stored, &command.bytes),
             Kind::Version => self.raise_version(stored, &command.bytes).map(Ok),
             Kind::Record => {
@@ -154,6 +189,9 @@ impl Host {
         if let Err(refused) = self.check_writes(&writes) {
             return Ok(Err(refused));
         }
+        if writes.iter().any(|(key, _)| self.is_stored_elsewhere(key)) {
+            return Ok(Err(Refused::Elsewhere));
+        }
         if let Some((tx, _)) = self.barred(&writes) {
             return Ok(Err(Refused::Locked(tx)));
         }
@@ -172,6 +210,7 @@ impl Host {
             stored: OfMachine(stored),
             pending: &self.pending,
             slots: &self.slots,
+            machine: &*self.machine,
             shard: self.shard,
             brought,
             denied: Cell::new(None),
@@ -196,11 +235,19 @@ impl Host {
     fn check_key(&self, key: &[u8]) -> Result<(), Refused> {
         if key.is_empty() || key.len() > stored::MACHINE_KEY_MAX {
             Err(Refused::BadKey)
-        } else if self.slots.shard(slot_of(key)) != self.shard {
+        } else if !self.is_stored_here(key) {
             Err(Refused::Elsewhere)
         } else {
             Ok(())
         }
+    }
+
+    fn is_stored_here(&self, key: &[u8]) -> bool {
+        holders(&self.slots, &*self.machine, key).any(|shard| shard == self.shard)
+    }
+
+    fn is_stored_elsewhere(&self, key: &[u8]) -> bool {
+        holders(&self.slots, &*self.machine, key).any(|shard| shard != self.shard)
     }
 
     /// The transaction that one of `writes` must wait for, and the key.

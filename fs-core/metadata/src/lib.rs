@@ -42,7 +42,7 @@ pub use command::Command;
 pub(crate) use config::Applied;
 pub use config::{Home, MIRRORED_LOGS, MapSeat, PersistBudget, ShardConfig, ShardOptions, log_quorum};
 pub use error::{MetadataError, Refused};
-pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range};
+pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range, split};
 pub use member::{Member, ShardView, UnderWay};
 pub use raft::{
     RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, force_sole_voter, keep_one_log, raft_sender,

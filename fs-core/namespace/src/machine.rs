@@ -192,6 +192,11 @@ impl Machine for Namespace {
         crate::NEWEST_VERSION
     }
 
+    fn is_shared(&self, key: &[u8]) -> bool {
+        let kinds = [snapshots::keys::kind::STATE, clones::keys::kind::LINEAGE, quotas::keys::kind::STATE];
+        kinds.contains(&snapshots::keys::kind_of(key)) || crate::id_floor::is_key(key)
+    }
+
     fn is_counted(&self, key: &[u8]) -> bool {
         !snapshots::keys::is_of_copy(key)
             && !clones::keys::is_whiteout(key)

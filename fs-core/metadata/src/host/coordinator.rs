@@ -1,6 +1,6 @@
 //! A shard's decisions about transactions that reach into others.
 
-use super::{Brought, DECIDED_MAX, Decided, Denied, Host, Ran, elder, put_all, slot_of, stored};
+use super::{Brought, DECIDED_MAX, Decided, Denied, Host, Ran, elder, put_all, stored};
 use crate::MetadataError;
 use crate::transaction::{Answer, Commit, Foreign, Holder, TxId, decode, encode};
 use bytes::Bytes;
@@ -81,9 +81,10 @@ impl Host {
     fn part(&self, writes: WriteSet, key: crate::DigestKey) -> (WriteSet, crate::Digest) {
         let (mut own, mut digester) = (WriteSet::default(), key.begin());
         for (key, change) in writes.iter() {
-            if self.slots.shard(slot_of(key)) == self.shard {
+            if self.is_stored_here(key) {
                 own.record(key, change.clone());
-            } else {
+            }
+            if self.is_stored_elsewhere(key) {
                 digester.write(key, change);
             }
         }

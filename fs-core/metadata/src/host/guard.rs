@@ -3,11 +3,11 @@
 
 use super::pending::{Pending, Unlocked};
 use super::slots_of_range;
-use crate::host::{OfMachine, slot_of};
+use crate::host::{OfMachine, holders, slot_of};
 use crate::transaction::{Digest, DigestKey, Foreign, TxId};
 use bytes::Bytes;
 use cluster::SlotTable;
-use map::{MapError, OrderedMap, Visit};
+use map::{Machine, MapError, OrderedMap, Visit};
 use std::cell::Cell;
 use types::{ShardId, Slot};
 
@@ -34,6 +34,7 @@ pub(crate) struct Guard<'a> {
     pub(crate) stored: OfMachine<'a>,
     pub(crate) pending: &'a Pending,
     pub(crate) slots: &'a SlotTable,
+    pub(crate) machine: &'a dyn Machine,
     pub(crate) shard: ShardId,
     pub(crate) brought: Option<&'a Brought>,
     pub(crate) denied: Cell<Option<Denied>>,
@@ -91,7 +92,7 @@ impl Guard<'_> {
 impl OrderedMap for Guard<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
         let slot = slot_of(key);
-        if self.slots.shard(slot) == self.shard {
+        if holders(self.slots, self.machine, key).any(|shard| shard == self.shard) {
             return self.noted(self.unlocked().get(key));
         }
         self.of_others(slot)?.get(key).map_err(|_| self.deny(Denied::Changed))

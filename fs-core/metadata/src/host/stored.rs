@@ -18,6 +18,11 @@ const ELDER: u8 = b'e';
 /// The key of the cluster version; absent at version 1.
 pub(crate) const CLUSTER_VERSION: [u8; 2] = [HOST, b'v'];
 
+/// The key of the shard's slots and its part in a split.
+pub(crate) const SPLIT: [u8; 2] = [HOST, b's'];
+/// Above all keys of the machine.
+pub(crate) const MACHINE_END: [u8; 1] = [MACHINE + 1];
+
 /// Longest key of a machine.
 pub(crate) const MACHINE_KEY_MAX: usize = u16::MAX as usize - 1;
 
@@ -38,6 +43,16 @@ pub(crate) fn decided(tx: TxId) -> Vec<u8> {
 /// What is known of an executor.
 pub(crate) fn executor(executor: u32) -> Vec<u8> {
     [&[HOST, EXECUTOR][..], &executor.to_be_bytes()].concat()
+}
+
+/// An entry of the journal of a split.
+pub(crate) fn journal(number: u64) -> Vec<u8> {
+    [&[HOST, b'j'][..], &number.to_be_bytes()].concat()
+}
+
+/// The inverse of [`of_machine`].
+pub(crate) fn machine_key(stored: &[u8]) -> Option<&[u8]> {
+    stored.strip_prefix(&[MACHINE])
 }
 
 /// The oldest transaction that waits.

@@ -1,6 +1,6 @@
 //! The cluster version of a shard, which decides what may be logged (`docs/formats/README.md`).
 
-use super::{Host, stored};
+use super::{Host, split, stored};
 use crate::MetadataError;
 use crate::command::{Command, Kind};
 use crate::transaction::{Record, decode, encode};
@@ -20,6 +20,7 @@ pub(crate) fn required(machine: &dyn Machine, command: &Command) -> Result<u32, 
     match command.kind {
         Kind::Machine => machine.required_version(&command.bytes),
         Kind::Version => known(machine, &command.bytes).map(|_| FIRST),
+        Kind::Split => split::Step::decode(&command.bytes).map(|_| split::CLUSTER_VERSION),
         Kind::Record => match Record::decode(&command.bytes).map_err(|error| error.to_string())? {
             Record::Commit(commit) => machine.required_version(&commit.command),
             _ => Ok(FIRST),

@@ -237,6 +237,15 @@ impl LeaderShard {
         self.request(version::raise(version), false).await.map(drop)
     }
 
+    /// Logs a step of a split.
+    ///
+    /// # Errors
+    /// Those of [`Shard::submit`].
+    #[env::boxed]
+    pub async fn split(&self, step: crate::split::Step) -> Result<(), MetadataError> {
+        self.request(step.command(), false).await.map(drop)
+    }
+
     fn shard(&self) -> &Shard {
         &self.tenure.group.shards[self.position].shard
     }

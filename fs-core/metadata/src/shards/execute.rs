@@ -174,7 +174,7 @@ impl<M: Member> Inner<M> {
     }
 
     fn plan(&self, operation: &Operation, reads: Reads, writes: &WriteSet) -> Result<Plan, MetadataError> {
-        Plan::new(operation.home, &self.slots, self.digest_key, reads, writes)
+        Plan::new(operation.home, &self.slots, &*self.machine, self.digest_key, reads, writes)
     }
 
     /// A guard vouches for what is read after it. A view is of the moment at which its shard was first asked, which may

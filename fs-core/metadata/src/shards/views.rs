@@ -1,6 +1,7 @@
 //! One map out of the views of all shards.
 
 use super::Inner;
+use crate::host::holders;
 use crate::{Locking, Member, MetadataError, ShardView, slot_of, slots_of_range};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -63,6 +64,13 @@ impl<M: Member> Views<M> {
         Ok(view)
     }
 
+    /// The shard from which `key` is read. A copy in this group spares a call.
+    fn source_of(&self, key: &[u8]) -> ShardId {
+        let set = &*self.set;
+        let copy = holders(&set.slots, &*set.machine, key).skip(1).find(|shard| set.own.contains(shard));
+        copy.unwrap_or_else(|| set.slots.shard(slot_of(key)))
+    }
+
     fn at(&self, shard: ShardId) -> Result<Arc<M::View>, MapError> {
         self.of(shard).map_err(|error| MapError::Away(error.to_string()))
     }
@@ -86,7 +94,7 @@ impl<M: Member> Views<M> {
         let asked = self.asked();
         let Some((last, [_, ..])) = asked.split_last() else { return None };
         let slots = &self.set.slots;
-        let before = |key: &[u8]| slots.shard(slot_of(key)) != *last;
+        let before = |key: &[u8]| self.source_of(key) != *last;
         reads.gets.retain(|key, _| before(key));
         reads.peeks.retain(|key, _| before(key));
         reads.ranges.retain(|range| match slots_of_range(&range.from, &range.to) {
@@ -176,7 +184,7 @@ impl<M: Member> Views<M> {
 
 impl<M: Member> OrderedMap for Views<M> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.at(self.set.slots.shard(slot_of(key)))?.get(key)
+        self.at(self.source_of(key))?.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {

@@ -203,7 +203,7 @@ impl World {
         let Executor { command, home, .. } = &self.executors[n];
         let Trial { outcome, reads, writes } = run(&Adder, &Everything(self, tx), command);
         match outcome {
-            Ok(_) => Ok(Plan::new(*home, &self.slots, DigestKey([1; 16]), reads, &writes).unwrap()),
+            Ok(_) => Ok(Plan::new(*home, &self.slots, &Adder, DigestKey([1; 16]), reads, &writes).unwrap()),
             Err(MapError::Locked(locked)) => Err(locked),
             Err(error) => panic!("{error}"),
         }
@@ -213,7 +213,7 @@ impl World {
         let Executor { command, home, .. } = &self.executors[n];
         let stored = Stored(self);
         let Trial { reads, writes, .. } = run(&Adder, &stored, command);
-        Plan::new(*home, &self.slots, DigestKey([1; 16]), reads, &writes).unwrap()
+        Plan::new(*home, &self.slots, &Adder, DigestKey([1; 16]), reads, &writes).unwrap()
     }
 
     /// Asks, and waits for nothing else any more.

@@ -1,6 +1,7 @@
 //! What a command did when it was run over views of all shards, parted by shard.
 
 use super::{Commit, Digest, DigestKey, Prepare, Rows, TxId, Write};
+use crate::host::holders;
 use crate::{Age, MetadataError, Refused, slot_of, slots_of_range};
 use bytes::Bytes;
 use cluster::SlotTable;
@@ -73,11 +74,14 @@ impl Plan {
     pub(crate) fn new(
         home: ShardId,
         slots: &SlotTable,
+        machine: &dyn Machine,
         digest_key: DigestKey,
         reads: Reads,
         writes: &WriteSet,
     ) -> Result<Plan, MetadataError> {
-        let away = |key: &[u8]| Some(slots.shard(slot_of(key))).filter(|shard| *shard != home);
+        let away = |key: &[u8]| {
+            holders(slots, machine, key).all(|shard| shard != home).then(|| slots.shard(slot_of(key)))
+        };
         let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
         let (mut peeks, mut guards) = (Vec::new(), BTreeMap::new());
         for (key, peek) in reads.peeks {
@@ -108,8 +112,10 @@ impl Plan {
         parts.values_mut().for_each(|part| join(&mut part.ranges));
         let mut digester = digest_key.begin();
         for (key, change) in writes.iter() {
-            if let Some(shard) = away(key) {
-                digester.write(key, change);
+            for (copy, shard) in holders(slots, machine, key).filter(|shard| *shard != home).enumerate() {
+                if copy == 0 {
+                    digester.write(key, change);
+                }
                 let write = (Bytes::copy_from_slice(key), change.clone());
                 parts.entry(shard).or_default().writes.push(write);
             }
