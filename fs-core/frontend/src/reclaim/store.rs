@@ -17,7 +17,7 @@ use namespace::Action;
 use namespace::queries::client;
 use namespace::records::{Client, Kept};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Cred, FileId, FsError, FsId, Slot};
+use types::{Cred, FileId, FsError, FsId, ShardId, Slot};
 use vfs::ClientId;
 
 /// The client ID of a location record.
@@ -26,6 +26,8 @@ const LOCATION: u128 = u128::from_be_bytes(*b"plexus-location\0");
 const HEAD: u8 = 3;
 const VERSION: u8 = 1;
 const CONCURRENT_WRITES: usize = 64;
+/// Shards from this one on are made by splits.
+const FIRST_CHILD: ShardId = ShardId(17);
 
 /// The records of one slot, by client ID.
 pub(super) type Records = BTreeMap<u128, Client>;
@@ -72,11 +74,17 @@ pub(super) async fn load(
 ) -> Result<(Records, Entitlements, Inheritance), FsError> {
     let mut entitlements = Entitlements::default();
     let (own, mut sources, mut locations) = (own_slot(owners), BTreeSet::new(), Vec::new());
-    for slot in first_slots(|slot| (shards.shard_of(slot), owners.owns_slot(slot))) {
+    let firsts = first_slots(|slot| (shards.shard_of(slot), owners.owns_slot(slot)));
+    for (index, &slot) in firsts.iter().enumerate() {
         if !owners.owns_slot(slot) {
             continue;
         }
-        let stored = read(view, |map| client::client(map, slot, LOCATION)).await?;
+        let mut stored = read(view, |map| client::client(map, slot, LOCATION)).await?;
+        if stored.is_none() && shards.shard_of(slot) >= FIRST_CHILD {
+            // It has just been split off the shard before it.
+            let parent = firsts[index.saturating_sub(1)];
+            stored = read(view, |map| client::client(map, parent, LOCATION)).await?;
+        }
         let source = stored.as_ref().map_or(Some(Slot(0)), decode_location).ok_or_else(damaged)?;
         sources.insert(source);
         entitlements.sources.insert(slot, source);

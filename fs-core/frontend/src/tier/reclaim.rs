@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use types::{FsError, FsId};
+use types::{FsError, FsId, InodeId, StripeId};
 
 /// The shortest pause between passes; after a long pass it is `REST_FACTOR` times as long as that took.
 const PERIOD: Duration = Duration::from_secs(3);
@@ -23,6 +23,8 @@ const REST_FACTOR: u32 = 4;
 const UPLOAD_SECONDS_MAX: i64 = 1800;
 /// How often a pass is repeated for the sake of such records and of damaged objects.
 const REVISIT: Duration = Duration::from_secs(30);
+/// Likewise for objects whose stripes have several owners.
+const DIVIDED_REVISIT: Duration = Duration::from_secs(3600);
 /// The pause before another attempt to delete an object that its bucket retains.
 const RETENTION_PAUSE: Duration = Duration::from_secs(3600);
 /// Objects read in one step.
@@ -32,29 +34,42 @@ const SCRUB_FIRST_MAX: Duration = Duration::from_secs(3600);
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
 /// All objects in the order of their ids.
-struct ObjectWalk(Vec<ObjectId>);
+struct ObjectWalk {
+    /// The position in each range that is left.
+    ranges: Vec<ObjectId>,
+    is_owned: bool,
+}
+
+fn owns(owners: &Owners, member: Option<&Member>) -> bool {
+    member.is_some_and(|member| owners.owns_slot(InodeId(member.stripe.0).slot()))
+}
 
 impl ObjectWalk {
     fn new() -> ObjectWalk {
-        ObjectWalk(ObjectId::ranges().map(|range| ObjectId { range, number: 0 }).collect())
+        ObjectWalk {
+            ranges: ObjectId::ranges().map(|range| ObjectId { range, number: 0 }).collect(),
+            is_owned: false,
+        }
     }
 
-    /// Only the owner of an object's slots knows whether it is being uploaded.
+    /// Only the owner of an object's first stripe knows whether it is being uploaded.
     fn owned(owners: &Owners) -> ObjectWalk {
-        let mut walk = ObjectWalk::new();
-        walk.0.retain(|first| owners.owns_slot(first.range));
-        walk
+        let (mut ranges, runs) = (ObjectWalk::new().ranges, owners.map().runs_of(owners.own()));
+        let range_of = |slot| ObjectId::range_of(StripeId(InodeId::new(slot, 0).0));
+        ranges.retain(|it| owners.owns_slot(it.range) || runs.iter().any(|run| range_of(run.0) == it.range));
+        ObjectWalk { ranges, is_owned: true }
     }
 
     /// The next page, which may be empty; `None` at the end.
     async fn next(&mut self, frontend: &Frontend) -> Result<Option<Vec<(ObjectId, Object)>>, FsError> {
         tokio::task::yield_now().await;
-        let Some(&after) = self.0.first() else { return Ok(None) };
-        let page = frontend.query_stale(|map| queries::objects(map, after, PAGE)).await?;
+        let Some(&after) = self.ranges.first() else { return Ok(None) };
+        let mut page = frontend.query_stale(|map| queries::objects(map, after, PAGE)).await?;
         match page.get(PAGE - 1) {
-            Some((last, _)) => self.0[0] = *last,
-            None => drop(self.0.remove(0)),
+            Some((last, _)) => self.ranges[0] = *last,
+            None => drop(self.ranges.remove(0)),
         }
+        page.retain(|(_, object)| !self.is_owned || owns(frontend.owners(), object.members.first()));
         Ok(Some(page))
     }
 }
@@ -66,10 +81,12 @@ struct Pass {
     /// Stores that are not asked again in this pass.
     failing: BTreeSet<String>,
     needs_revisit: bool,
+    /// A split has given some stripes of an object to another owner, which frees them without notice.
+    has_divided: bool,
 }
 
 pub(super) async fn run(weak: Weak<Core>) {
-    let mut revisit = None;
+    let mut revisit: Option<Duration> = None;
     loop {
         let Some(core) = weak.upgrade() else { return };
         let this = Frontend(core);
@@ -80,7 +97,7 @@ pub(super) async fn run(weak: Weak<Core>) {
             tracing::debug!(%error, "cannot drop the tier policy of a deleted filesystem yet");
         }
         this.tier().probe_failing_stores().await;
-        if revisit.is_none() && !tier.damaged.lock().is_empty() {
+        if revisit.is_none_or(|at| at > begun + REVISIT) && !tier.damaged.lock().is_empty() {
             revisit = Some(begun + REVISIT);
         }
         let mut took = Duration::ZERO;
@@ -93,7 +110,10 @@ pub(super) async fn run(weak: Weak<Core>) {
             });
             took = this.clock.monotonic().saturating_sub(start);
             revisit = match pass {
-                Ok(pass) if pass.failing.is_empty() => pass.needs_revisit.then_some(start + REVISIT),
+                Ok(pass) if pass.failing.is_empty() => pass
+                    .needs_revisit
+                    .then_some(start + REVISIT)
+                    .or(pass.has_divided.then_some(start + DIVIDED_REVISIT)),
                 _ => Some(start),
             };
         }
@@ -193,6 +213,7 @@ impl Tier<'_> {
         let (mut pass, mut walk) = (Pass::default(), ObjectWalk::owned(self.core.owners()));
         while let Some(page) = walk.next(self.core).await? {
             for (id, object) in page {
+                pass.has_divided |= !owns(self.core.owners(), object.members.last());
                 match self.reclaim_object(id, &object, &mut pass).await {
                     Ok(()) => {}
                     Err(TierError::Fs(FsError::Busy)) => pass.needs_revisit = true,
@@ -209,10 +230,12 @@ impl Tier<'_> {
 
     /// Forgets the damage that a read found in another owner's object, once that is whole or gone.
     async fn review_foreign_damage(self) -> Result<(), FsError> {
-        let mut suspects: Vec<ObjectId> = self.state.damaged.lock().keys().copied().collect();
-        suspects.retain(|id| !self.core.owners().owns_slot(id.range));
+        let suspects: Vec<ObjectId> = self.state.damaged.lock().keys().copied().collect();
         for id in suspects {
             if let Some(object) = self.core.query_stale(|map| queries::object(map, id)).await? {
+                if owns(self.core.owners(), object.members.first()) {
+                    continue;
+                }
                 let contents = self.core.query_stale(|map| Ok(queries::contents(map, id, &object)?)).await?;
                 let live: Vec<Member> = contents.into_iter().filter(|it| it.1).map(|it| it.0).collect();
                 if !live.is_empty() && self.is_intact(&object, &live).await != Ok(true) {

@@ -212,26 +212,35 @@ impl Tier<'_> {
         let from: Vec<_> = stripes.iter().map(|(place, _)| (place.group, place.cells)).collect();
 
         let numbering = tier.numbering.lock().await;
-        let last = self
-            .core
-            .unlocked(|| self.core.query_with_removed(|map| queries::last_object(map, range)))
-            .await?;
-        let id = ObjectId { range, number: last.checked_add(1).ok_or(FsError::NoSpace)? };
-        // The key is random for each run, so no other cluster, owner or copy of this one has the same. The time
-        // tells apart virtual machines that were copied or put back together with their memory.
-        let now = self.core.clock.now();
-        let nonce = namespace::digest(
-            &self.core.maintenance().digest_key,
-            [
-                &range.0.to_le_bytes()[..],
-                &id.number.to_le_bytes(),
-                &now.seconds.to_le_bytes(),
-                &now.nanoseconds.to_le_bytes(),
-            ],
-        );
-        tier.uploading.lock().insert(id);
-        let _uploading = Uploading { tier, id };
-        self.propose_tier(TierAction::Begin { id, fs, store: store.to_owned(), nonce, members }).await?;
+        let (id, nonce, _uploading) = loop {
+            let last = self
+                .core
+                .unlocked(|| self.core.query_with_removed(|map| queries::last_object(map, range)))
+                .await?;
+            let id = ObjectId { range, number: last.checked_add(1).ok_or(FsError::NoSpace)? };
+            // The key is random for each run, so no other cluster, owner or copy of this one has the same. The time
+            // tells apart virtual machines that were copied or put back together with their memory.
+            let now = self.core.clock.now();
+            let nonce = namespace::digest(
+                &self.core.maintenance().digest_key,
+                [
+                    &range.0.to_le_bytes()[..],
+                    &id.number.to_le_bytes(),
+                    &now.seconds.to_le_bytes(),
+                    &now.nanoseconds.to_le_bytes(),
+                ],
+            );
+            tier.uploading.lock().insert(id);
+            let uploading = Uploading { tier, id };
+            let begin =
+                TierAction::Begin { id, fs, store: store.to_owned(), nonce, members: members.clone() };
+            match self.propose_tier(begin).await {
+                Ok(()) => break (id, nonce, uploading),
+                // The owner of another part of the range has taken the number.
+                Err(FsError::Exists) => {}
+                Err(error) => return Err(error.into()),
+            }
+        };
         drop(numbering);
         let object =
             self.core.unlocked(|| self.core.query_with_removed(|map| queries::object(map, id))).await?;
