@@ -1,9 +1,11 @@
 //! What a drive's logs and maps take beside its chunks.
 
+use crate::map::{COPIES, DriveMap};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use types::ShardId;
 
 /// Unit of `st_blocks` (stat(2)).
 const STAT_BLOCK: u64 = 512;
@@ -15,6 +17,15 @@ const STAT_BLOCK: u64 = 512;
 /// Those of the file system.
 pub fn metadata_bytes(dir: &Path) -> io::Result<u64> {
     Ok(below(&dir.join("log"))? + below(&dir.join("map"))?)
+}
+
+/// Bytes that the stores of `shards` take on the drive in `dir`.
+///
+/// # Errors
+/// Those of the file system.
+pub fn store_bytes(dir: &Path, map: &DriveMap, shards: &[ShardId]) -> io::Result<u64> {
+    let name = |shard: &ShardId| Some(format!("{}.{}", shard.0, map.generations(*shard).into_iter().max()?));
+    shards.iter().filter_map(name).map(|name| below(&dir.join("map").join(COPIES).join(name))).sum()
 }
 
 fn below(dir: &Path) -> io::Result<u64> {

@@ -6,7 +6,7 @@
 //! (drives), the map, in one or more copies, on drives too, unsynced, and is brought up from the log
 //! after a crash.
 //!
-//! In a cluster, a [`ReplicaSet`] is one node's voter of every shard, and commands go through a [`Tenure`].
+//! In a cluster, a [`ReplicaSet`] is one node's voter of a set of shards, and commands go through a [`Tenure`].
 //!
 //! A command that needs the slots of several shards is a [`transaction`]. What a shard's log decides is the
 //! [`Host`]'s: the machine on the shard's slots, and what transactions hold of them.
@@ -45,7 +45,8 @@ pub use error::{MetadataError, Refused};
 pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range, split};
 pub use member::{Member, ShardView, UnderWay};
 pub use raft::{
-    RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, force_sole_voter, keep_one_log, raft_sender,
+    RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, erase_replica, force_sole_voter, keep_one_log,
+    raft_sender,
 };
 pub use recoverable::is_recoverable;
 pub use remote::{

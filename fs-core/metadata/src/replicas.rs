@@ -1,4 +1,4 @@
-//! A node's voter of every shard of a cluster.
+//! A node's voter of the shards that have the same voters: all of a small cluster, or those of one group.
 //!
 //! Each shard runs Raft on its own. The shards are divided into groups, and only the first of each group, its anchor,
 //! has timers and a leader lease. The anchor's leader collects the leadership of the group's other shards and then
@@ -96,7 +96,7 @@ impl ReplicaSetConfig {
     }
 }
 
-/// One node's voter of every shard. Clones are handles of the same; it closes when the last is dropped.
+/// One node's voter of a set of shards. Clones are handles of the same; it closes when the last is dropped.
 #[derive(Clone)]
 pub struct ReplicaSet(Arc<CloseOnDrop>);
 
@@ -253,7 +253,7 @@ impl ReplicaSet {
     pub async fn tenure(&self, index: usize) -> Result<Tenure, MetadataError> {
         let mut groups = self.0.0.groups.subscribe();
         loop {
-            let group = groups.borrow_and_update().get(index).cloned();
+            let group = groups.borrow_and_update().iter().find(|group| group.index == index).cloned();
             let begun = async {
                 match &group {
                     Some(group) => tenure::begin(group).await,

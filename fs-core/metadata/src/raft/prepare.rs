@@ -8,12 +8,13 @@ use super::types::{Entry, Membership, Vote, log_id};
 use crate::homes::{self, complete_mark};
 use crate::maps::Copy;
 use crate::roll::Roll;
-use crate::{Home, MetadataError, ShardConfig};
+use crate::{Home, MapSeat, MetadataError, ShardConfig};
 use bytes::Bytes;
-use drive::log::{LogWrite, Mark};
+use drive::log::{LogWrite, Mark, ShardLog};
 use map::WriteSet;
 use openraft::EntryPayload;
 use std::sync::Arc;
+use types::ShardId;
 
 /// Prepares one shard. Returns whether the voter is new. Blocks on the disk.
 pub(crate) async fn prepare(
@@ -53,13 +54,8 @@ pub(crate) async fn prepare(
         return Ok(false);
     }
     // From here on the earlier voter cannot open what is left.
-    let erase = LogWrite {
-        marks: vec![(Mark::Voter, Bytes::new())],
-        purge_to: log.bounds().map(|_| u64::MAX - 1),
-        ..LogWrite::default()
-    };
-    log.write_durably(erase).await?;
-    erase_store(config)?;
+    erase_log(log).await?;
+    erase_store(config.id, &config.maps[0])?;
     let mut write = LogWrite::default();
     if founders.contains(&voter) {
         // What `Raft::initialize` writes, without the election that it starts.
@@ -101,16 +97,38 @@ pub async fn keep_one_log(config: &ShardConfig, kept: &Home, incarnation: u128) 
     Ok(kept.log.write_durably(LogWrite { marks, ..LogWrite::default() }).await?)
 }
 
+/// Frees the space of a closed replica that is never to be opened again. Repeating it costs nothing. Blocks on the disk.
+///
+/// # Errors
+/// Those of the log and the store.
+#[env::boxed]
+pub async fn erase_replica(log: &Home, store: &MapSeat) -> Result<(), MetadataError> {
+    if log.log.mark(Mark::Voter)?.is_some_and(|voter| !voter.is_empty()) {
+        // The mark goes last, so that an interrupted call is repeated.
+        erase_store(log.log.shard(), store)?;
+        erase_log(&log.log).await?;
+    }
+    Ok(())
+}
+
+async fn erase_log(log: &ShardLog) -> Result<(), MetadataError> {
+    let erase = LogWrite {
+        marks: vec![(Mark::Voter, Bytes::new())],
+        purge_to: log.bounds().map(|_| u64::MAX - 1),
+        ..LogWrite::default()
+    };
+    Ok(log.write_durably(erase).await?)
+}
+
 /// Replaces the store, if there is one, with an empty one. That is marked complete, so it wins if a deleted
 /// generation is back after a power loss.
-fn erase_store(config: &ShardConfig) -> Result<(), MetadataError> {
-    let seat = &config.maps[0];
-    let Some(newest) = seat.map.generations(config.id).into_iter().max() else { return Ok(()) };
-    let map = seat.map.create(config.id, newest + 1).map_err(store_error)?;
+fn erase_store(shard: ShardId, seat: &MapSeat) -> Result<(), MetadataError> {
+    let Some(newest) = seat.map.generations(shard).into_iter().max() else { return Ok(()) };
+    let map = seat.map.create(shard, newest + 1).map_err(store_error)?;
     let copy = Copy { map, incarnation: seat.incarnation };
     copy.commit(&WriteSet::default(), &Progress::default())?;
     copy.map.persist()?;
-    seat.map.keep_only(config.id, Some(&copy.map)).map_err(store_error)
+    seat.map.keep_only(shard, Some(&copy.map)).map_err(store_error)
 }
 
 async fn recover_transfer(config: &ShardConfig) -> Result<(), MetadataError> {

@@ -134,7 +134,8 @@ impl ShardLimits {
             // A page and one more entry.
             payload_bytes: (PAGE_BYTES + 2 * ENTRY_BYTES_MAX) as u32,
             in_flight: 256,
-            connections: 64,
+            // Two for each owner, and those of their predecessors.
+            connections: 1024,
             ..Limits::default()
         }
     }

@@ -22,7 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Grouping {
     /// Names the division on all voters. Later ones are higher, and 0 is the default.
     pub generation: u64,
-    /// The shards of groups 1 and up. Group 0 has all others, which must include the set's first shard.
+    /// The index of the set's first group among all groups of the cluster.
+    pub first: usize,
+    /// The shards of its further groups. The first has all others, which must include the set's first shard.
     pub split_off: Vec<Vec<ShardId>>,
 }
 
@@ -141,7 +143,12 @@ fn install(voter: &Arc<Voter>, grouping: &Grouping, promises: impl Fn(usize) -> 
         let is_member = |at: &usize| grouping.group_of(voter.shards[*at].replica.shard) == index;
         let positions: Vec<usize> = (0..voter.shards.len()).filter(is_member).collect();
         let shards = positions.iter().map(|at| voter.shards[*at].clone()).collect();
-        Group::new(voter.clone(), (grouping.generation, index), shards, promises(positions[0]))
+        Group::new(
+            voter.clone(),
+            (grouping.generation, grouping.first + index),
+            shards,
+            promises(positions[0]),
+        )
     };
     let groups: Vec<Arc<Group>> = (0..=grouping.split_off.len()).map(group).collect();
     voter.groups.send_replace(groups.clone());

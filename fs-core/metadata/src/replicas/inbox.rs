@@ -26,7 +26,12 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
         return Err(reason.to_string());
     }
     let addressed = || {
-        let group = voter.groups.borrow().get(index).filter(|group| group.generation == generation).cloned();
+        let group = voter
+            .groups
+            .borrow()
+            .iter()
+            .find(|group| (group.generation, group.index) == (generation, index))
+            .cloned();
         group.ok_or_else(|| {
             format!("voter {} does not run the shard groups of generation {generation}", voter.id)
         })

@@ -84,7 +84,7 @@ impl Simulation {
             |group: u16| (group * shards / count..(group + 1) * shards / count).map(types::ShardId).collect();
         let generation = self.world.lock().grouping.generation + 1;
         self.world.lock().grouping =
-            metadata::Grouping { generation, split_off: (1..count).map(run).collect() };
+            metadata::Grouping { generation, first: 0, split_off: (1..count).map(run).collect() };
         self.note(format_args!("generation {generation} has {count} groups"));
         for voter in self.cluster.drives.keys() {
             let at = self.cluster.elapsed + self.duration([20, 500, 8000]);

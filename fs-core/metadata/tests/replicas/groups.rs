@@ -14,7 +14,7 @@ type Owner = (u64, Tenure);
 
 /// Groups 1 and up have the shard of their number.
 fn grouping(generation: u64, groups: u16) -> Grouping {
-    Grouping { generation, split_off: (1..groups).map(|shard| vec![ShardId(shard)]).collect() }
+    Grouping { generation, first: 0, split_off: (1..groups).map(|shard| vec![ShardId(shard)]).collect() }
 }
 
 /// Gives each running voter a group.

@@ -111,11 +111,12 @@ pub(super) fn owner_map(table: &GroupTable, slots: &SlotTable) -> Option<OwnerMa
 /// The groups that this node's voter may run: those in the file `node`, so that no restart takes it back.
 pub(super) async fn saved_grouping(node: &ClusterNode) -> Grouping {
     if let Some(generation) = recovery::pending_generation(node) {
-        return Grouping { generation, split_off: Vec::new() };
+        return Grouping { generation, first: 0, split_off: Vec::new() };
     }
     let saved = node.state.lock().await.snapshot.record::<GroupTable>(GROUPS_DOCUMENT);
     saved.ok().flatten().map_or_else(Grouping::default, |table| Grouping {
         generation: table.generation,
+        first: 0,
         split_off: table.groups.into_iter().skip(1).map(|group| group.shards).collect(),
     })
 }
