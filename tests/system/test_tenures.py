@@ -110,9 +110,9 @@ class Tenures(Case):
         nodes = self.cluster(3, "--owners", "1")
         load = Load(self.fuse(nodes[2]))
         wait_for("one owner", lambda: list(shards(nodes[1]).values()) == [16])
-        for wrong in ["0", "9", "many"]:
+        for wrong in ["0", "129", "many"]:
             self.assertIn(
-                "1 to 8, or all", nodes[3].plexus("cluster", "owners", wrong, status=1)
+                "1 to 128, or all", nodes[3].plexus("cluster", "owners", wrong, status=1)
             )
         nodes[3].plexus("cluster", "owners", "all")
         wait_for_owners(nodes[1], [1, 2, 3])

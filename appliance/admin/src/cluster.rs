@@ -25,7 +25,7 @@ pub struct CreateCluster {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetOwners {
-    /// `all`, or a number from 1 to 8.
+    /// `all`, or a number from 1 to 128.
     pub owners: String,
 }
 

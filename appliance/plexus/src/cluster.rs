@@ -59,7 +59,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Show or set how many nodes own metadata shards and share the metadata work
     Owners {
-        /// `all`, or a number from 1 to 8; clients pause briefly when the owners change
+        /// `all`, or a number from 1 to 128; clients pause briefly when the owners change
         #[arg(value_name = "all|N")]
         owners: Option<String>,
     },

@@ -14,8 +14,10 @@ pub const COUNT_DOCUMENT: &str = "owners";
 pub const DEFERRED_COUNT_DOCUMENT: &str = "owners-deferred";
 /// The document with the [`GroupTable`], from cluster version 9.
 pub const GROUPS_DOCUMENT: &str = "shard-groups";
-/// Every owner is a voter and so applies every command. More would add more work than they take over.
-pub const OWNERS_MAX: u8 = 8;
+/// The most shard groups. Every session connects to each of their owners.
+pub const OWNERS_MAX: u8 = 128;
+/// The most groups that have the same voters, each of which applies every command.
+pub const SHARED_OWNERS_MAX: u8 = 8;
 
 /// How many owners the administrator wants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,8 +32,13 @@ impl OwnerCount {
     /// A single owner.
     pub const ONE: OwnerCount = OwnerCount::Limited(1);
 
-    /// The most owners that this allows.
+    /// The most owners that this allows while all groups have the same voters.
     pub fn limit(self) -> usize {
+        self.groups_max().min(SHARED_OWNERS_MAX.into())
+    }
+
+    /// The most owners that this allows.
+    pub fn groups_max(self) -> usize {
         match self {
             OwnerCount::Limited(count) => count.clamp(1, OWNERS_MAX).into(),
             OwnerCount::All => OWNERS_MAX.into(),
@@ -144,7 +151,8 @@ impl GroupTable {
             .collect()
     }
 
-    fn writers(&self) -> u8 {
+    /// The most groups that this or an earlier generation has had.
+    pub fn writers(&self) -> u8 {
         self.former_writers.max(self.groups.len() as u8)
     }
 }
@@ -157,7 +165,7 @@ mod tests {
     #[test]
     fn every_shard_has_one_owner_and_the_counts_differ_by_at_most_one() {
         let shards: Vec<ShardId> = (0..16).map(ShardId).collect();
-        for count in 1..=u64::from(OWNERS_MAX) {
+        for count in 1..=u64::from(SHARED_OWNERS_MAX) {
             let table = divided(&Vec::from_iter(1..=count));
             let parts: Vec<Vec<ShardId>> = table.groups.into_iter().map(|group| group.shards).collect();
             assert_eq!((parts.len() as u64, parts.concat()), (count, shards.clone()));
@@ -167,10 +175,10 @@ mod tests {
 
     #[test]
     fn only_all_and_numbers_in_range_are_counts() {
-        for text in ["all", "1", "8"] {
+        for text in ["all", "1", "128"] {
             assert_eq!(text.parse::<OwnerCount>().map(|count| count.to_string()), Ok(text.to_owned()));
         }
-        for text in ["", "0", "9", "-1", "300", "ALL"] {
+        for text in ["", "0", "129", "-1", "300", "ALL"] {
             assert!(text.parse::<OwnerCount>().is_err(), "{text}");
         }
     }

@@ -18,7 +18,7 @@ const NODE_GAP: u32 = 20;
 /// The last recovery of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Recovery {
-    /// The voter that went on alone.
+    /// The voter that went on alone; one of group 0 if each group has its own.
     pub voter: Voter,
     /// The Raft term in which it did.
     pub term: u64,

@@ -5,6 +5,7 @@
 
 pub mod domains;
 pub mod drive_replicas;
+pub mod groups;
 pub mod outage;
 pub mod pages;
 pub mod repair;
@@ -47,6 +48,9 @@ pub struct Topology {
     /// Set if the cluster has grown out of a single node with data.
     #[serde(skip)]
     pub adopted: Option<Adopted>,
+    /// Set once each shard group has voters of its own. The layout then repeats those of group 0.
+    #[serde(skip)]
+    pub groups: Option<groups::GroupLayout>,
 }
 
 /// The single node's metadata replicas that became voter 1: the epochs of their placements.
@@ -95,7 +99,7 @@ pub struct Layout {
     pub replacements: u32,
 }
 
-/// A replica of all shards, with its log and store on one drive.
+/// A replica of all shards, or of those of one group, with its log and store on one drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Voter {
     /// The Raft id, never reused. Its low half is the node's id.
@@ -171,6 +175,7 @@ impl Topology {
             nodes: Vec::new(),
             layout: None,
             adopted: None,
+            groups: None,
         })
     }
 
@@ -184,7 +189,7 @@ impl Topology {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// The voter that `node` must run.
+    /// The voter of group 0 that `node` must run.
     pub fn voter_of(&self, node: u32) -> Option<Voter> {
         let layout = self.layout.as_ref()?;
         let mut all = layout.voters.iter().chain(layout.retiring.iter().rev()).copied();

@@ -88,7 +88,7 @@ impl Topology {
         let most = if map.has_crowded_racks() { 0 } else { parity };
         Impact {
             data_failures_left: parity.checked_sub(observed.worst_damage(map)).map(|left| left.min(most)),
-            metadata_failures_left: observed.voters_to_spare(&layout.voters),
+            metadata_failures_left: self.voters_to_spare(observed),
             can_write: rows.any(|row| row.cells.iter().filter(takes).count() > parity),
         }
     }

@@ -7,6 +7,7 @@
 //! again: if the node returns, they are spares that still have their chunks.
 
 use super::drive_replicas::{FIRST_VOTER, IntactReplicas};
+use super::groups::ObservedGroups;
 use super::{
     GENERATION_STEP, Layout, Topology, TopologyError, Voter, drive_number, node_of_drive, node_of_voter,
 };
@@ -42,6 +43,8 @@ pub struct Observed {
     pub intact_replicas: IntactReplicas,
     /// A census has found every live stripe readable from the working drives, whatever their rows lack.
     pub is_all_readable: bool,
+    /// The shard groups, if they have voters of their own. `current_voters` are then those of group 0.
+    pub groups: ObservedGroups,
 }
 
 impl Observed {
@@ -95,7 +98,10 @@ impl Topology {
         }
         self.place_lost_cells(observed);
         self.repair_drive_replicas(observed);
-        self.move_voters(observed);
+        match self.groups {
+            Some(_) => self.place_voters(observed),
+            None => self.move_voters(observed),
+        }
     }
 
     /// The topology in which other drives have all cells of `nodes`, or the reason why they cannot.
@@ -126,7 +132,7 @@ impl Topology {
     /// Removes a node that is down or drained, for good.
     pub fn remove_node(&mut self, id: u32, observed: &Observed) -> Result<(), TopologyError> {
         let drives = self.drives_of(id)?;
-        let is_drained = drives.is_empty() && self.voter_of(id).is_none();
+        let is_drained = drives.is_empty() && !self.has_voter(id);
         if observed.up.contains(&id) && !is_drained {
             return Err(TopologyError::Conflict(format!(
                 "node {id} is up; run `plexus node drain {id}` first, and wait until it has no drives left"
@@ -203,6 +209,9 @@ impl Topology {
                 "some stripes would lack {damage} chunks and parity covers {parity}; wait until the other drives are back or rebuilt, or delete any files that `plexus fsck` lists as lost"
             ));
         }
+        if let Some(group) = self.groups.as_ref().and_then(|layout| layout.needing(drives, observed)) {
+            return lose(format!("shard group {group} would have no majority of its metadata replicas"));
+        }
         let stays = |voter: &&Voter| {
             observed.current_voters.contains(&voter.id)
                 && first_runs.filter(|_| voter.id == FIRST_VOTER).unwrap_or(!drives.contains(&voter.drive))
@@ -250,7 +259,7 @@ impl Topology {
         left
     }
 
-    fn can_stay(&self, voter: Voter, observed: &Observed) -> bool {
+    pub(super) fn can_stay(&self, voter: Voter, observed: &Observed) -> bool {
         let node = self.members().find(|node| node.id == node_of_voter(voter.id));
         node.is_some_and(|node| node.drives.contains(&voter.drive) && !observed.overdue.contains(&node.id))
             && !self.has_failed(voter.drive)

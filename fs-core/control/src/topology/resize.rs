@@ -34,6 +34,7 @@ impl Topology {
             nodes: vec![node],
             layout: Some(layout),
             adopted: None,
+            groups: None,
         }
     }
 
@@ -154,12 +155,10 @@ impl Topology {
 
     /// Removes the draining drives that have neither cells nor a voter.
     pub fn finish_drains(&mut self) {
-        let replicas = self.needed_drive_replicas().map(DriveReplicas::drives).unwrap_or_default();
-        if let Some(Layout { map, voters, retiring, .. }) = &mut self.layout {
-            map.finish_drains(|drive| {
-                replicas.contains(&drive)
-                    || voters.iter().chain(retiring.iter()).any(|voter| voter.drive == drive)
-            });
+        let mut needed = self.needed_drive_replicas().map(DriveReplicas::drives).unwrap_or_default();
+        needed.extend(self.all_voters().map(|voter| voter.drive));
+        if let Some(Layout { map, .. }) = &mut self.layout {
+            map.finish_drains(|drive| needed.contains(&drive));
         }
     }
 
@@ -204,6 +203,7 @@ impl Topology {
         let lost = self.layout.as_ref().and_then(|layout| layout.voters.iter().position(is_lost));
         let needed = 2 * self.scheme.parity() + 1;
         if let (Some(lost), Some(Layout { voters, retiring, .. })) = (lost, &mut self.layout)
+            && self.groups.is_none()
             && voters.len() > needed
             && retiring.is_empty()
             && observed.voters_to_spare(voters).is_some()
@@ -216,7 +216,7 @@ impl Topology {
     fn next_voters(&self, observed: &Observed, owners: usize) -> Option<(Vec<Voter>, Vec<Voter>, u32)> {
         let layout = self.layout.as_ref()?;
         let is_current = |voter: &Voter| observed.current_voters.contains(&voter.id);
-        if !layout.retiring.is_empty() || !layout.voters.iter().all(is_current) {
+        if self.groups.is_some() || !layout.retiring.is_empty() || !layout.voters.iter().all(is_current) {
             return None;
         }
         let (mut voters, mut replacements) = (layout.voters.clone(), layout.replacements);

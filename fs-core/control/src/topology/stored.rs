@@ -1,6 +1,7 @@
 //! The bytes of the document `topology` (docs/formats/cluster.md).
 
 use super::drive_replicas::DriveReplicas;
+use super::groups::GroupLayout;
 use super::{Adopted, Topology};
 use crate::snapshot;
 use bytes::Bytes;
@@ -10,10 +11,20 @@ use cluster::Table;
 const EXTENDED: u8 = 2;
 /// Begins one that also lists the drive replicas of voter 1, from cluster version 8 on.
 const WITH_DRIVE_REPLICAS: u8 = 3;
+/// Begins one with voters for each shard group, from cluster version 12 on.
+const WITH_GROUPS: u8 = 12;
 
 impl Topology {
     /// The document's content, in format 1 if that can hold it.
     pub fn encode(&self) -> Bytes {
+        let rest = self.encode_without_groups();
+        match &self.groups {
+            Some(groups) => [&[WITH_GROUPS][..], &snapshot::encode(&(rest, groups))].concat().into(),
+            None => rest,
+        }
+    }
+
+    fn encode_without_groups(&self) -> Bytes {
         let tables = self.layout.as_ref().map_or(&[][..], |layout| &layout.map.tables);
         if tables.is_empty() && self.adopted.is_none() {
             return snapshot::encode(self);
@@ -41,6 +52,13 @@ impl Topology {
             [WITH_DRIVE_REPLICAS, body @ ..] => {
                 let (extended, replicas) = snapshot::decode::<(Extended, DriveReplicas)>(body)?;
                 (extended, Some(replicas))
+            }
+            [WITH_GROUPS, body @ ..] => {
+                let (rest, groups) = snapshot::decode::<(Bytes, GroupLayout)>(body)?;
+                if rest.starts_with(&[WITH_GROUPS]) || !groups.is_valid() {
+                    return Err("the shard groups in the cluster's topology are damaged".to_owned());
+                }
+                return Ok(Topology { groups: Some(groups), ..Topology::decode(&rest)? });
             }
             _ => return snapshot::decode(bytes),
         };

@@ -37,6 +37,7 @@ pub(super) fn observe(topology: &Topology, down: &[u32]) -> Observed {
         serving,
         unchecked: BTreeSet::new(),
         failed_voters: BTreeSet::new(),
+        groups: groups::ObservedGroups::default(),
         current_voters: voters.filter(|voter| !down.contains(&node_of_voter(*voter))).collect(),
     }
 }

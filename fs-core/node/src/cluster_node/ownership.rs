@@ -264,6 +264,7 @@ impl Ownership {
             serving: drives().filter(|drive| drive.serves()).map(|drive| drive.id).collect(),
             sizes: drives().filter(|drive| drive.serves()).map(|drive| (drive.id, drive.size)).collect(),
             is_all_readable: false,
+            groups: Default::default(),
             intact_replicas: super::local::drive_replicas::survey(&self.node),
             used: drives().filter_map(used).collect(),
             voter_drives: drives().filter(|drive| drive.can_vote).map(|drive| drive.id).collect(),

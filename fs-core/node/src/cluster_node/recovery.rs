@@ -9,7 +9,7 @@
 use super::claims::EPOCH_DOCUMENT;
 use super::{ClusterNode, NodeError, topology_of, witness};
 use cluster::SlotTable;
-use control::owners::{GROUPS_DOCUMENT, GroupTable, OWNERS_MAX};
+use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
 use control::record_file;
 use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
 use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
@@ -232,7 +232,7 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
         if let Some(layout) = topology.layout.as_ref().filter(|_| newest.cluster_version() >= VERSION_9) {
             let undivided = GroupTable::undivided(layout.slots.shards());
             let table = undivided.regrouped(epoch.saturating_add(EPOCH_GAP), &[recovery.voter.id]);
-            let table = GroupTable { generation: recovery.term, former_writers: OWNERS_MAX, ..table };
+            let table = GroupTable { generation: recovery.term, former_writers: SHARED_OWNERS_MAX, ..table };
             newest.set(GROUPS_DOCUMENT, snapshot::encode(&table))?;
         }
         newest.set(DOCUMENT, snapshot::encode(&recovery))?;
