@@ -239,7 +239,7 @@ fn of_node(scrape: &Scrape, node: &ClusterNode) {
             &[("node", &id.to_string())],
             owned.into(),
         );
-        if topology.voter_of(id).is_some() {
+        if topology.has_voter(id) {
             voters += 1;
             working += u64::from(reports.get(&id).is_some_and(|report| report.failed_voter.is_none()));
         }

@@ -411,7 +411,7 @@ impl NodeHandler for NodeAdmin {
             domain: member.label.clone(),
             owner: owner == Some(member.id),
             shards: shards.get(&member.id).copied().unwrap_or(0),
-            voter: topology.voter_of(member.id).is_some(),
+            voter: topology.has_voter(member.id),
             maintenance_until: ends.get(&member.id).copied().filter(|until| *until > now),
         };
         let mut nodes: Vec<NodeReport> = topology.members().map(report).collect();

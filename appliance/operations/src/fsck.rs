@@ -13,7 +13,6 @@ use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
 use frontend::Frontend;
 use fsck::{Chunks, Report};
 use map::{MapError, OrderedMap, Visit};
-use metadata::View;
 use node::cluster_node::Ownership;
 use node::drives::DriveManager;
 use node::shards::{ShardHandle, Shards};
@@ -218,7 +217,9 @@ impl Drop for Checker {
 }
 
 /// A shard's metadata store, and the count of records read from it.
-struct Stored(View, Arc<AtomicU64>);
+struct Stored(Store, Arc<AtomicU64>);
+
+type Store = Box<dyn OrderedMap + Send + Sync>;
 
 impl Stored {
     fn counted<'a>(&'a self, visit: &'a mut Visit<'_>) -> impl FnMut(&[u8], &[u8]) -> bool + 'a {
@@ -231,15 +232,15 @@ impl Stored {
 
 impl OrderedMap for Stored {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.0.stored().get(key)
+        self.0.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.0.stored().scan(from, to, &mut self.counted(visit))
+        self.0.scan(from, to, &mut self.counted(visit))
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.0.stored().scan_back(from, to, &mut self.counted(visit))
+        self.0.scan_back(from, to, &mut self.counted(visit))
     }
 }
 
@@ -251,7 +252,9 @@ fn snapshot(parts: &dyn Subject, read: &Arc<AtomicU64>) -> Result<fsck::Shards<S
         let stored = views.into_iter().map(|(id, view)| (id, Stored(view, read.clone())));
         return fsck::Shards::new(parts.slots(), stored.collect());
     }
-    let view = |(id, shard): (ShardId, &ShardHandle)| Ok((id, Stored(shard.local_view()?, read.clone())));
+    let view = |(id, shard): (ShardId, &ShardHandle)| {
+        Ok((id, Stored(Box::new(shard.local_view()?.into_stored()), read.clone())))
+    };
     let still = parts.shards().still(|| parts.shards().members().map(view).collect());
     let stored = Handle::current().block_on(still).map_err(away)?;
     fsck::Shards::new(parts.slots(), stored)

@@ -121,7 +121,7 @@ impl OwnerAdmin {
         let reports = self.ownership.node().detailed_reports().await;
         let (observed, map) = (self.ownership.observe(&reports), self.ownership.store().map());
         let topology = self.ownership.node().topology();
-        let to_spare = topology.layout.as_ref().and_then(|layout| observed.voters_to_spare(&layout.voters));
+        let to_spare = topology.voters_to_spare(&observed);
         let is_redundant = to_spare.is_some_and(|left| left >= topology.scheme.parity());
         let drives = || reports.values().flat_map(|report| &report.drives);
         let mut faults = Vec::new();
@@ -134,7 +134,10 @@ impl OwnerAdmin {
             faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
             faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
         }
-        for voter in topology.layout.iter().flat_map(|layout| &layout.voters) {
+        let (count, mut seen) = (self.ownership.owners().map().count(), BTreeSet::new());
+        for voter in
+            (0..count).flat_map(|group| topology.voters_of_group(group)).filter(|voter| seen.insert(voter.id))
+        {
             let node = node_of_drive(voter.drive);
             let Some(report) = reports.get(&node) else { continue };
             let can_vote = report.drives.iter().any(|drive| drive.id == voter.drive && drive.can_vote);

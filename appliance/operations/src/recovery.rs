@@ -54,15 +54,20 @@ pub(crate) async fn locate(node: &ClusterNode, id: u32, text: &str) -> Result<()
 
 fn report(
     node: &ClusterNode,
-    RecoveryPlan { recovery, groups, lost_groups }: RecoveryPlan,
+    RecoveryPlan { recovery, groups, lost_groups, survivors, .. }: RecoveryPlan,
 ) -> admin::RecoveryPlan {
     let (id, lost_nodes) = (node.id(), Vec::from_iter(recovery.lost_nodes));
     let removal =
         |lost| format!("Node {lost} is removed for good, with the data on its drives. It must stay off.");
     let mut warnings: Vec<String> = lost_nodes.iter().map(removal).collect();
-    warnings.push(format!(
-        "Changes that node {id} has not received are lost, even synced ones. Files that they changed may be damaged."
-    ));
+    let loss = "are lost, even synced ones. Files that they changed may be damaged.";
+    if survivors.is_empty() {
+        warnings.push(format!("Changes that node {id} has not received {loss}"));
+    }
+    for (group, voter) in survivors {
+        let id = control::topology::node_of_voter(voter.id);
+        warnings.push(format!("Changes in shard group {group} that node {id} has not received {loss}"));
+    }
     warnings.push("Revocations may be lost too: deleted users, keys and tokens, and old passwords and permissions, may work again.".to_owned());
     if lost_groups > 0 {
         warnings.push(format!(

@@ -23,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 /// What `--owners all` comes to in a large cluster.
-const OWNERS_MAX: usize = 8;
+const OWNERS_MAX: usize = 128;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the nodes may take from their start until all of them serve.
 const START_TIMEOUT: Duration = Duration::from_secs(300);

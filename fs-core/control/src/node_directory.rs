@@ -58,7 +58,7 @@ pub struct NodeState {
     pub former_cluster: [u8; 16],
     /// The drive that was last formatted in each bay. One that is absent afterwards is missing, not new.
     pub formatted: BTreeMap<u16, DriveId>,
-    /// The voter whose log was last created here. It must never start with an empty log again.
+    /// The highest voter whose log was created here. No voter up to it may start with an empty log again.
     pub voter: Option<u64>,
     /// The newest documents that the node has seen.
     pub snapshot: Snapshot,

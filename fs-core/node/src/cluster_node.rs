@@ -1,6 +1,6 @@
 //! This daemon as a node of a cluster.
 //!
-//! A node follows the document `topology`: `local` opens its drives and runs its voter, `peers` exchanges
+//! A node follows the document `topology`: `local` opens its drives and runs its voters, `peers` exchanges
 //! heartbeats and documents with the other nodes, `documents` changes them, and [`join`] admits new nodes. The
 //! voter that leads a shard group starts an [`Ownership`], so a node may have several. Until
 //! `cluster create` or `cluster join`, a node is [`Standalone`].
@@ -10,6 +10,7 @@ mod direct_io;
 mod document_files;
 mod documents;
 mod fitness;
+mod group_reports;
 mod groups;
 pub mod join;
 mod key_rotation;
@@ -25,6 +26,8 @@ mod recovery;
 mod resize;
 mod revocation;
 mod roles;
+mod shard_service;
+mod splits;
 mod standalone;
 mod tenure_start;
 mod upgrade;
@@ -37,6 +40,7 @@ pub use ownership::Ownership;
 pub use peers::{Availability, ClusterClock, GroupOutage};
 pub use recovery::RecoveryPlan;
 pub use roles::StorageRoles;
+pub use shard_service::StoredShard;
 pub use standalone::{Founding, Standalone, StandaloneOptions};
 pub use upgrade::Release;
 pub use wire::{DriveReport, NodeReport};
@@ -53,9 +57,9 @@ use control::topology::{self, Topology, TopologyError};
 use drive::IdentityError;
 use env::{Random, SpawnIn};
 use fabric::{Address, Credentials, FabricError, Identity, Port};
-use metadata::{MetadataError, ReplicaSet, Tenure};
+use metadata::{MetadataError, Tenure};
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -139,8 +143,9 @@ pub struct ClusterNode {
     peers: peers::Peers,
     local: local::Local,
     headrooms: Arc<Headrooms>,
-    /// The running voter.
-    replicas: watch::Sender<Option<ReplicaSet>>,
+    /// The running voters.
+    replicas: watch::Sender<Vec<local::voters::OpenSet>>,
+    group_reports: group_reports::State,
     /// The epoch under which this node is the first owner, or 0.
     owner_epoch: AtomicU64,
     tenures: groups::Tenures,
@@ -223,7 +228,8 @@ impl ClusterNode {
             peers: peers::Peers::default(),
             local: local::Local::default(),
             headrooms: Arc::new(Headrooms::new(BTreeMap::new())),
-            replicas: watch::Sender::new(None),
+            replicas: watch::Sender::default(),
+            group_reports: group_reports::State::default(),
             owner_epoch: AtomicU64::new(0),
             tenures: groups::Tenures::default(),
             runtime: Handle::current(),
@@ -292,7 +298,9 @@ impl ClusterNode {
     /// The addresses of the nodes that can be the owner.
     pub fn voter_addresses(&self) -> Vec<Address> {
         let topology = self.topology();
-        let voters = topology.members().filter(|node| topology.voter_of(node.id).is_some());
+        let hosts: BTreeSet<u32> =
+            topology.all_voters().map(|voter| topology::node_of_voter(voter.id)).collect();
+        let voters = topology.members().filter(|node| hosts.contains(&node.id));
         voters.filter_map(|node| self.address_of(node.id)).collect()
     }
 
@@ -302,17 +310,7 @@ impl ClusterNode {
         if self.is_standalone() && group == vfs::OwnerId::FIRST {
             return Tenure::unopposed(self.id.into());
         }
-        let mut replicas = self.replicas.subscribe();
-        loop {
-            let current = replicas.borrow_and_update().clone();
-            if let Some(current) = current
-                && let Ok(tenure) = current.tenure(group.0.into()).await
-            {
-                return tenure;
-            }
-            // The sender is a part of `self`.
-            let _ = replicas.changed().await;
-        }
+        local::voters::tenure(self, group.0.into()).await
     }
 
     /// Hands over the leadership, and closes the voter and the drives.
@@ -379,6 +377,7 @@ fn start_own_tasks(node: &Arc<ClusterNode>) {
 fn start_cluster_tasks(node: &Arc<ClusterNode>, listener: Listener) {
     node.tenures.started.get_or_init(tokio::time::Instant::now);
     let services = (raft_links::serve(node), join::serve(node), locator::serve(node), witness::serve(node));
+    let services = (services, group_reports::serve(node), shard_service::serve(node));
     let (mut tasks, port) = (node.tasks.lock(), node.port.clone());
     tasks.spawn_boxed(async move {
         let _services = services;
@@ -389,6 +388,8 @@ fn start_cluster_tasks(node: &Arc<ClusterNode>, listener: Listener) {
     tasks.spawn_boxed(locator::run(node.clone()));
     tasks.spawn_boxed(owner_count::defer_while_mixed(node.clone()));
     tasks.spawn_boxed(witness::run(node.clone()));
+    tasks.spawn_boxed(group_reports::run(node.clone()));
+    tasks.spawn_boxed(splits::fill_children(node.clone()));
     tasks.spawn_boxed(key_rotation::run(node.clone()));
     tasks.spawn_boxed(revocation::run(node.clone()));
     tasks.spawn_boxed(documents::serve_while_forming(node.clone()));

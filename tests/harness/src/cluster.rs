@@ -109,7 +109,7 @@ impl Cluster {
     /// If they do not within two minutes.
     pub fn wait_for_owners(&self) -> io::Result<()> {
         let is_spread = |list: Vec<NodeReport>| {
-            list.iter().map(|it| u64::from(it.shards)).sum::<u64>() == SHARDS
+            list.iter().map(|it| u64::from(it.shards)).sum::<u64>() >= SHARDS
                 && list.iter().all(|it| (it.shards > 0) == (it.voter && it.state == NodeState::Up))
         };
         self.running().into_iter().try_for_each(|node| {

@@ -1,11 +1,12 @@
 //! A view of all shards between transactions, in a cluster with several owners.
 //!
-//! The first owner is a voter, so it checks its own replicas. All owners pause their transactions until those replicas
-//! have caught up with their leaders. Commands within one shard go on.
+//! All owners pause their transactions while the views are taken; commands within one shard go on. The first owner checks
+//! its own replicas once they have caught up, and reads the shards in which it has no voter at their owners.
 
+use super::Store;
 use frontend::{OwnerCall, Owners, Topic};
-use metadata::{MetadataError, View};
-use node::cluster_node::Ownership;
+use metadata::MetadataError;
+use node::cluster_node::{Ownership, StoredShard};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,8 +76,8 @@ async fn call_all(owners: &Owners, call: Call) -> Result<Vec<(ShardId, u64)>, Me
     all.map_err(|_| MetadataError::Stopped("an owner cannot pause its transactions; try again".to_owned()))
 }
 
-/// This node's replicas of all shards. An owner that is replaced meanwhile has lost its pause, so this tries again.
-pub(super) async fn views(ownership: &Ownership) -> Result<BTreeMap<ShardId, View>, MetadataError> {
+/// The stores of all shards. An owner that is replaced meanwhile has lost its pause, so this tries again.
+pub(super) async fn views(ownership: &Ownership) -> Result<BTreeMap<ShardId, Store>, MetadataError> {
     for _ in 1..ATTEMPTS {
         if let Ok(views) = try_views(ownership).await {
             return Ok(views);
@@ -86,17 +87,26 @@ pub(super) async fn views(ownership: &Ownership) -> Result<BTreeMap<ShardId, Vie
     try_views(ownership).await
 }
 
-async fn try_views(ownership: &Ownership) -> Result<BTreeMap<ShardId, View>, MetadataError> {
+async fn try_views(ownership: &Ownership) -> Result<BTreeMap<ShardId, Store>, MetadataError> {
     let owners = ownership.owners();
     let taken = async {
         call_all(owners, Call::Pause).await?;
         ownership.shards().await_transactions().await?;
-        let (mut ends, mut views) = (call_all(owners, Call::LogEnds).await?, BTreeMap::new());
+        let (mut ends, mut views) =
+            (call_all(owners, Call::LogEnds).await?, BTreeMap::<ShardId, Store>::new());
         ends.retain(|(shard, _)| ownership.shards().members().any(|(member, _)| member == *shard));
         for (shard, end) in ends {
+            if ownership.node().topology().groups.is_some() && ownership.tenure().member(shard).is_none() {
+                let pinned = StoredShard::pin(ownership.node(), shard).await;
+                views.insert(
+                    shard,
+                    Box::new(pinned.map_err(|error| MetadataError::Stopped(error.to_string()))?),
+                );
+                continue;
+            }
             let late = |_| MetadataError::Stopped(format!("this node lags in shard {}; try again", shard.0));
             let view = timeout(CATCH_UP_MAX, ownership.tenure().replica_view(shard, end)).await;
-            views.insert(shard, view.map_err(late)??);
+            views.insert(shard, Box::new(view.map_err(late)??.into_stored()));
         }
         Ok(views)
     };

@@ -92,11 +92,9 @@ impl OwnerAdmin {
                 );
                 continue;
             };
-            let mut voters = topology.layout.iter().flat_map(|layout| &layout.voters);
-            let is_behind = voters.any(|voter| {
+            let is_behind = topology.lagging_voters(&observed).iter().any(|voter| {
                 report.drives.iter().any(|drive| drive.id == voter.drive && drive.can_vote)
                     && report.failed_voter != Some(voter.id)
-                    && !observed.current_voters.contains(&voter.id)
             });
             if observed.unchecked.contains(&node) {
                 add("starting", "has started, and is being checked".to_owned());

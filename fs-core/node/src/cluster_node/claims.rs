@@ -1,11 +1,12 @@
 //! The first owner as the keeper of the group table: it gives each new tenure its epoch, and regroups the shards.
 
 use super::documents::ControlStore;
+use super::groups::Regrouping;
 use super::{ClusterNode, NodeError, groups};
 use control::documents::{DocumentError, Documents};
 use control::owners::{GROUPS_DOCUMENT, GroupTable};
 use control::snapshot;
-use control::topology::node_of_voter;
+use control::topology::{self, Topology, node_of_voter};
 use env::SpawnOn;
 use metadata::Tenure;
 use serde::{Deserialize, Serialize};
@@ -30,63 +31,115 @@ pub(super) struct Registrar {
     pub(super) control: Arc<ControlStore>,
     /// Held from reading the table to the write that relies on it.
     deciding: Mutex<()>,
+    /// The claims that wait for that. After a regrouping all groups claim at once, and one write grants many.
+    waiting: parking_lot::Mutex<Vec<Claim>>,
 }
 
 impl Registrar {
     pub(super) async fn open(node: &Arc<ClusterNode>, tenure: &Tenure) -> Result<Registrar, NodeError> {
         let control = Arc::new(ControlStore::open(node.clone(), tenure).await?);
-        Ok(Registrar { node: node.clone(), control, deciding: Mutex::default() })
+        Ok(Registrar {
+            node: node.clone(),
+            control,
+            deciding: Mutex::default(),
+            waiting: parking_lot::Mutex::default(),
+        })
     }
 
     /// Returns the claim's epoch, the same for a repeated one. Refuses a claim that a later tenure has overtaken.
     pub(super) async fn grant(&self, claim: Claim) -> Result<u32, NodeError> {
+        self.waiting.lock().push(claim);
         let _one = self.deciding.lock().await;
+        let mut claims = std::mem::take(&mut *self.waiting.lock());
         if claim.generation == 0 {
-            return self.next_epoch().await;
+            return self.next_epochs(1).await;
         }
-        let (version, mut table) = self.node.read::<GroupTable>(GROUPS_DOCUMENT)?;
-        let is_current = table.generation == claim.generation;
-        let Some(group) = table.groups.get_mut(claim.group).filter(|it| is_current && it.rank <= claim.rank)
-        else {
-            return Err(NodeError::Refused("the shard group has a later owner".to_owned()));
-        };
-        if group.rank == claim.rank {
-            return Ok(group.epoch);
+        // An earlier caller may have taken it, and failed.
+        claims.push(claim);
+        let (version, mut table) =
+            (groups::version_of(&self.node, GROUPS_DOCUMENT), groups::table(&self.node));
+        let mut granted = Vec::new();
+        for Claim { generation, group: index, voter, rank } in claims {
+            if generation == table.generation
+                && let Some(group) = table.groups.get_mut(index)
+                && group.rank < rank
+            {
+                (group.voter, group.rank) = (voter, rank);
+                granted.push(index);
+            }
         }
-        let epoch = self.next_epoch().await?;
-        (group.voter, group.epoch, group.rank) = (claim.voter, epoch, claim.rank);
-        self.publish(version, &table).await?;
-        Ok(epoch)
+        if !granted.is_empty() {
+            let first = self.next_epochs(granted.len() as u32).await?;
+            for (index, epoch) in granted.into_iter().zip(first..=u32::MAX) {
+                table.groups[index].epoch = epoch;
+            }
+            self.publish(version, &table).await?;
+        }
+        let own = table
+            .groups
+            .get(claim.group)
+            .filter(|it| table.generation == claim.generation && it.rank == claim.rank);
+        own.map(|group| group.epoch)
+            .ok_or_else(|| NodeError::Refused("the shard group has a later owner".to_owned()))
     }
 
-    /// Commits the next generation if one is due, which soon ends all tenures. The topology must not change meanwhile.
-    pub(super) async fn regroup(&self, tenure: &Tenure) -> Result<bool, NodeError> {
+    /// Commits the next generation if one is due, which soon ends all tenures. The voters must not change meanwhile.
+    pub(super) async fn regroup(&self, tenure: &Tenure, is_founding: bool) -> Result<bool, NodeError> {
         let (_one, node) = (self.deciding.lock().await, &*self.node);
-        let Some(count) = groups::possible_regrouping(node, tenure) else { return Ok(false) };
-        let mut voters = groups::voters(&node.topology());
-        voters.sort_by_key(|voter| (*voter != tenure.voter(), !node.is_up(node_of_voter(*voter))));
-        let voters: Vec<u64> = voters.into_iter().cycle().take(count).collect();
-        let (version, old) = (groups::version_of(node, GROUPS_DOCUMENT), groups::table(node));
-        self.publish(version, &old.regrouped(self.next_epoch().await?, &voters)).await?;
-        tracing::info!(groups = count, "dividing the shards again");
-        Ok(true)
+        loop {
+            let (version, topology) = node.versioned_topology();
+            let Some(due) = groups::possible_regrouping(node, &topology, tenure, is_founding) else {
+                return Ok(false);
+            };
+            let (old, first_epoch) = (groups::table(node), self.next_epochs(1).await?);
+            match due {
+                Regrouping::Shared(count) => {
+                    let mut voters = groups::voters(&topology, 0);
+                    voters
+                        .sort_by_key(|voter| (*voter != tenure.voter(), !node.is_up(node_of_voter(*voter))));
+                    let voters: Vec<u64> = voters.into_iter().cycle().take(count).collect();
+                    self.publish(
+                        groups::version_of(node, GROUPS_DOCUMENT),
+                        &old.regrouped(first_epoch, &voters),
+                    )
+                    .await?;
+                }
+                Regrouping::Separate(division) => {
+                    let mut new = Topology::clone(&topology);
+                    new.divide(division, &old, first_epoch);
+                    match self.control.put(topology::DOCUMENT, version, new.encode()).await {
+                        Err(DocumentError::Conflict) => continue,
+                        done => done?,
+                    }
+                    self.announce();
+                }
+            }
+            tracing::info!(groups = groups::table(node).groups.len(), "dividing the shards again");
+            return Ok(true);
+        }
     }
 
-    async fn next_epoch(&self) -> Result<u32, NodeError> {
+    /// Returns the first of `count` new epochs.
+    async fn next_epochs(&self, count: u32) -> Result<u32, NodeError> {
         let (version, last): (u64, u32) = match self.node.get(EPOCH_DOCUMENT) {
             Some(_) => self.node.read(EPOCH_DOCUMENT)?,
             None => (0, 0),
         };
-        let epoch = last.checked_add(1).ok_or_else(|| NodeError::failed("the owner epochs are used up"))?;
+        let epoch =
+            last.checked_add(count).ok_or_else(|| NodeError::failed("the owner epochs are used up"))?;
         self.control.put(EPOCH_DOCUMENT, version, snapshot::encode(&epoch)).await?;
-        Ok(epoch)
+        Ok(last + 1)
     }
 
     async fn publish(&self, version: u64, table: &GroupTable) -> Result<(), DocumentError> {
         self.control.put(GROUPS_DOCUMENT, version, snapshot::encode(table)).await?;
-        // Without waiting: the node that has just failed may still count as up.
+        self.announce();
+        Ok(())
+    }
+
+    /// Does not wait: the node that has just failed may still count as up.
+    fn announce(&self) {
         let node = self.node.clone();
         self.node.runtime.spawn_boxed(async move { node.exchange_documents().await });
-        Ok(())
     }
 }

@@ -287,6 +287,7 @@ impl ControlStore {
         let shard =
             tenure.member(CONTROL_SHARD).ok_or_else(|| NodeError::failed("there is no control shard"))?;
         super::recovery::restore_documents(&node, &shard).await?;
+        super::recovery::separate::restore_documents(&node, tenure, &shard).await?;
         let store = ControlStore { node, shard: Some(shard.clone()) };
         if !store.load(&shard)? {
             let formed = store.node.snapshot.read().clone();

@@ -6,7 +6,7 @@ use super::wire::NodeReport;
 use super::{ClusterNode, groups};
 use cluster::DriveState;
 use control::owners::GroupTable;
-use control::topology::{node_of_drive, node_of_voter};
+use control::topology::{Topology, node_of_drive, node_of_voter};
 use frontend::Room;
 use metadata::Tenure;
 use parking_lot::Mutex;
@@ -54,12 +54,14 @@ pub(super) fn exclude_predecessor(node: &ClusterNode, tenure: &Tenure, table: &G
     let (tenures, last) = (&node.tenures, &table.groups[tenure.group()]);
     let failed_move = tenures.moves.lock().remove(&tenure.group()).filter(|(epoch, _)| *epoch == last.epoch);
     let is_starting = tenures.started.get().is_none_or(|started| started.elapsed() < STARTING);
+    let is_intended = intended_owner(&node.topology(), tenure) == Some(tenure.voter());
     if let Some((_, target)) = failed_move {
         tenures.exclusions.add(target);
     } else if last.voter != tenure.voter()
         && last.epoch > 0
         && table.load_of(tenure.voter()) > 0
         && !is_starting
+        && !is_intended
     {
         tenures.exclusions.add(node_of_voter(last.voter));
     }
@@ -92,7 +94,7 @@ pub(super) async fn steadily<T>(check: impl Fn() -> Option<T>) -> T {
 
 /// An owner makes way only for voters that are better off, so a group never goes back and forth.
 fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static str)> {
-    let (voters, current) = (groups::voters(&node.topology()).len(), tenure.current_voters());
+    let (voters, current) = (groups::voters(&node.topology(), tenure.group()).len(), tenure.current_voters());
     let is_majority = |found: &BTreeSet<u64>| found.len() > voters.max(2) / 2;
     let majority_with = |room: Option<Room>| {
         let mut found = BTreeSet::from_iter(current.clone());
@@ -111,7 +113,7 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
     }
     // Of two owners that cannot reach each other, the one with the higher group moves.
     let owners: Vec<u64> =
-        groups::table(node).groups.iter().take(tenure.group()).map(|it| it.voter).collect();
+        watched_owners(node, &groups::table(node)).into_iter().take(tenure.group()).collect();
     let why = match readers.contains(&tenure.voter()) {
         true => "this node and another owner cannot reach each other",
         false => "this node reaches too few drives to read all stripes",
@@ -126,6 +128,12 @@ fn fault(node: &ClusterNode, tenure: &Tenure) -> Option<(BTreeSet<u64>, &'static
     let successors = &shut_out & &connected;
     (is_majority(&shut_out) && !successors.is_empty())
         .then_some((successors, "the other voters cannot call this node; check its firewall and MTU"))
+}
+
+/// The owners that exchange heartbeats with all voters, in the order of their groups.
+fn watched_owners(node: &ClusterNode, table: &GroupTable) -> Vec<u64> {
+    let count = if groups::is_large(&node.topology()) { 1 } else { usize::MAX };
+    table.groups.iter().take(count).map(|group| group.voter).collect()
 }
 
 /// Whether the voter `from` reports that `to` does not answer it; `None` without a report.
@@ -158,15 +166,22 @@ fn connected_to(reports: &Reports, owners: &[u64], voters: Vec<u64>) -> BTreeSet
     voters.into_iter().filter(is_connected).collect()
 }
 
+/// The first owner's choice, if the group has voters of its own.
+fn intended_owner(topology: &Topology, tenure: &Tenure) -> Option<u64> {
+    Some(topology.groups.as_ref()?.groups.get(tenure.group())?.voters.first()?.id)
+}
+
 fn better_owner(node: &ClusterNode, tenure: &Tenure) -> Option<u64> {
     let (table, topology) = (node.group_table().filter(|it| it.groups.len() > 1)?, node.topology());
-    let voters = &topology.layout.as_ref()?.voters;
+    let voters = topology.voters_of_group(tenure.group());
+    let intended = intended_owner(&topology, tenure);
     let stays =
         |id: u64| voters.iter().any(|voter| voter.id == id && topology.is(voter.drive, DriveState::Up));
-    if stays(tenure.voter()) && table.load_of(tenure.voter()) < 2 {
+    let is_in_place = intended.map_or(table.load_of(tenure.voter()) < 2, |voter| voter == tenure.voter());
+    if stays(tenure.voter()) && is_in_place {
         return None;
     }
-    let owners: Vec<u64> = table.groups.iter().map(|group| group.voter).collect();
+    let owners: Vec<u64> = watched_owners(node, &table);
     let reports = node.reports();
     let mut fit =
         connected_to(&reports, &owners, reaching_all_stripes(node, &reports, tenure.current_voters()));
@@ -175,6 +190,8 @@ fn better_owner(node: &ClusterNode, tenure: &Tenure) -> Option<u64> {
         stays(*voter) && node.room_of(id) >= node.room_of(node.id) && !node.tenures.exclusions.has(id)
     });
     match stays(tenure.voter()) {
+        _ if intended.is_some_and(|voter| fit.contains(&voter)) => intended,
+        true if intended.is_some() => None,
         true => {
             Some(table.balanced(&fit).groups.get(tenure.group())?.voter).filter(|it| *it != tenure.voter())
         }

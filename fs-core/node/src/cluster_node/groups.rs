@@ -1,11 +1,12 @@
 //! The shard groups and their owners, as this node knows them from the document `shard-groups` and from heartbeats.
 
 use super::fitness::Exclusions;
-use super::{ClusterNode, recovery};
+use super::{ClusterNode, group_reports, recovery};
 use cluster::SlotTable;
 use control::documents::Documents;
-use control::owners::{GROUPS_DOCUMENT, GroupTable};
-use control::snapshot;
+use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
+use control::snapshot::{self, Snapshot};
+use control::topology::groups::Division;
 use control::topology::{Topology, node_of_voter};
 use frontend::Room;
 use metadata::{Grouping, Tenure};
@@ -37,7 +38,15 @@ pub(super) struct Tenures {
 impl ClusterNode {
     /// The shard groups; `None` if the shards have never been divided.
     pub fn group_table(&self) -> Option<GroupTable> {
-        snapshot::decode(&self.get(GROUPS_DOCUMENT)?.content).ok()
+        let stored: Option<GroupTable> =
+            self.get(GROUPS_DOCUMENT).and_then(|it| snapshot::decode(&it.content).ok());
+        // With voters for each group the topology begins a generation, and the first claim stores its table.
+        match &self.topology().groups {
+            Some(layout) if stored.as_ref().is_none_or(|it| it.generation < layout.generation) => {
+                Some(layout.first_table())
+            }
+            _ => stored,
+        }
     }
 
     /// The slots of each group, and the node of its latest owner; `None` if the shards have never been divided.
@@ -57,7 +66,8 @@ impl ClusterNode {
 
     /// Whether all groups are served, and the shards are not about to be regrouped.
     pub fn owners_are_settled(&self) -> bool {
-        due_regrouping(self).is_none() && self.group_owners().iter().all(|(_, serves)| *serves)
+        due_regrouping(self, &self.topology(), false).is_none()
+            && self.group_owners().iter().all(|(_, serves)| *serves)
     }
 
     /// The number of shards that each owner's node serves.
@@ -78,7 +88,14 @@ fn owners_in(node: &ClusterNode, table: &GroupTable) -> Vec<(u32, bool)> {
     }
     let reports = node.reports();
     let claims = table.groups.iter().map(|group| (node_of_voter(group.voter), group.epoch));
-    claims.map(|(id, epoch)| (id, reports.get(&id).is_some_and(|it| it.serving.contains(&epoch)))).collect()
+    // The report of a node that this one does not poll has neither drives nor epochs.
+    let has_unpolled = is_large(&node.topology());
+    let serves = |id: u32, epoch: u32| {
+        reports.get(&id).is_some_and(|it| {
+            it.serving.contains(&epoch) || (has_unpolled && it.drives.is_empty() && epoch > 0)
+        })
+    };
+    claims.map(|(id, epoch)| (id, serves(id, epoch))).collect()
 }
 
 /// The stored table, or that of generation 0.
@@ -96,8 +113,24 @@ pub(super) fn version_of(node: &ClusterNode, name: &str) -> u64 {
     node.get(name).map_or(0, |document| document.version)
 }
 
-pub(super) fn voters(topology: &Topology) -> Vec<u64> {
-    topology.layout.iter().flat_map(|layout| &layout.voters).map(|voter| voter.id).collect()
+pub(super) fn voters(topology: &Topology, group: usize) -> Vec<u64> {
+    topology.voters_of_group(group).iter().map(|voter| voter.id).collect()
+}
+
+/// Whether the cluster has too many owners for each to watch all nodes.
+pub(super) fn is_large(topology: &Topology) -> bool {
+    topology.groups.is_some() && topology.members().count() > usize::from(SHARED_OWNERS_MAX)
+}
+
+/// The nodes that vote in group 0, or in a shard in which this one votes.
+pub(super) fn watched_nodes(node: &ClusterNode) -> BTreeSet<u32> {
+    let topology = node.topology();
+    let Some(layout) = &topology.groups else {
+        return topology.all_voters().map(|voter| node_of_voter(voter.id)).collect();
+    };
+    let shards =
+        topology.assignments(node.id).into_iter().map(|it| it.shards[0]).chain([snapshot::CONTROL_SHARD]);
+    shards.flat_map(|shard| layout.voters_of(shard)).map(|voter| node_of_voter(voter.id)).collect()
 }
 
 pub(super) fn owner_map(table: &GroupTable, slots: &SlotTable) -> Option<OwnerMap> {
@@ -108,12 +141,12 @@ pub(super) fn owner_map(table: &GroupTable, slots: &SlotTable) -> Option<OwnerMa
     OwnerMap::new(nodes, runs)
 }
 
-/// The groups that this node's voter may run: those in the file `node`, so that no restart takes it back.
-pub(super) async fn saved_grouping(node: &ClusterNode) -> Grouping {
+/// The groups of a voter of all shards, according to the `saved` documents.
+pub(super) fn shared_grouping(node: &ClusterNode, saved: &Snapshot) -> Grouping {
     if let Some(generation) = recovery::pending_generation(node) {
         return Grouping { generation, first: 0, split_off: Vec::new() };
     }
-    let saved = node.state.lock().await.snapshot.record::<GroupTable>(GROUPS_DOCUMENT);
+    let saved = saved.record::<GroupTable>(GROUPS_DOCUMENT);
     saved.ok().flatten().map_or_else(Grouping::default, |table| Grouping {
         generation: table.generation,
         first: 0,
@@ -130,10 +163,26 @@ pub(super) async fn until_regrouped(node: &ClusterNode, known: u64) {
     }
 }
 
-/// The number of groups that there should be, if there is another. A lost voter does not lower it, because
-/// regrouping pauses all clients.
-fn due_regrouping(node: &ClusterNode) -> Option<usize> {
-    let topology = node.topology();
+/// The next generation.
+pub(super) enum Regrouping {
+    /// So many groups, all with the same voters.
+    Shared(usize),
+    /// Groups with voters of their own.
+    Separate(Division),
+}
+
+/// What the first owner should commit. A lost voter does not lower the number of groups, because regrouping pauses all
+/// clients. A cluster that `is_founding` does not wait for its nodes' reports.
+fn due_regrouping(node: &ClusterNode, topology: &Topology, is_founding: bool) -> Option<Regrouping> {
+    let table = table(node);
+    let (count, shards) = (table.groups.len(), table.shards().len());
+    if count == 1 && node.tenures.keeps_undivided.load(Ordering::Relaxed) {
+        return None;
+    }
+    let observed = group_reports::observe(node, &node.reports());
+    if topology.groups.is_some() {
+        return topology.next_division(&observed).map(Regrouping::Separate);
+    }
     let layout = topology.layout.as_ref()?;
     // A voter that runs on several drives cannot take a snapshot, so it must lead all shards.
     let has_drive_replicas =
@@ -146,15 +195,29 @@ fn due_regrouping(node: &ClusterNode) -> Option<usize> {
     if 2 * rooms.filter(|room| *room != Room::Ample).count() >= layout.voters.len() {
         return None;
     }
-    let table = table(node);
-    let (count, shards) = (table.groups.len(), table.shards().len());
-    if count == 1 && node.tenures.keeps_undivided.load(Ordering::Relaxed) {
-        return None;
+    let hosts = if is_founding { topology.members().count() } else { observed.hosts.len() };
+    let are_up = layout.voters.iter().all(|voter| observed.hosts.contains_key(&node_of_voter(voter.id)));
+    if node.cluster_version() >= namespace::VERSION_12
+        && (is_founding || are_up)
+        && let Some(division) = topology
+            .first_division(hosts.min(observed.limit), topology.voter_of(node.id).map_or(0, |own| own.id))
+    {
+        return Some(Regrouping::Separate(division));
     }
-    Some(count.max(layout.voters.len()).min(node.owner_count().limit()).min(shards)).filter(|it| *it != count)
+    let wanted = count.max(layout.voters.len()).min(node.owner_count().limit()).min(shards);
+    (wanted != count).then_some(Regrouping::Shared(wanted))
 }
 
-/// The number of groups that is due, once all shards have the same voters.
-pub(super) fn possible_regrouping(node: &ClusterNode, tenure: &Tenure) -> Option<usize> {
-    due_regrouping(node).filter(|_| tenure.has_voters(&voters(&node.topology())))
+/// The regrouping that is due, once no voters are changing.
+pub(super) fn possible_regrouping(
+    node: &ClusterNode,
+    topology: &Topology,
+    tenure: &Tenure,
+    is_founding: bool,
+) -> Option<Regrouping> {
+    let (due, voters) = (due_regrouping(node, topology, is_founding)?, voters(topology, 0));
+    // The first division drops voters from each group, so those that stay must be current.
+    let are_current =
+        is_founding || matches!(due, Regrouping::Shared(_)) || tenure.current_voters().len() == voters.len();
+    (are_current && tenure.has_voters(&voters) && tenure.generation() == generation(node)).then_some(due)
 }

@@ -1,4 +1,4 @@
-//! Makes this node's drives and its voter match the topology.
+//! Makes this node's drives and its voters match the topology.
 //!
 //! A drive is formatted once for each id that the topology gives its bay, and a voter's log is created once for
 //! each voter id. The node records both, so that a lost drive or log is reported and never silently replaced by
@@ -6,28 +6,22 @@
 
 pub(super) mod drive_replicas;
 pub(super) mod standalone;
+pub(super) mod voters;
 
-use super::raft_links::RaftLinks;
 use super::wire::DriveReport;
 use super::{ClusterNode, NodeError, groups};
-use crate::bays::{Bay, DriveSettings, FailedDrive, OpenDrive, applied_bytes};
-use crate::drives::{APPLIED_COMMANDS_MAX, DriveManager, DriveSet, OPTIONS, out_of_service};
-use cluster::SlotTable;
-use control::cluster_map::ReplicaPlacement;
+use crate::bays::{Bay, DriveSettings, FailedDrive, OpenDrive};
+use crate::drives::{DriveManager, DriveSet, out_of_service};
 use control::node_directory::{NodeDirectory, NodeState};
-use control::snapshot::{CONTROL_SHARD, ControlMachine};
-use control::topology::drive_replicas::{DriveReplicas, FIRST_VOTER};
-use control::topology::{Layout, Topology, Voter, drive_number};
+use control::topology::drive_replicas::DriveReplicas;
+use control::topology::{Topology, drive_number};
 use crypto::cluster_key;
 use drive::DriveIdentity;
 use drive::headroom::Headroom;
 use env::{SpawnOn, Workers};
 use fabric::Registration;
-use futures_util::FutureExt;
 use futures_util::future::join_all;
-use map::Machine;
-use metadata::{MetadataError, PersistBudget, ReplicaSetConfig, ShardConfig};
-use namespace::Namespace;
+use metadata::MetadataError;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,7 +45,8 @@ pub(super) struct Local {
     manager: RwLock<Option<Arc<DriveManager>>>,
     /// The replicas that the voter runs on, if it has several.
     drive_replicas: Mutex<Option<DriveReplicas>>,
-    failed_voter: Mutex<Option<u64>>,
+    /// The replicas that it should run and cannot: shard and voter.
+    pub(super) failed: Mutex<BTreeSet<(ShardId, u64)>>,
     /// The drives to which a copy of the node's state is being written.
     copying: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// Held through every change.
@@ -60,7 +55,7 @@ pub(super) struct Local {
 
 #[derive(Default)]
 struct Running {
-    voter: Option<Voter>,
+    voters: voters::State,
     services: BTreeMap<u16, Registration>,
     /// Moves the failed replicas of a standalone node.
     monitor: Option<JoinHandle<()>>,
@@ -110,7 +105,7 @@ impl Local {
     }
 
     pub(super) fn failed_voter(&self) -> Option<u64> {
-        *self.failed_voter.lock()
+        self.failed.lock().first().map(|(_, voter)| *voter)
     }
 
     pub(super) fn reports(&self) -> Vec<DriveReport> {
@@ -135,18 +130,11 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
         let failed = node.converge().await.inspect_err(|error| {
             tracing::error!(%error, "this node's drives do not match the cluster's topology; will retry");
         });
-        let replicas = node.replicas.borrow().clone();
-        let stopped = async {
-            match replicas {
-                Some(replicas) => replicas.stopped().await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             biased;
             _ = topology.changed() => {}
             () = groups::until_regrouped(&node, generation) => {}
-            error = stopped => node.give_up_voter(&error).await,
+            () = voters::until_one_stops(&node) => voters::give_up_stopped(&node).await,
             () = drive_replicas::until_outdated(&node) => {}
             () = tokio::time::sleep(RETRY_PAUSE), if failed.is_err() => {}
         }
@@ -168,36 +156,17 @@ impl ClusterNode {
         }
         let topology = self.topology();
         let Some(record) = topology.node(self.id).filter(|_| !running.is_closed) else { return Ok(()) };
-        let is_placed =
-            |voter: &Voter| record.drives.contains(&voter.drive) && !topology.has_failed(voter.drive);
-        let voter = topology.voter_of(self.id).filter(is_placed);
-        let is_replaced = running.voter.map(|it| it.id) != voter.map(|it| it.id);
-        let is_outdated = !is_replaced && drive_replicas::are_outdated(self, &topology);
-        if is_outdated {
-            // Reopening needs this, so the voter stays on its present replicas while it fails.
-            self.save(|_| {}).await?;
-        }
-        if (is_replaced || is_outdated)
-            && let Err(error) = self.close_voter(&mut running).await
-        {
-            tracing::warn!(%error, "the replaced metadata replica did not close cleanly");
-        }
-        // A voter with several replicas may have got another drive as its own.
-        running.voter = running.voter.and(voter);
-        let mut results = Vec::new();
+        let mut results = vec![voters::save_first(self, &topology).await];
+        let goal = voters::Goal::read(self, &topology).await?;
+        voters::close_outdated(self, &goal).await?;
         for (number, &drive) in (0..).zip(&record.drives) {
             results.push(self.converge_bay(&mut running, &topology, number, drive).await);
         }
-        if let (Some(voter), Some(layout)) = (voter, &topology.layout)
-            && running.voter.is_none()
-            && !self.awaits_cluster_key()
-            && self.local.failed_voter() != Some(voter.id)
-        {
-            results.push(self.open_voter(&mut running, voter, &topology, layout).await);
+        if !self.awaits_cluster_key() {
+            results.push(voters::open_missing(self, &mut running.voters, &goal).await);
         }
         results.push(self.save(|_| {}).await);
-        let (grouping, replicas) = (groups::saved_grouping(self).await, self.replicas.borrow().clone());
-        results.extend(replicas.map(|replicas| replicas.regroup(grouping).map_err(NodeError::from)));
+        voters::erase_unassigned(self, &mut running.voters, &goal).await;
         let gravest = results.into_iter().filter_map(Result::err).min_by_key(NodeError::is_of_one_drive);
         gravest.map_or(Ok(()), Err)
     }
@@ -247,14 +216,14 @@ impl ClusterNode {
         Ok(drive)
     }
 
-    /// The headroom of the voter's drives. The other drives hold no metadata.
+    /// The headroom of the voters' drives. The other drives hold no metadata.
     pub(super) fn voter_headroom(&self) -> BTreeMap<DriveId, Headroom> {
         if let Some(manager) = &*self.local.manager.read() {
             return manager.current().headrooms();
         }
         let mut drives =
             self.local.drive_replicas.lock().as_ref().map(DriveReplicas::drives).unwrap_or_default();
-        drives.extend(self.topology().voter_of(self.id).map(|voter| voter.drive));
+        drives.extend(self.topology().assignments(self.id).iter().map(|it| it.voter.drive));
         let bays = self.local.bays.read();
         let of_voter = bays.values().filter(|bay| drives.contains(&bay.drive) && bay.is_healthy());
         of_voter
@@ -265,7 +234,7 @@ impl ClusterNode {
     pub(super) async fn close_local(&self) -> Result<(), MetadataError> {
         let mut running = self.local.running.lock().await;
         running.is_closed = true;
-        let closed = self.close_voter(&mut running).await;
+        let closed = voters::close(self, |_| true).await;
         let closed = closed.and(standalone::stop(self, &mut running).await);
         if let Some(drives) = running.unmanaged.take() {
             drives.close().await;
@@ -368,155 +337,12 @@ impl ClusterNode {
         }
     }
 
-    /// A voter that cannot be opened is reported to the owner, which replaces it.
-    async fn open_voter(
-        self: &Arc<Self>,
-        running: &mut Running,
-        voter: Voter,
-        topology: &Topology,
-        layout: &Layout,
-    ) -> Result<(), NodeError> {
-        let fresh = self.state.lock().await.voter != Some(voter.id);
-        let links = Arc::new(RaftLinks::new(self.clone()));
-        let all = topology.drive_replicas(voter);
-        let usable = all.map(|all| drive_replicas::usable(self, topology, all));
-        let placed = usable.clone().unwrap_or_else(|| only_replica(topology, voter));
-        let log_count = all.map_or(1, |all| all.logs.len());
-        let mut shards = self
-            .shard_configs(voter, &placed, log_count, &layout.slots)
-            .ok_or_else(|| drive_replicas::out_of_service(voter));
-        if all.is_some() {
-            // No later start may count the replicas that the voter stops writing now.
-            self.save(|_| {}).await?;
-        }
-        if let (true, Ok(configs)) = (placed.is_released, &mut shards) {
-            let kept = drive_replicas::keep_own(self, voter, &placed, configs).await;
-            shards = kept.and(shards);
-        }
-        let opened = match shards {
-            Ok(shards) => {
-                let (founders, transport) = (layout.founders.clone(), links.clone());
-                let grouping = groups::saved_grouping(self).await;
-                super::recovery::force_voter(self, &shards).await?;
-                self.settings
-                    .platform
-                    .open_voter(ReplicaSetConfig { shards, fresh, founders, grouping, transport })
-                    .await
-            }
-            Err(error) => Err(error),
-        };
-        let replicas = match opened {
-            Ok(replicas) => replicas,
-            // A newer release wrote it. A replacement would erase it, and stop at the same entry.
-            Err(error @ MetadataError::Incompatible(_)) => return Err(error.into()),
-            Err(error) => {
-                self.report_failed_voter(voter, fresh, &error);
-                return Ok(());
-            }
-        };
-        if fresh && let Err(error) = self.save(|state| state.voter = Some(voter.id)).await {
-            // It has not spoken to any other voter, so it may be created again.
-            let _ = replicas.close().await;
-            return Err(error);
-        }
-        links.enable();
-        running.voter = Some(voter);
-        *self.local.drive_replicas.lock() = usable.filter(|usable| !usable.is_released);
-        self.replicas.send_replace(Some(replicas));
-        Ok(())
-    }
-
-    fn shard_configs(
-        &self,
-        voter: Voter,
-        placed: &DriveReplicas,
-        log_count: usize,
-        slots: &SlotTable,
-    ) -> Option<Vec<ShardConfig>> {
-        let drives = placed.drives();
-        let bytes = self
-            .local
-            .bays
-            .read()
-            .values()
-            .filter(|bay| drives.contains(&bay.drive))
-            .map(|bay| applied_bytes(&bay.headroom()))
-            .min()?;
-        let together = Arc::new(PersistBudget::new(APPLIED_COMMANDS_MAX, bytes));
-        let config = |id: ShardId, machine: Arc<dyn Machine>, slots: Arc<SlotTable>| {
-            let logs =
-                placed.logs.iter().filter_map(|at| self.local.drive(at.drive)?.log_replica(id, at.since));
-            let stores =
-                placed.stores.iter().filter_map(|at| self.local.drive(at.drive)?.store_replica(at.since));
-            Some(ShardConfig {
-                id,
-                voter: voter.id,
-                machine,
-                slots,
-                homes: Some(logs.collect::<Vec<_>>()).filter(|logs| !logs.is_empty())?,
-                home_count: log_count,
-                maps: Some(stores.collect::<Vec<_>>()).filter(|stores| !stores.is_empty())?,
-                options: OPTIONS,
-                together: together.clone(),
-                workers: self.settings.platform.workers(),
-            })
-        };
-        let slots = Arc::new(slots.clone());
-        let metadata = slots.shards().into_iter().map(|id| config(id, Arc::new(Namespace), slots.clone()));
-        let control =
-            config(CONTROL_SHARD, Arc::new(ControlMachine), Arc::new(SlotTable::single(CONTROL_SHARD)));
-        metadata.chain([control]).collect()
-    }
-
-    async fn close_voter(&self, running: &mut Running) -> Result<(), MetadataError> {
-        running.voter = None;
-        *self.local.drive_replicas.lock() = None;
-        let replicas = self.replicas.borrow().clone();
-        // It must still get messages while it hands over its leadership.
-        let closed = match replicas {
-            Some(replicas) => {
-                let hung = |_| Err(MetadataError::Stopped("its drive does not answer".to_owned()));
-                timeout(2 * DRIVE_TIMEOUT, replicas.close()).await.unwrap_or_else(hung)
-            }
-            None => Ok(()),
-        };
-        self.replicas.send_replace(None);
-        closed
-    }
-
-    /// Closes the voter and opens it again.
+    /// Closes the voters and opens them again.
     pub(super) async fn reopen_voter(self: &Arc<Self>) -> Result<(), NodeError> {
-        let closed = self.close_voter(&mut *self.local.running.lock().await).await;
+        let running = self.local.running.lock().await;
+        let closed = voters::close(self, |_| true).await;
+        drop(running);
         self.converge_working_drives().await?;
         Ok(closed?)
     }
-
-    async fn give_up_voter(&self, error: &MetadataError) {
-        let mut running = self.local.running.lock().await;
-        // It may have been reopened meanwhile.
-        let has_stopped =
-            self.replicas.borrow().as_ref().is_some_and(|it| it.stopped().now_or_never().is_some());
-        let Some(voter) = running.voter.filter(|_| has_stopped) else { return };
-        // The reason for this error is the one that is reported.
-        let _ = self.close_voter(&mut running).await;
-        self.report_failed_voter(voter, true, error);
-    }
-
-    /// `blames_drive`: the drive gets no other voter until the daemon restarts.
-    fn report_failed_voter(&self, voter: Voter, blames_drive: bool, error: &MetadataError) {
-        let drive = drive_number(voter.drive);
-        tracing::error!(drive, %error, "this node's metadata replica has failed; the owner will replace it");
-        if blames_drive && let Some(open) = self.local.drive(voter.drive) {
-            open.mark_log_failed();
-        }
-        *self.local.failed_voter.lock() = Some(voter.id);
-    }
-}
-
-/// The log and the store of a voter that has always had one of each.
-fn only_replica(topology: &Topology, voter: Voter) -> DriveReplicas {
-    let adopted = topology.adopted.as_ref().filter(|_| voter.id == FIRST_VOTER);
-    let epochs = adopted.map_or([voter.id; 2], |it| [it.log_since, it.store_since]);
-    let [logs, stores] = epochs.map(|since| vec![ReplicaPlacement { drive: voter.drive, since }]);
-    DriveReplicas { logs, stores, is_released: false }
 }

@@ -8,7 +8,7 @@ use super::documents::{ControlStore, put_topology};
 use super::owner_links::{Links, Phase, Service};
 use super::tenure_start::{self, Started};
 use super::wire::{DriveReport, NodeReport};
-use super::{ClusterNode, NodeError, fitness, groups, owner_count, witness};
+use super::{ClusterNode, NodeError, fitness, group_reports, groups, owner_count, recovery, witness};
 use crate::drives::DriveManager;
 use crate::shards::Shards;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use fabric::Registration;
 use frontend::Owners;
 use futures_util::future::{join, join_all};
 use metadata::Tenure;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -122,6 +122,7 @@ impl Ownership {
             ownership.change(|_, _| Ok(())).await?;
             ownership.node.save(|_| {}).await?;
         }
+        recovery::separate::finish(&ownership).await?;
         Ok(ownership)
     }
 
@@ -257,6 +258,8 @@ impl Ownership {
             drive.stat.as_ref().ok().map(|it| (drive.id, it.total.saturating_sub(it.free)))
         };
         let is_up = |voter: &u64| reports.contains_key(&topology::node_of_voter(*voter));
+        // Otherwise a voter may have failed in only one of its groups.
+        let has_shared_voters = self.node.topology().groups.is_none();
         Observed {
             up: reports.keys().copied().collect(),
             unchecked: self.unchecked_runs(reports).into_keys().collect(),
@@ -264,11 +267,14 @@ impl Ownership {
             serving: drives().filter(|drive| drive.serves()).map(|drive| drive.id).collect(),
             sizes: drives().filter(|drive| drive.serves()).map(|drive| (drive.id, drive.size)).collect(),
             is_all_readable: false,
-            groups: Default::default(),
+            groups: group_reports::observe(&self.node, reports),
             intact_replicas: super::local::drive_replicas::survey(&self.node),
             used: drives().filter_map(used).collect(),
             voter_drives: drives().filter(|drive| drive.can_vote).map(|drive| drive.id).collect(),
-            failed_voters: reports.values().filter_map(|report| report.failed_voter).collect(),
+            failed_voters: reports
+                .values()
+                .filter_map(|report| report.failed_voter.filter(|_| has_shared_voters))
+                .collect(),
             current_voters: self.tenure.current_voters().into_iter().filter(is_up).collect(),
         }
     }
@@ -330,7 +336,11 @@ impl Ownership {
         let (node, tenure, mut phase) = (&*self.node, &self.tenure, self.phase.subscribe());
         let asked = async { drop(phase.wait_for(|phase| *phase != Phase::Serving).await) };
         let upkeep = async { tokio::join!(self.repair(), self.follow_voters()) };
-        let regrouping = || self.registrar.as_ref().and_then(|_| groups::possible_regrouping(node, tenure));
+        let regrouping = || {
+            self.registrar
+                .as_ref()
+                .and_then(|_| groups::possible_regrouping(node, &node.topology(), tenure, false))
+        };
         let sequel = tokio::select! {
             biased;
             () = asked => return,
@@ -360,7 +370,7 @@ impl Ownership {
                     self.owners.others().map(|other| self.links.clone().wind_down(other)).collect();
                 join(flush, join_all(others)).await;
                 let _same_voters = self.changing.lock().await;
-                match registrar.regroup(&self.tenure).await {
+                match registrar.regroup(&self.tenure, false).await {
                     Ok(true) => self.tenure.ended().await,
                     Ok(false) => {}
                     Err(error) => tracing::warn!(%error, "cannot regroup the shards; will retry"),
@@ -395,17 +405,21 @@ impl Ownership {
     async fn follow_voters(&self) {
         let mut topology = self.node.watch_topology();
         loop {
-            let wanted = groups::voters(&topology.borrow_and_update());
+            let goal = |now: &Topology| {
+                let own = now.groups.as_ref().and_then(|layout| layout.groups.get(self.tenure.group()));
+                (groups::voters(now, self.tenure.group()), own.map(|group| group.change))
+            };
+            let wanted = goal(&topology.borrow_and_update());
             // Read second: voters that were chosen after a regrouping are not for a group from before it.
             if groups::generation(&self.node) != self.generation() {
                 return std::future::pending().await;
             }
             let mut newer = topology.clone();
-            let superseded = async { drop(newer.wait_for(|now| groups::voters(now) != wanted).await) };
+            let superseded = async { drop(newer.wait_for(|now| goal(now) != wanted).await) };
             let moved = tokio::select! {
                 biased;
                 () = superseded => continue,
-                moved = self.move_to_voters(&wanted) => moved,
+                moved = self.move_to_voters(&wanted.0, wanted.1) => moved,
             };
             if let Err(error) = moved {
                 tracing::warn!(%error, "the new metadata replicas are not complete; will retry");
@@ -417,9 +431,14 @@ impl Ownership {
         }
     }
 
-    /// The first owner also lets the old voters go, once all groups have moved.
-    async fn move_to_voters(&self, wanted: &[u64]) -> Result<(), NodeError> {
+    /// The first owner also lets the old voters go, once all groups have moved. A group with voters of its own
+    /// reports their `change` instead.
+    async fn move_to_voters(&self, wanted: &[u64], change: Option<u64>) -> Result<(), NodeError> {
         self.tenure.set_voters(wanted).await?;
+        if let Some(change) = change {
+            group_reports::note_voters(&self.node, self.epoch(), change, wanted);
+            return Ok(());
+        }
         if !self.owners.is_first() || layout_of(&self.node.topology())?.retiring.is_empty() {
             return Ok(());
         }
@@ -432,7 +451,7 @@ impl Ownership {
             tokio::time::sleep(REPAIR_INTERVAL / 10).await;
         }
         let retire = |now: &mut Topology, _: &Observed| {
-            if groups::voters(now) == wanted {
+            if now.groups.is_none() && groups::voters(now, 0) == wanted {
                 now.layout.iter_mut().for_each(|layout| layout.retiring.clear());
             }
             Ok(())
@@ -482,7 +501,8 @@ fn log_changes(old: &Topology, new: &Topology) {
             "drive out of service; rebuilding its chunks"
         );
     }
-    for voter in after.voters.iter().filter(|voter| !before.voters.contains(voter)) {
+    let mut known: BTreeSet<u64> = old.all_voters().map(|voter| voter.id).collect();
+    for voter in new.all_voters().filter(|voter| known.insert(voter.id)) {
         tracing::warn!(
             drive = topology::drive_number(voter.drive),
             "moving a metadata replica to this drive"

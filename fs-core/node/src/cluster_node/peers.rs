@@ -1,7 +1,7 @@
 //! Heartbeats. They tell which nodes are up, spread new documents, and compare clocks.
 //!
-//! A voter polls all nodes, so no owner depends on another to know which drives are in reach. From cluster version 9
-//! the other nodes poll only the voters, which relay who else is up. Nothing that is safety-critical depends on that.
+//! A voter of group 0 polls all nodes. From cluster version 9 the other nodes poll those voters, which relay who else is
+//! up, and the voters of their own groups. Nothing that is safety-critical depends on that.
 
 mod availability;
 mod heartbeat;
@@ -10,9 +10,9 @@ pub use availability::{Availability, GroupOutage};
 pub(super) use heartbeat::serve;
 
 use super::wire::{self, HeartbeatReply, NodeReport, Put, PutReply};
-use super::{ClusterNode, NodeError};
+use super::{ClusterNode, NodeError, groups};
 use bytes::Bytes;
-use control::topology::node_of_voter;
+use control::topology::{Voter, node_of_voter};
 use env::{Clock, SpawnIn, SpawnOn, SystemClock, awake};
 use fabric::{FabricError, Link};
 use frontend::Room;
@@ -169,7 +169,11 @@ impl ClusterNode {
 
     /// Whether `node` answers this one, or a voter if this one does not poll it.
     pub fn is_up(&self, node: u32) -> bool {
-        node == self.id || report_of(self, node).is_some()
+        let is_up = |peer: Arc<Peer>| {
+            let is_relayed = peer.seen.lock().relayed_run.is_some();
+            is_relayed || peer.report().is_some()
+        };
+        node == self.id || self.peer(node).is_some_and(is_up)
     }
 
     /// For how long `node` has not answered, counted at most from the start of this process.
@@ -179,7 +183,7 @@ impl ClusterNode {
     }
 
     /// The latest reports of the nodes that are up, this one included. Of a node that this one does not poll,
-    /// only the run is known; a voter polls all.
+    /// only the run is known; a voter of group 0 polls all.
     pub fn reports(&self) -> BTreeMap<u32, Arc<NodeReport>> {
         let report = |id: u32| match id == self.id {
             true => Some(Arc::new(self.report())),
@@ -373,10 +377,16 @@ impl ClusterNode {
             }
         }
         let topology = self.topology();
-        let voters = topology.layout.as_ref().map_or(&[][..], |layout| &layout.voters);
-        let reports = voters.iter().filter_map(|voter| self.peer(node_of_voter(voter.id))?.report());
-        let rooms = reports.map(|report| report.room).collect();
-        self.peers.shortage.store(shortage(rooms, voters.len()), Ordering::Relaxed);
+        let of_group = |voters: &[Voter]| {
+            let reports = voters.iter().filter_map(|voter| self.peer(node_of_voter(voter.id))?.report());
+            shortage(reports.map(|report| report.room).collect(), voters.len())
+        };
+        let all = (0..topology.groups.as_ref().map_or(1, |layout| layout.groups.len()))
+            .map(|group| topology.voters_of_group(group));
+        let own = all.filter(|voters| {
+            topology.groups.is_none() || voters.iter().any(|voter| node_of_voter(voter.id) == self.id)
+        });
+        self.peers.shortage.store(own.map(of_group).max().unwrap_or(0), Ordering::Relaxed);
     }
 }
 
@@ -388,7 +398,7 @@ fn shortage(mut rooms: Vec<u8>, voters: usize) -> u8 {
     rooms.last().map_or(0, |room| (ROOMS.len() as u8 - 1).saturating_sub(*room))
 }
 
-/// The nodes of the voters, also of those that are being replaced.
+/// The nodes of the voters of group 0, also of those that are being replaced.
 fn voter_nodes(node: &ClusterNode) -> BTreeSet<u32> {
     let topology = node.topology();
     let voters = topology.layout.iter().flat_map(|layout| layout.voters.iter().chain(&layout.retiring));
@@ -423,11 +433,13 @@ fn polled_nodes(node: &ClusterNode) -> BTreeSet<u32> {
     // Without a majority, the list of voters may be outdated, and a recovery needs each node's own view.
     let polls_all = node.cluster_version() < namespace::VERSION_9
         || voters.contains(&node.id)
+        || (topology.groups.is_some() && !groups::is_large(&topology))
         || answering <= voters.len() / 2;
+    let watched = groups::watched_nodes(node);
     let polled = topology.members().filter(|member| {
         // The locator looks for a node that has moved only once it counts as down.
         let has_moved = || node.identity.route(member.id).is_some_and(|route| route != member.address);
-        member.id != node.id && (polls_all || voters.contains(&member.id) || has_moved())
+        member.id != node.id && (polls_all || watched.contains(&member.id) || has_moved())
     });
     polled.map(|member| member.id).collect()
 }
@@ -460,7 +472,7 @@ fn clock_offsets(node: &ClusterNode, polled: &BTreeSet<u32>) -> Vec<i64> {
         let seen = peer.seen.lock();
         Some(seen.clock_offset_us?.saturating_add(seen.median_us))
     };
-    peers.filter_map(median_at).collect()
+    voter_nodes(node).into_iter().filter_map(|id| node.peer(id)).filter_map(median_at).collect()
 }
 
 /// Sends heartbeats, until the task is aborted.

@@ -1,4 +1,4 @@
-//! Carries the Raft messages of this node's voter over the cluster port.
+//! Carries the Raft messages of this node's voters over the cluster port.
 
 use super::{ClusterNode, recovery, witness};
 use bytes::Bytes;
@@ -13,8 +13,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use types::ShardId;
 
+/// For the replica set that has shard 0.
 const SERVICE: &str = "raft/1";
+/// For all others, from cluster version 12.
+const GROUP_SERVICE: &str = "raft/2";
 /// Ends a call that Raft has given up long before.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -24,23 +28,40 @@ struct Message;
 
 impl Query for Message {}
 
-/// The reply says whether a voter runs on the node.
-type RaftLink = Link<Message, bool>;
+/// Likewise, for the replica set that has this shard.
+#[derive(Serialize, Deserialize)]
+struct GroupMessage(ShardId);
+
+impl Query for GroupMessage {}
+
+/// A reply says whether such a voter runs on the node.
+enum RaftLink {
+    First(Link<Message, bool>),
+    Group(Link<GroupMessage, bool>),
+}
 
 fn limits() -> Limits {
-    Limits { meta_bytes: 1024, payload_bytes: RAFT_MESSAGE_BYTES_MAX as u32, ..Limits::default() }
+    Limits {
+        meta_bytes: 1024,
+        payload_bytes: RAFT_MESSAGE_BYTES_MAX as u32,
+        connections: 4096,
+        ..Limits::default()
+    }
 }
 
 /// The links of one voter: two to each node, so that heartbeats do not queue behind entries.
 pub(super) struct RaftLinks {
     node: Arc<ClusterNode>,
+    /// The first shard of the voter's set, and the set's serial number.
+    anchor: ShardId,
+    serial: u64,
     links: Mutex<BTreeMap<(u32, bool), Arc<RaftLink>>>,
     enabled: AtomicBool,
 }
 
 impl RaftLinks {
-    pub(super) fn new(node: Arc<ClusterNode>) -> RaftLinks {
-        RaftLinks { node, links: Mutex::default(), enabled: AtomicBool::new(false) }
+    pub(super) fn new(node: Arc<ClusterNode>, anchor: ShardId, serial: u64) -> RaftLinks {
+        RaftLinks { node, anchor, serial, links: Mutex::default(), enabled: AtomicBool::new(false) }
     }
 
     /// Lets messages out. A new voter must be silent until the node has recorded that it exists.
@@ -53,7 +74,16 @@ impl RaftLinks {
         if let Some(link) = links.get(&(node, urgent)) {
             return Some(link.clone());
         }
-        let link = Arc::new(Link::new(self.node.address_of(node)?, SERVICE.to_owned(), limits()));
+        let address = self.node.address_of(node)?;
+        let link = Arc::new(match self.anchor {
+            ShardId(0) => RaftLink::First(Link::new(address, SERVICE.to_owned(), limits())),
+            _ => RaftLink::Group(Link::new(address, GROUP_SERVICE.to_owned(), limits())),
+        });
+        if let Some(layout) = &self.node.topology().groups {
+            // Ends the keep-alives to former voters.
+            let voters = layout.voters_of(self.anchor);
+            links.retain(|(id, _), _| voters.iter().any(|voter| node_of_voter(voter.id) == *id));
+        }
         links.insert((node, urgent), link.clone());
         Some(link)
     }
@@ -64,12 +94,15 @@ impl RaftTransport for RaftLinks {
         let link = self.link(node_of_voter(to), urgent).filter(|_| self.enabled.load(Ordering::Acquire));
         let Some(link) = link else { return Box::pin(async { Err(io::ErrorKind::NotConnected.into()) }) };
         // The shards' threads have no sockets.
-        let node = self.node.clone();
+        let (node, anchor, serial) = (self.node.clone(), self.anchor, self.serial);
         let call = self.node.runtime.spawn_boxed(async move {
-            if !may_talk_to(&node, to).await {
+            if !may_talk_to(&node, (anchor, serial), to).await {
                 return Err(fabric::FabricError::Closed);
             }
-            link.call(Message, message, Some(CALL_TIMEOUT)).await
+            match &*link {
+                RaftLink::First(link) => link.call(Message, message, Some(CALL_TIMEOUT)).await,
+                RaftLink::Group(link) => link.call(GroupMessage(anchor), message, Some(CALL_TIMEOUT)).await,
+            }
         });
         Box::pin(async move {
             match call.await?.map_err(io::Error::other)? {
@@ -80,29 +113,47 @@ impl RaftTransport for RaftLinks {
     }
 }
 
-/// Whether this node's voter may exchange messages with `voter`.
-async fn may_talk_to(node: &ClusterNode, voter: u64) -> bool {
-    witness::consult(node, node_of_voter(voter)).await && recovery::admits(node, voter)
+/// Whether this node's set with this shard and serial number may exchange messages with `voter`.
+async fn may_talk_to(node: &ClusterNode, (shard, serial): (ShardId, u64), voter: u64) -> bool {
+    witness::consult(node, serial, node_of_voter(voter)).await && recovery::admits(node, shard, voter)
 }
 
 /// Passes other voters' messages to this node's.
-pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
-    node.port.register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), limits())
+pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; 2] {
+    [
+        node.port.register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), limits()),
+        node.port.register(GROUP_SERVICE, Access::Nodes, Arc::new(GroupService(node.clone())), limits()),
+    ]
+}
+
+async fn deliver(node: &ClusterNode, shard: ShardId, message: Bytes) -> (bool, Bytes) {
+    let found = node
+        .replicas
+        .borrow()
+        .iter()
+        .find(|set| set.assignment.shards.contains(&shard))
+        .map(|set| (set.serial, set.replicas.clone()));
+    let Some((serial, replicas)) = found else { return (false, Bytes::new()) };
+    if let Some(sender) = metadata::raft_sender(&message)
+        && !may_talk_to(node, (shard, serial), sender).await
+    {
+        return (false, Bytes::new());
+    }
+    (true, replicas.handle(message).await)
 }
 
 struct Service(Arc<ClusterNode>);
 
 impl Handler<Message, bool> for Service {
     async fn handle(&self, _: &fabric::Peer, _: Message, message: Bytes) -> (bool, Bytes) {
-        if let Some(sender) = metadata::raft_sender(&message)
-            && !may_talk_to(&self.0, sender).await
-        {
-            return (false, Bytes::new());
-        }
-        let replicas = self.0.replicas.borrow().clone();
-        match replicas {
-            Some(replicas) => (true, replicas.handle(message).await),
-            None => (false, Bytes::new()),
-        }
+        deliver(&self.0, ShardId(0), message).await
+    }
+}
+
+struct GroupService(Arc<ClusterNode>);
+
+impl Handler<GroupMessage, bool> for GroupService {
+    async fn handle(&self, _: &fabric::Peer, to: GroupMessage, message: Bytes) -> (bool, Bytes) {
+        deliver(&self.0, to.0, message).await
     }
 }

@@ -2,9 +2,13 @@
 //!
 //! The decision is durable in the file `recovering`. Each later step can be repeated after a crash:
 //!
-//! 1. [`force_voter`] makes this voter the only one of all shards. They form one group, so it gets one tenure.
+//! 1. The node makes its voter the only one of all shards. They form one group, so it gets one tenure.
 //! 2. [`restore_documents`] removes the lost nodes and skips the revision and the epochs.
 //! 3. [`finish`] skips the ids of the metadata shards and deletes the file. Only then does the tenure serve.
+//!
+//! A cluster with voters for each group has no voter of all shards, and recovers as in [`separate`].
+
+pub(super) mod separate;
 
 use super::claims::EPOCH_DOCUMENT;
 use super::{ClusterNode, NodeError, topology_of, witness};
@@ -13,9 +17,9 @@ use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
 use control::record_file;
 use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
 use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
-use control::topology::{self, Topology, node_of_drive};
+use control::topology::{self, Layout, Topology, Voter, node_of_drive};
 use env::Clock;
-use metadata::{LeaderShard, Locking, Member, ShardConfig, ShardProgress, Tenure};
+use metadata::{LeaderShard, Locking, Member, ShardProgress, Tenure};
 use namespace::quotas::QuotaAction;
 use namespace::{Action, Command, VERSION_6, VERSION_7, VERSION_9};
 use parking_lot::Mutex;
@@ -24,7 +28,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::{Cred, FsId};
+use types::{Cred, FsId, ShardId, Slot};
 
 const FILE: &str = "recovering";
 /// A voter counts as lost only after this silence. It is longer than any lease, and than connecting takes.
@@ -57,6 +61,10 @@ pub struct RecoveryPlan {
     pub groups: usize,
     /// Those with more drives down or incomplete than their parity covers.
     pub lost_groups: usize,
+    /// With voters for each group: the shard groups that have lost their majority, and the voter that each goes on with.
+    pub survivors: BTreeMap<usize, Voter>,
+    /// The groups that this was planned for.
+    planned_for: Option<topology::groups::GroupLayout>,
 }
 
 fn refuse<T>(why: impl Into<String>) -> Result<T, NodeError> {
@@ -67,10 +75,14 @@ impl ClusterNode {
     /// Checks that the majority is out of reach, and that this node has the best voter left.
     #[env::boxed]
     pub async fn plan_recovery(&self) -> Result<RecoveryPlan, NodeError> {
-        let survivors = survey(self).await?;
+        let replicas = survey(self).await?;
+        if self.topology().groups.is_some() {
+            return separate::plan(self, &replicas);
+        }
+        let survivors = complete_voters(self, replicas).await?;
         let topology = self.topology();
         let Some(layout) = &topology.layout else { return refuse("the cluster is still forming") };
-        let voting = |voter: &&topology::Voter| {
+        let voting = |voter: &&Voter| {
             let progress = survivors.get(&topology::node_of_voter(voter.id));
             progress.is_some_and(|shards| shards.iter().all(|shard| !shard.is_reverted))
         };
@@ -101,20 +113,13 @@ impl ClusterNode {
         let ids = topology.members().map(|node| node.id);
         let lost_nodes: BTreeSet<u32> =
             ids.filter(|id| topology.voter_of(*id).is_some() && !self.is_up(*id)).collect();
-        let is_lost = |group: &&cluster::Group| {
-            let gone = group.cells.iter().filter(|cell| {
-                cell.state != cluster::CellState::Serving || !self.is_up(node_of_drive(cell.drive))
-            });
-            gone.count() > layout.map.scheme.parity()
-        };
-        let (groups, lost_groups) =
-            (layout.map.groups.len(), layout.map.groups.iter().filter(is_lost).count());
+        let (groups, lost_groups) = (layout.map.groups.len(), lost_stripe_groups(self, layout));
         let term =
             survivors.values().flatten().map(|shard| shard.term).max().unwrap_or(0) + u64::from(EPOCH_GAP);
         let replacements = layout.replacements.saturating_add(EPOCH_GAP);
         let recovery = Recovery { voter, term, replacements, lost_nodes, is_confirmed: false };
         recovery.apply(&mut Topology::clone(&topology))?;
-        Ok(RecoveryPlan { recovery, groups, lost_groups })
+        Ok(RecoveryPlan { recovery, groups, lost_groups, survivors: BTreeMap::new(), planned_for: None })
     }
 
     /// Recovers the cluster if the plan removes exactly `lost_nodes`, and waits for its owner. Not cancel-safe.
@@ -125,14 +130,22 @@ impl ClusterNode {
         if plan.recovery.lost_nodes != lost_nodes {
             return refuse("other nodes are down than those that were named; nothing was changed");
         }
-        // With the newest documents of all survivors.
-        self.save(|_| {}).await?;
-        record_file::replace(&self.directory.path.join(FILE), &plan.recovery).map_err(NodeError::failed)?;
-        *self.recovery.decided.lock() = Some(plan.recovery.clone());
-        tracing::warn!(?lost_nodes, "recovering the cluster from this node's voter alone");
-        self.reopen_voter().await?;
+        if plan.planned_for.is_some() {
+            separate::decide(&self, &plan).await?;
+        } else {
+            // With the newest documents of all survivors.
+            self.save(|_| {}).await?;
+            record_file::replace(&self.directory.path.join(FILE), &plan.recovery)
+                .map_err(NodeError::failed)?;
+            *self.recovery.decided.lock() = Some(plan.recovery.clone());
+            tracing::warn!(?lost_nodes, "recovering the cluster from this node's voter alone");
+            self.reopen_voter().await?;
+        }
         let deadline = Instant::now() + START_TIMEOUT;
-        while self.recovery.get().is_some() || self.owner().is_none() {
+        while self.recovery.get().is_some()
+            || separate::is_pending(&self.topology())
+            || self.owner().is_none()
+        {
             if Instant::now() > deadline {
                 return Err(NodeError::failed(
                     "the recovery goes on, but has no owner yet; see this node's log",
@@ -161,8 +174,20 @@ impl ClusterNode {
     }
 }
 
-/// The complete voters that answer, by node. Refuses while any node reaches one that this node does not.
-async fn survey(node: &ClusterNode) -> Result<BTreeMap<u32, Vec<ShardProgress>>, NodeError> {
+fn lost_stripe_groups(node: &ClusterNode, layout: &Layout) -> usize {
+    let is_gone = |cell: &&cluster::Cell| {
+        cell.state != cluster::CellState::Serving || !node.is_up(node_of_drive(cell.drive))
+    };
+    layout
+        .map
+        .groups
+        .iter()
+        .filter(|group| group.cells.iter().filter(is_gone).count() > layout.map.scheme.parity())
+        .count()
+}
+
+/// The replicas of each node that answers. Refuses while any node reaches one that this node does not.
+async fn survey(node: &ClusterNode) -> Result<BTreeMap<u32, witness::Replicas>, NodeError> {
     if node.recovery.get().is_some() {
         return refuse("a recovery is in progress on this node; see its log");
     }
@@ -179,8 +204,22 @@ async fn survey(node: &ClusterNode) -> Result<BTreeMap<u32, Vec<ShardProgress>>,
         if let Some(other) = testimony.up.iter().find(|other| !up.contains_key(other)) {
             return refuse(format!("node {other} still answers node {id}; repair the network instead"));
         }
-        let complete = testimony.voter.filter(|(_, shards)| shards.iter().all(|shard| shard.is_voter));
-        survivors.extend(complete.map(|(_, shards)| (id, shards)));
+        survivors.insert(id, testimony.replicas);
+    }
+    Ok(survivors)
+}
+
+/// The voters of all shards that are complete, by node. Refuses if the cluster keeps its owner.
+async fn complete_voters(
+    node: &ClusterNode,
+    replicas: BTreeMap<u32, witness::Replicas>,
+) -> Result<BTreeMap<u32, Vec<ShardProgress>>, NodeError> {
+    let mut survivors = BTreeMap::new();
+    for (id, replicas) in replicas {
+        let shards: Vec<ShardProgress> = replicas.into_values().map(|(_, progress)| progress).collect();
+        if !shards.is_empty() && shards.iter().all(|shard| shard.is_voter) {
+            survivors.insert(id, shards);
+        }
     }
     // An owner without a majority resigns within this time.
     let deadline = Instant::now() + SILENCE_MIN;
@@ -193,8 +232,11 @@ async fn survey(node: &ClusterNode) -> Result<BTreeMap<u32, Vec<ShardProgress>>,
     Ok(survivors)
 }
 
-/// Whether `voter` has not been shut out by a recovery.
-pub(super) fn admits(node: &ClusterNode, voter: u64) -> bool {
+/// Whether `voter` has not been shut out of `shard` by a recovery, or dropped from its group.
+pub(super) fn admits(node: &ClusterNode, shard: ShardId, voter: u64) -> bool {
+    if let Some(layout) = node.topology().groups.as_ref().filter(|_| node.recovery.get().is_none()) {
+        return layout.voters_of(shard).iter().any(|listed| listed.id == voter);
+    }
     let last = node.recovery.get().or_else(|| node.snapshot.read().record(DOCUMENT).ok().flatten());
     last.is_none_or(|last| last.admits(voter))
 }
@@ -204,12 +246,9 @@ pub(super) fn pending_generation(node: &ClusterNode) -> Option<u64> {
     node.recovery.get().filter(|_| node.cluster_version() >= VERSION_9).map(|recovery| recovery.term)
 }
 
-/// Call before the voter with these shards is opened.
-pub(super) async fn force_voter(node: &ClusterNode, shards: &[ShardConfig]) -> Result<(), NodeError> {
-    match node.recovery.get().filter(|it| shards.iter().all(|shard| shard.voter == it.voter.id)) {
-        Some(recovery) => Ok(metadata::force_sole_voter(shards, recovery.term).await?),
-        None => Ok(()),
-    }
+/// During a recovery with this voter: the term in which it is the only one.
+pub(super) fn pending_term(node: &ClusterNode, voter: Voter) -> Option<u64> {
+    node.recovery.get().filter(|it| it.voter.id == voter.id).map(|recovery| recovery.term)
 }
 
 /// Call before a tenure reads the control shard. The documents that heartbeats have spread may be newer than
@@ -221,6 +260,8 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
     let mut newest = stored.filter(|stored| stored.revision > own.revision).unwrap_or(own);
     if newest.record(DOCUMENT).map_err(NodeError::Failed)?.as_ref() != Some(&recovery) {
         let mut topology = topology_of(&newest).map_err(NodeError::Failed)?;
+        // The survivor's log may end with a first division, which no node that answers has seen.
+        topology.groups = None;
         recovery.apply(&mut topology)?;
         let epoch: u32 = newest.record(EPOCH_DOCUMENT).map_err(NodeError::Failed)?.unwrap_or(0);
         newest.revision += REVISION_GAP;
@@ -246,13 +287,30 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
     Ok(())
 }
 
+fn failed(why: &dyn std::fmt::Debug) -> NodeError {
+    NodeError::Failed(format!("cannot skip the ids of a shard: {why:?}"))
+}
+
+/// The commands that skip the ids of the block that begins at `slot`.
+fn skip_commands(node: &ClusterNode, slot: Slot, floor: u64) -> Result<Vec<bytes::Bytes>, NodeError> {
+    let mut actions = vec![Action::SkipIds { slot, floor }];
+    if slot.0 == 0 && node.cluster_version() >= VERSION_7 {
+        actions.push(Action::Quota(QuotaAction::SkipProjects));
+    }
+    let encode = |action| {
+        Command::new(node.clock().now(), Cred::root(), FsId(0), action).encode().map_err(|why| failed(&why))
+    };
+    actions.into_iter().map(encode).collect()
+}
+
+fn check_skipped(reply: &[u8]) -> Result<(), NodeError> {
+    namespace::reply_of(reply).map_err(|why| failed(&why))?.map(drop).map_err(|why| failed(&why))
+}
+
 /// Call when a tenure has resolved all transactions, before it gives out any id.
 pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTable) -> Result<(), NodeError> {
     if node.recovery.get().is_none() {
         return Ok(());
-    }
-    fn failed(why: &dyn std::fmt::Debug) -> NodeError {
-        NodeError::Failed(format!("cannot skip the ids of a shard: {why:?}"))
     }
     let (mut shards, mut floor) = (Vec::new(), 0_u64);
     for (first, _, id) in slots.runs() {
@@ -263,14 +321,8 @@ pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTabl
         shards.push((first, shard));
     }
     for (slot, shard) in shards {
-        let mut actions = vec![Action::SkipIds { slot, floor }];
-        if slot.0 == 0 && node.cluster_version() >= VERSION_7 {
-            actions.push(Action::Quota(QuotaAction::SkipProjects));
-        }
-        for action in actions {
-            let command = Command::new(node.clock().now(), Cred::root(), FsId(0), action);
-            let reply = shard.submit(command.encode().map_err(|why| failed(&why))?, false).await?;
-            namespace::reply_of(&reply).map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
+        for command in skip_commands(node, slot, floor)? {
+            check_skipped(&shard.submit(command, false).await?)?;
         }
     }
     let path = node.directory.path.join(FILE);

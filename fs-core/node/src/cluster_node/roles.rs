@@ -22,7 +22,7 @@ impl StorageRoles {
         let (role, why) = match () {
             () if !self.drive && has_drives => ("drive", "has drives"),
             () if !self.compute && topology.layout.is_none() => ("compute", "is a founding node"),
-            () if !self.compute && topology.voter_of(node).is_some() => ("compute", "is a voter"),
+            () if !self.compute && topology.has_voter(node) => ("compute", "is a voter"),
             () => return Ok(()),
         };
         Err(NodeError::Refused(format!(

@@ -2,7 +2,7 @@
 
 use super::claims::{Claim, Registrar};
 use super::owner_links::Links;
-use super::{ClusterNode, NodeError, fitness, groups};
+use super::{ClusterNode, NodeError, fitness, group_reports, groups, splits};
 use crate::shards::{ShardHandle, Shards};
 use cluster::SlotTable;
 use control::owners::GroupTable;
@@ -65,13 +65,19 @@ pub(super) async fn start(
     let epoch = links.claim(registrar.as_deref(), Claim { generation, group, voter, rank }).await?;
     owners.note_epoch(owners.own(), epoch);
 
+    if node.topology().groups.is_some() {
+        let own = &table.groups[group].shards;
+        splits::take_slots(node, tenure, own, slots).await?;
+        tasks.spawn_boxed(group_reports::Led::enter(node, tenure, epoch, own).measure());
+        tasks.spawn_boxed(splits::run_parents(node.clone(), tenure.clone(), own.clone()));
+    }
     let shards = open_shards(node, tenure, slots, &table, &links).await?;
     shards.raise_cluster_version(node.cluster_version()).await?;
     super::upgrade::follow_shards(node, &shards);
     if let Some(registrar) = registrar.as_ref().filter(|_| owners.is_alone()) {
         super::recovery::finish(node, tenure, slots).await?;
         // A new cluster gets its groups before it has clients.
-        if epoch < FOUNDING_EPOCH && registrar.regroup(tenure).await? {
+        if epoch < FOUNDING_EPOCH && registrar.regroup(tenure, true).await? {
             return Err(make_way(tenure).await);
         }
     }

@@ -1,65 +1,82 @@
 //! Detects a voter that was put back from an older copy.
 //!
-//! Such a voter cannot know that by itself. So every node polls the voters for the entries that they have
-//! applied, remembers those in its file `voters-seen`, and reminds the voters of them. A voter whose log ends
+//! Such a voter cannot know that by itself. So every node polls the voters of group 0 and of its own groups for the
+//! entries that they have applied, remembers those in a file, and reminds the voters of them. A voter whose log ends
 //! earlier abstains. It exchanges no Raft message with a node before it has had that node's reminder.
 
-use super::{ClusterNode, wire};
+mod v1;
+
+use super::{ClusterNode, groups, wire};
 use bytes::Bytes;
 use control::record_file;
 use control::topology::node_of_voter;
 use fabric::{Access, FabricError, Handler, Link, Query, Registration, Who};
 use futures_util::future::join_all;
 use metadata::ShardProgress;
+use namespace::VERSION_12;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use types::ShardId;
 
-/// Releases before cluster version 6 lack it.
-const SERVICE: &str = "witness/1";
-const FILE: &str = "voters-seen";
+/// Both are used from cluster version 12.
+const SERVICE: &str = "witness/2";
+const FILE: &str = "replicas-seen";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A voter's id, and the last entry that it has applied in each shard.
+/// For each shard that a node has: its voter's id, and the last entry that it has applied.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
-struct Seen {
-    voter: u64,
-    applied: Vec<u64>,
-}
+struct Seen(BTreeMap<ShardId, (u64, u64)>);
 
 impl Query for Seen {}
+
+/// For each shard that runs on a node: its voter's id, and its progress.
+pub(super) type Replicas = BTreeMap<ShardId, (u64, ShardProgress)>;
 
 /// A node's reply to a reminder.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Testimony {
-    /// What it remembers of the caller's voter.
+    /// What it remembers of the caller's voters.
     of_caller: Seen,
-    /// Its own voter, if one runs and has taken note of the reminder.
-    pub(super) voter: Option<(u64, Vec<ShardProgress>)>,
+    /// Its own replicas, as far as they have taken note of the reminder.
+    pub(super) replicas: Replicas,
     /// The nodes that answer it.
     pub(super) up: BTreeSet<u32>,
+}
+
+struct Links {
+    v1: Link<v1::Seen, v1::Testimony>,
+    v2: Link<Seen, Testimony>,
 }
 
 #[derive(Default)]
 pub(super) struct Witness {
     /// By node.
     seen: Mutex<BTreeMap<u32, Seen>>,
-    /// The nodes whose reminder this node's voter has had in this run of the daemon.
-    consulted: Mutex<BTreeSet<u32>>,
-    links: Mutex<BTreeMap<u32, Arc<Link<Seen, Testimony>>>>,
+    /// The serial numbers of this node's replica sets, with the nodes whose reminder each has had.
+    consulted: Mutex<BTreeSet<(u64, u32)>>,
+    links: Mutex<BTreeMap<u32, Arc<Links>>>,
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Option<BTreeMap<u32, T>> {
+    record_file::read(path).unwrap_or_else(|error| {
+        tracing::warn!(%error, "this node has forgotten how far the voters were");
+        None
+    })
 }
 
 impl Witness {
     pub(super) fn load(data_dir: &Path) -> Witness {
-        let seen = record_file::read(&data_dir.join(FILE)).unwrap_or_else(|error| {
-            tracing::warn!(%error, "this node has forgotten how far the voters were");
-            None
+        let seen = read(&data_dir.join(FILE)).unwrap_or_else(|| {
+            let older = read::<v1::Seen>(&data_dir.join(v1::FILE)).unwrap_or_default();
+            older.into_iter().map(|(node, seen)| (node, seen.by_shard())).collect()
         });
-        Witness { seen: Mutex::new(seen.unwrap_or_default()), ..Witness::default() }
+        Witness { seen: Mutex::new(seen), ..Witness::default() }
     }
 
     fn of(&self, node: u32) -> Seen {
@@ -67,46 +84,53 @@ impl Witness {
     }
 }
 
-/// Whether this node's voter has had the reminder of `other`. Asks for it if not.
-pub(super) async fn consult(node: &ClusterNode, other: u32) -> bool {
-    let is_consulted = || node.witness.consulted.lock().contains(&other);
+/// Whether this node's set with this serial number has had the reminder of `other`. Asks for it if not.
+pub(super) async fn consult(node: &ClusterNode, serial: u64, other: u32) -> bool {
+    let is_consulted = || node.witness.consulted.lock().contains(&(serial, other));
     if !is_consulted()
         && let Err(FabricError::Refused(reason)) = ask(node, other).await
-        && reason == fabric::not_offered(other, SERVICE)
+        && reason == fabric::not_offered(other, v1::SERVICE)
     {
-        node.witness.consulted.lock().insert(other);
+        node.witness.consulted.lock().insert((serial, other));
     }
     is_consulted()
 }
 
-/// Exchanges reminders with `other`, and remembers the progress of its voter.
+/// Exchanges reminders with `other`, and remembers the progress of its voters.
 pub(super) async fn ask(node: &ClusterNode, other: u32) -> Result<Testimony, FabricError> {
     let address = node.address_of(other).ok_or(FabricError::Closed)?;
-    let new_link = || Arc::new(Link::new(address, SERVICE.to_owned(), wire::limits()));
-    let link = node.witness.links.lock().entry(other).or_insert_with(new_link).clone();
-    let before = node.witness.of(other);
-    let (testimony, _) = link.call(before.clone(), Bytes::new(), Some(CALL_TIMEOUT)).await?;
-    check_own_voter(node, other, &testimony.of_caller).await;
-    if let Some((voter, progress)) = &testimony.voter {
+    let new_links = || {
+        let v1 = Link::new(address.clone(), v1::SERVICE.to_owned(), wire::limits());
+        Arc::new(Links { v1, v2: Link::new(address, SERVICE.to_owned(), wire::limits()) })
+    };
+    let links = node.witness.links.lock().entry(other).or_insert_with(new_links).clone();
+    let mut seen = node.witness.of(other);
+    let testimony = if node.cluster_version() >= VERSION_12 {
+        links.v2.call(seen.clone(), Bytes::new(), Some(CALL_TIMEOUT)).await?.0
+    } else {
+        links.v1.call(v1::Seen::of(&seen), Bytes::new(), Some(CALL_TIMEOUT)).await?.0.by_shard()
+    };
+    check_own_voters(node, other, &testimony.of_caller).await;
+    for (shard, (voter, now)) in &testimony.replicas {
         // A restarted voter applies its entries again. One whose log is shorter has recorded that by now.
-        let earlier =
-            |at: usize| before.applied.get(at).copied().filter(|_| before.voter == *voter).unwrap_or(0);
-        let applied = progress.iter().enumerate().map(|(at, now)| earlier(at).max(now.applied).min(now.last));
-        node.witness.seen.lock().insert(other, Seen { voter: *voter, applied: applied.collect() });
+        let earlier = seen.0.get(shard).filter(|(id, _)| id == voter).map_or(0, |(_, applied)| *applied);
+        seen.0.insert(*shard, (*voter, earlier.max(now.applied).min(now.last)));
     }
+    node.witness.seen.lock().insert(other, seen);
     Ok(testimony)
 }
 
-/// Whether this node's voter, which is one of `voters`, soon applies all that a majority of them has logged by now.
+/// Whether this node's voter of all shards, which is one of `voters`, soon applies all that a majority of them has logged.
 pub(super) async fn catches_up_with(node: &ClusterNode, voters: &[u64]) -> bool {
-    let Some(replicas) = node.replicas.borrow().clone() else { return false };
+    let Some(set) = node.replicas.borrow().first().cloned() else { return false };
     let others =
         voters.iter().map(|voter| node_of_voter(*voter)).filter(|id| *id != node.id && node.is_up(*id));
     let replies = join_all(others.map(|id| ask(node, id))).await;
-    let others: Vec<_> = replies.into_iter().filter_map(|reply| reply.ok()?.voter).collect();
-    let is_reached = |(voter, progress): &&(u64, Vec<ShardProgress>)| {
-        voters.contains(voter)
-            && replicas.progress().iter().zip(progress).all(|(own, it)| own.applied >= it.last)
+    let others: Vec<Replicas> = replies.into_iter().flatten().map(|reply| reply.replicas).collect();
+    let is_reached = |other: &&Replicas| {
+        set.assignment.shards.iter().zip(set.replicas.progress()).all(|(shard, own)| {
+            other.get(shard).is_some_and(|(voter, it)| voters.contains(voter) && own.applied >= it.last)
+        })
     };
     let caught_up = async {
         while others.iter().filter(is_reached).count() < voters.len() / 2 {
@@ -116,18 +140,26 @@ pub(super) async fn catches_up_with(node: &ClusterNode, voters: &[u64]) -> bool 
     tokio::time::timeout(CALL_TIMEOUT, caught_up).await.is_ok()
 }
 
-/// Compares this node's voter with what `other` has `seen` of it. Returns its id and progress.
-async fn check_own_voter(node: &ClusterNode, other: u32, seen: &Seen) -> Option<(u64, Vec<ShardProgress>)> {
-    let replicas = node.replicas.borrow().clone()?;
-    let is_shorter = replicas.progress().iter().zip(&seen.applied).any(|(now, applied)| now.last < *applied);
-    if seen.voter == replicas.voter() && is_shorter {
-        tracing::warn!(
-            "node {other} has seen log entries on this voter that are gone; was it restored from a copy?"
-        );
-        replicas.mark_reverted().await.ok()?;
+/// Compares this node's voters with what `other` has `seen` of them.
+async fn check_own_voters(node: &ClusterNode, other: u32, seen: &Seen) -> Replicas {
+    let (sets, mut checked) = (node.replicas.borrow().clone(), Replicas::new());
+    for set in sets {
+        let (voter, shards) = (set.replicas.voter(), &set.assignment.shards);
+        let is_shorter = shards.iter().zip(set.replicas.progress()).any(|(shard, now)| {
+            seen.0.get(shard).is_some_and(|(id, applied)| *id == voter && now.last < *applied)
+        });
+        if is_shorter {
+            tracing::warn!(
+                "node {other} has seen log entries on this voter that are gone; was it restored from a copy?"
+            );
+            if set.replicas.mark_reverted().await.is_err() {
+                continue;
+            }
+        }
+        node.witness.consulted.lock().insert((set.serial, other));
+        checked.extend(shards.iter().zip(set.replicas.progress()).map(|(shard, now)| (*shard, (voter, now))));
     }
-    node.witness.consulted.lock().insert(other);
-    Some((replicas.voter(), replicas.progress()))
+    checked
 }
 
 /// Polls the voters, until the task is aborted.
@@ -135,17 +167,17 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     let (mut saved, mut is_failing) = (node.witness.seen.lock().clone(), false);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let topology = node.topology();
-        let mut voters = Vec::new();
-        if let Some(layout) = &topology.layout {
-            voters.extend(layout.voters.iter().chain(&layout.retiring).map(|voter| node_of_voter(voter.id)));
-        }
+        let mut voters = groups::watched_nodes(&node);
         node.witness.seen.lock().retain(|id, _| voters.contains(id));
+        node.witness.links.lock().retain(|id, _| voters.contains(id));
+        let open: Vec<u64> = node.replicas.borrow().iter().map(|set| set.serial).collect();
+        node.witness.consulted.lock().retain(|(serial, _)| open.contains(serial));
         voters.retain(|id| *id != node.id && node.is_up(*id));
         join_all(voters.into_iter().map(|id| ask(&node, id))).await;
-        let (seen, path) = (node.witness.seen.lock().clone(), node.directory.path.join(FILE));
+        let (seen, dir, version) =
+            (node.witness.seen.lock().clone(), node.directory.path.clone(), node.cluster_version());
         if seen != saved {
-            match node.blocking(move || record_file::overwrite(&path, &seen).map(|()| seen)).await {
+            match node.blocking(move || save(&dir, &seen, version).map(|()| seen)).await {
                 Ok(Ok(seen)) => (saved, is_failing) = (seen, false),
                 Ok(Err(error)) if !is_failing => {
                     tracing::warn!(%error, "cannot record how far the voters are; will retry");
@@ -157,28 +189,46 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     }
 }
 
-pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
-    node.port.register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), wire::limits())
+fn save(data_dir: &Path, seen: &BTreeMap<u32, Seen>, cluster_version: u32) -> std::io::Result<()> {
+    if cluster_version >= VERSION_12 {
+        return record_file::overwrite(&data_dir.join(FILE), seen);
+    }
+    let older: BTreeMap<u32, v1::Seen> =
+        seen.iter().map(|(node, seen)| (*node, v1::Seen::of(seen))).collect();
+    record_file::overwrite(&data_dir.join(v1::FILE), &older)
+}
+
+pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; 2] {
+    [
+        node.port.register(v1::SERVICE, Access::Nodes, Arc::new(v1::Service(node.clone())), wire::limits()),
+        node.port.register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), wire::limits()),
+    ]
+}
+
+async fn testify(node: &ClusterNode, peer: &fabric::Peer, seen: Seen) -> Testimony {
+    let caller = if let Who::Node(id) = peer.who { id } else { 0 };
+    let replicas = check_own_voters(node, caller, &seen).await;
+    let up = node.topology().members().map(|member| member.id).filter(|id| node.is_up(*id)).collect();
+    Testimony { of_caller: node.witness.of(caller), replicas, up }
 }
 
 struct Service(Arc<ClusterNode>);
 
 impl Handler<Seen, Testimony> for Service {
     async fn handle(&self, peer: &fabric::Peer, seen: Seen, _: Bytes) -> (Testimony, Bytes) {
-        let (node, caller) = (&self.0, if let Who::Node(id) = peer.who { id } else { 0 });
-        let voter = check_own_voter(node, caller, &seen).await;
-        let up = node.topology().members().map(|member| member.id).filter(|id| node.is_up(*id)).collect();
-        (Testimony { of_caller: node.witness.of(caller), voter, up }, Bytes::new())
+        (testify(&self.0, peer, seen).await, Bytes::new())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use control::snapshot::encode;
 
     #[test]
-    fn the_record_is_frozen() {
-        let seen = BTreeMap::from([(2_u32, Seen { voter: 3, applied: vec![4, 5] })]);
-        assert_eq!(control::snapshot::encode(&seen), [1, 1, 2, 3, 2, 4, 5][..]);
+    fn the_records_are_frozen() {
+        let seen = Seen([(ShardId(0), (3, 4)), (ShardId(1), (3, 5))].into());
+        assert_eq!(encode(&BTreeMap::from([(2_u32, v1::Seen::of(&seen))])), [1, 1, 2, 3, 2, 4, 5][..]);
+        assert_eq!(encode(&BTreeMap::from([(2_u32, seen)])), [1, 1, 2, 2, 0, 3, 4, 1, 3, 5][..]);
     }
 }

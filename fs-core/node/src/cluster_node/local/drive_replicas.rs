@@ -89,11 +89,13 @@ pub(crate) fn survey(node: &ClusterNode) -> IntactReplicas {
     let (topology, mut intact) = (node.topology(), IntactReplicas::default());
     // The voter is not reopened while this is held.
     let open = node.local.drive_replicas.lock();
-    let (Some(open), Some(voter)) = (open.as_ref(), node.replicas.borrow().clone()) else { return intact };
+    let (Some(open), Some(voter)) = (open.as_ref(), node.replicas.borrow().first().cloned()) else {
+        return intact;
+    };
     let Some(all) = topology.voter_of(node.id).and_then(|voter| topology.drive_replicas(voter)) else {
         return intact;
     };
-    let shards = voter.replica_status();
+    let shards = voter.replicas.replica_status();
     let is_placed =
         |at: &ReplicaPlacement, now: &[ReplicaPlacement]| now.contains(at) && !topology.has_failed(at.drive);
     for at in open.logs.iter().filter(|at| is_placed(at, &all.logs)) {

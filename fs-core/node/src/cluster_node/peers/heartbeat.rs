@@ -2,8 +2,8 @@
 //! from then on those that have changed.
 
 use super::micros;
-use crate::cluster_node::ClusterNode;
 use crate::cluster_node::wire::{self, Heartbeat, HeartbeatReply, HeartbeatReplyV1, HeartbeatV1, NodeReport};
+use crate::cluster_node::{ClusterNode, groups};
 use bytes::Bytes;
 use control::delta::Delta;
 use control::snapshot::Snapshot;
@@ -59,7 +59,11 @@ impl HeartbeatLink {
         }
         let (mut revision, mut base) =
             (own.revision, self.revision.load(Ordering::Relaxed).min(own.revision));
-        let wants_runs = detailed || !super::is_voter(node) || !node.peers.outages.is_empty();
+        // In a large cluster, a voter of group 0 may be moved at any time.
+        let wants_runs = detailed
+            || groups::is_large(&node.topology())
+            || !super::is_voter(node)
+            || !node.peers.outages.is_empty();
         // Each further round has a lower `revision` or `base`.
         loop {
             let push = (purpose == Purpose::Push).then(|| Delta::since(&own, base));

@@ -194,7 +194,8 @@ pub(crate) fn is_protected(site: &Site) -> bool {
         let layout = topology.layout.as_ref().unwrap();
         observed.worst_damage(&layout.map) == 0
             && layout.retiring.is_empty()
-            && observed.voters_to_spare(&layout.voters) >= Some(layout.map.scheme.parity())
+            && topology.groups.iter().flat_map(|it| &it.groups).all(|group| !group.is_moving)
+            && topology.voters_to_spare(&observed) >= Some(layout.map.scheme.parity())
     })
 }
 
