@@ -9,6 +9,7 @@ mod faults;
 mod isolation;
 mod machine;
 mod site;
+mod voters;
 mod workload;
 
 use crate::replay;

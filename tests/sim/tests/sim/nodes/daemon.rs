@@ -52,7 +52,7 @@ struct Shared {
 pub(crate) struct Daemon {
     /// By group.
     running: BTreeMap<usize, (Tenure, Runtime)>,
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
     tenures: mpsc::Receiver<TenureStart>,
     shared: Arc<Shared>,
 }

@@ -37,11 +37,20 @@ struct Simulation {
 pub(crate) fn run(seed: u64, bug: Option<Bug>) {
     let random = SeededRandom::new(seed);
     let shapes = [(4, 2, 1), (3, 2, 1), (4, 2, 1), (4, 2, 1), (5, 2, 1), (6, 3, 2)];
+    // `make test` runs only the first seeds, which stay small.
+    let is_large = seed >= 10 && seed.is_multiple_of(3) && bug.is_none();
+    let shapes =
+        if is_large { [(7, 2, 1), (8, 3, 2), (9, 2, 1), (10, 2, 1), (12, 2, 1), (12, 3, 2)] } else { shapes };
     // The planted bug can show only where a node is given up.
     let (nodes, data, parity) = if bug.is_some() { shapes[0] } else { pick(&random, &shapes) };
     let owners =
         pick(&random, &[OwnerCount::Limited(1), OwnerCount::All, OwnerCount::All, OwnerCount::Limited(2)]);
-    let shape = Shape { nodes, shards: 3, scheme: Scheme::new(data, parity).unwrap(), owners };
+    let shape = Shape {
+        nodes,
+        shards: if is_large { 16 } else { 3 },
+        scheme: Scheme::new(data, parity).unwrap(),
+        owners,
+    };
     let percent_full = pick(&random, &[3, 3, 3, 3, 45, 100]);
     let bytes =
         u64::from(nodes) * DRIVE_BYTES * u64::from(data) / u64::from(data + parity) * percent_full / 100;

@@ -2,6 +2,7 @@
 //! their places hold their numbers, so that the node's own code erases and renames them.
 
 use crate::failover::sessions::streams::{Interface, Streams};
+use bytes::Bytes;
 use drive::headroom::Headroom;
 use drive::log::sim::SimLog;
 use drive::log::{DriveLog, LogError, LogOptions};
@@ -13,6 +14,7 @@ use env::sim::SimDisk;
 use env::{BlockError, Random, SeededRandom, SystemClock, Workers};
 use fabric::Address;
 use futures_util::future::BoxFuture;
+use map::{MapError, OrderedMapMut};
 use metadata::{MetadataError, ReplicaSet, ReplicaSetConfig};
 use node::platform::{Listener, Platform};
 use parking_lot::Mutex;
@@ -30,14 +32,45 @@ pub(crate) struct Machine {
     disks: Mutex<Vec<SimDisk>>,
     logs: Mutex<Vec<SimLog>>,
     stores: Mutex<Vec<SimMaps>>,
+    /// The store that was opened last.
+    pub(crate) store: Mutex<Option<DriveMap>>,
+    pub(crate) applied: Applied,
+}
+
+/// While it is set: the commands that a node's voters have applied.
+pub(crate) type Applied = Arc<Mutex<Option<Vec<Bytes>>>>;
+
+struct Recording(Arc<dyn map::Machine>, Applied);
+
+impl map::Machine for Recording {
+    fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {
+        self.1.lock().iter_mut().for_each(|applied| applied.push(command.clone()));
+        self.0.apply(map, command)
+    }
+
+    fn is_counted(&self, key: &[u8]) -> bool {
+        self.0.is_counted(key)
+    }
+
+    fn is_shared(&self, key: &[u8]) -> bool {
+        self.0.is_shared(key)
+    }
+
+    fn required_version(&self, command: &Bytes) -> Result<u32, String> {
+        self.0.required_version(command)
+    }
+
+    fn newest_version(&self) -> u32 {
+        self.0.newest_version()
+    }
 }
 
 impl Machine {
     pub(crate) fn new(id: u32, seed: u64, streams: Arc<Mutex<Streams>>) -> Machine {
         let (path, random) = (PathBuf::from(format!("node-{id}")), Arc::new(SeededRandom::new(seed)));
         fs::create_dir(&path).unwrap();
-        let (disks, logs, stores) = Default::default();
-        Machine { id, path, random, streams, disks, logs, stores }
+        let (disks, logs, stores, store, applied) = Default::default();
+        Machine { id, path, random, streams, disks, logs, stores, store, applied }
     }
 
     pub(crate) fn drive(&self) -> PathBuf {
@@ -51,6 +84,7 @@ impl Machine {
             disk.power_on();
         }
         self.logs.lock().iter().for_each(|log| log.cut_power(self.random.below(2) == 0));
+        *self.store.lock() = None;
         self.stores.lock().iter().for_each(SimMaps::cut_power);
         // A node lives as long as its process, and keeps its locks.
         for directory in [self.path.clone(), self.drive()] {
@@ -89,13 +123,20 @@ impl Platform for Machine {
     fn open_store(&self, drive: &DriveDirectory, _: &MapOptions) -> Result<DriveMap, MapOpenError> {
         find_or_create(&self.stores, &drive.path().join("map/number"), || SimMaps::new(self.random.clone()))
             .open()
+            .inspect(|store| *self.store.lock() = Some(store.clone()))
     }
 
     fn headroom(&self, _: Headroom) -> Option<Headroom> {
         None
     }
 
-    fn open_voter(&self, config: ReplicaSetConfig) -> BoxFuture<'static, Result<ReplicaSet, MetadataError>> {
+    fn open_voter(
+        &self,
+        mut config: ReplicaSetConfig,
+    ) -> BoxFuture<'static, Result<ReplicaSet, MetadataError>> {
+        for shard in &mut config.shards {
+            shard.machine = Arc::new(Recording(shard.machine.clone(), self.applied.clone()));
+        }
         Box::pin(metadata::sim::open_replica_set(config, Arc::new(SystemClock::new()), None))
     }
 

@@ -27,7 +27,7 @@ const STEP: Duration = Duration::from_millis(20);
 pub(crate) const LIMIT: Duration = Duration::from_secs(180);
 pub(crate) const DRIVE_BYTES: u64 = 16 << 20;
 /// The number of the client's machine.
-pub(crate) const CLIENT: u32 = 100;
+pub(crate) const CLIENT: u32 = 1000;
 
 /// What a cluster is made of. Each node has one drive.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +36,14 @@ pub(crate) struct Shape {
     pub(crate) shards: u16,
     pub(crate) scheme: Scheme,
     pub(crate) owners: OwnerCount,
+}
+
+/// What differs from even shards, and from a failure domain for each node.
+#[derive(Default)]
+pub(crate) struct Founding {
+    pub(crate) slots: Option<SlotTable>,
+    /// Node n is in domain n modulo this.
+    pub(crate) domains: Option<u32>,
 }
 
 pub(crate) struct Site {
@@ -54,11 +62,20 @@ pub(crate) struct Site {
 impl Site {
     /// A cluster that has just formed, with all its nodes starting.
     pub(crate) fn new(shape: Shape, settings: repair::Settings, random: &dyn Random) -> Site {
+        Site::found(shape, Founding::default(), settings, random)
+    }
+
+    pub(crate) fn found(
+        shape: Shape,
+        founding: Founding,
+        settings: repair::Settings,
+        random: &dyn Random,
+    ) -> Site {
         let (machines, daemons, streams, paused) = Default::default();
         let network = Network { seed: random.next(), ..Network::default() };
         let mut site =
             Site { step: STEP, paused, machines, daemons, client: runtime(), network, streams, settings };
-        for state in first_states(shape) {
+        for state in first_states(shape, founding) {
             let machine = Machine::new(state.node, random.next(), site.streams.clone());
             NodeDirectory::enrol(&machine.path, &state).unwrap();
             site.machines.insert(state.node, Arc::new(machine));
@@ -206,15 +223,17 @@ fn authority(cluster: [u8; 16]) -> Authority {
     candidates.max_by_key(|authority| snapshot::encode(authority).len()).unwrap()
 }
 
-fn first_states(shape: Shape) -> Vec<NodeState> {
+fn first_states(shape: Shape, founding: Founding) -> Vec<NodeState> {
     let cluster = [1; 16];
     let mut topology = Topology::new(cluster, shape.nodes as u16, Some(shape.scheme)).unwrap();
     for node in 1..=shape.nodes {
         let address = ([127, 0, 0, node as u8], 7440).into();
-        let applicant = Applicant { address, label: None, bays: 1, drive_bytes: DRIVE_BYTES };
+        let label = founding.domains.map(|count| format!("domain{}", node % count));
+        let applicant = Applicant { address, label, bays: 1, drive_bytes: DRIVE_BYTES };
         topology.admit_for(&applicant, shape.owners.limit()).unwrap();
     }
-    topology.layout.as_mut().unwrap().slots = SlotTable::even(shape.shards).unwrap();
+    topology.layout.as_mut().unwrap().slots =
+        founding.slots.unwrap_or_else(|| SlotTable::even(shape.shards).unwrap());
     let (authority, mut snapshot) = (authority(cluster), Snapshot::default());
     for (name, content) in [
         (topology::DOCUMENT, topology.encode()),

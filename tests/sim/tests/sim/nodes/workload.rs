@@ -69,6 +69,24 @@ impl User {
         user
     }
 
+    /// Writes two files into a directory in each of the first `count` runs of `width` slots, and will work in those.
+    pub(crate) async fn in_slots(address: Address, seed: u64, width: u16, count: usize) -> User {
+        let vfs = VfsClient::for_heads(address, ClientOptions::new(1));
+        let directories = directories_in_slots(&vfs, width, count).await;
+        let mut user = User {
+            vfs,
+            ctx: head_client(),
+            directories,
+            random: SeededRandom::new(seed),
+            files: Vec::new(),
+            created: 0,
+        };
+        for _ in 0..2 * count {
+            user.create(40 << 10).await.unwrap();
+        }
+        user
+    }
+
     fn dir(&self, number: u64) -> FileId {
         self.directories[number as usize % self.directories.len()]
     }
@@ -133,6 +151,25 @@ impl User {
         assert!(self.vfs.read(&self.ctx, request).await?.data == file.content(), "{file:?} has other bytes");
         Ok(())
     }
+}
+
+/// Creates a top-level directory in each of the first `count` runs of `width` slots.
+pub(crate) async fn directories_in_slots(vfs: &VfsClient, width: u16, count: usize) -> Vec<FileId> {
+    let top = vfs.filesystem(&head_client(), Filesystem { name: "default".to_owned() }).await.unwrap().root;
+    let (mut found, mut number) = (vec![None; count], 0);
+    while found.contains(&None) {
+        number += 1;
+        let text = format!("dir{number}");
+        let dir = directory(vfs, top, &text).await;
+        if let Some(free @ None) = found.get_mut(usize::from(dir.ino.slot().0 / width)) {
+            *free = Some(dir);
+        } else {
+            vfs.rmdir(&head_client(), Rmdir { dir: top, name: Name::new(text.into_bytes()).unwrap() })
+                .await
+                .unwrap();
+        }
+    }
+    found.into_iter().flatten().collect()
 }
 
 /// The client of the heads of a node.
