@@ -1,12 +1,12 @@
 //! The first owner as the keeper of the group table: it gives each new tenure its epoch, and regroups the shards.
 
-use super::documents::ControlStore;
+use super::documents::{ControlStore, put_topology};
 use super::groups::Regrouping;
 use super::{ClusterNode, NodeError, groups};
 use control::documents::{DocumentError, Documents};
 use control::owners::{GROUPS_DOCUMENT, GroupTable};
 use control::snapshot;
-use control::topology::{self, Topology, node_of_voter};
+use control::topology::{Topology, node_of_voter};
 use env::SpawnOn;
 use metadata::Tenure;
 use serde::{Deserialize, Serialize};
@@ -107,7 +107,7 @@ impl Registrar {
                 Regrouping::Separate(division) => {
                     let mut new = Topology::clone(&topology);
                     new.divide(division, &old, first_epoch);
-                    match self.control.put(topology::DOCUMENT, version, new.encode()).await {
+                    match put_topology(node, Some(&*self.control), version, &new).await {
                         Err(DocumentError::Conflict) => continue,
                         done => done?,
                     }

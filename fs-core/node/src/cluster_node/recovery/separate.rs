@@ -134,7 +134,9 @@ pub(super) async fn decide(node: &ClusterNode, plan: &RecoveryPlan) -> Result<()
     plan.recovery.apply(&mut topology)?;
     topology.set_groups(layout);
     next.revision += REVISION_GAP;
-    next.set(topology::DOCUMENT, topology.encode())?;
+    for (name, content) in topology::pages::documents(&next, topology.encode())? {
+        next.set(&name, content)?;
+    }
     next.set(EPOCH_DOCUMENT, snapshot::encode(&epoch))?;
     next.set(DOCUMENT, snapshot::encode(&plan.recovery))?;
     tracing::warn!(lost_nodes = ?plan.recovery.lost_nodes, groups = ?plan.survivors.keys(), "recovering shard groups from one voter each");
