@@ -103,6 +103,23 @@ fn rows_follow_new_labels() {
 }
 
 #[test]
+fn racks_stay_failure_domains_while_a_node_enters_one() {
+    let mut topology = formed("2+1", "- a a b b c c");
+    let domain = |topology: &Topology, node: u32| {
+        layout(topology).map.drives.iter().find(|drive| node_of_drive(drive.id) == node).unwrap().domain
+    };
+    topology.set_label(1, Some("a"), 0).unwrap();
+    for has_entered in [false, true] {
+        layout(&topology).map.validate().unwrap();
+        assert_eq!(Topology::decode(&topology.encode()).as_ref(), Ok(&topology));
+        assert!([2, 4, 6].into_iter().all(|node| domain(&topology, node) == domain(&topology, node + 1)));
+        assert_eq!(domain(&topology, 1) == domain(&topology, 2), has_entered);
+        assert_eq!(most_cells(&topology, &[1, 2, 3]) == 1, has_entered);
+        settle(&mut topology, 0);
+    }
+}
+
+#[test]
 fn a_zone_that_is_too_small_for_its_part_takes_only_its_share() {
     let mut topology = formed("2+1", "a/ a/ a/ b/ b/ b/");
     topology.admit(&applicant(7, Some("c/"))).unwrap();
