@@ -408,7 +408,7 @@ impl NodeHandler for NodeAdmin {
             address: member.address.ip().to_string(),
             port: Some(member.address.port()),
             state: if node.is_up(member.id) { NodeState::Up } else { NodeState::Down },
-            domain: member.label.clone(),
+            domain: topology.present_label(member),
             owner: owner == Some(member.id),
             shards: shards.get(&member.id).copied().unwrap_or(0),
             voter: topology.has_voter(member.id),

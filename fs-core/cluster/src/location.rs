@@ -1,8 +1,8 @@
 //! Failure domains in levels: a node is in a rack, and a rack may be in a zone.
 //!
 //! A row has at most one cell in a rack. If the zones have enough racks for it, a row also has at most P cells in a
-//! zone. A rebuild may break the second rule, and a change of labels both. Such a row
-//! is *crowded* until it is rebalanced.
+//! zone. A row is *crowded* until it is rebalanced if a rebuild or a new label has broken the second rule, or if it
+//! keeps a node from entering its new rack.
 
 use crate::{Cell, CellState, ClusterMap, DomainId, DriveInfo, Scheme};
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,13 +116,30 @@ impl ClusterMap {
         crowded
     }
 
-    /// Whether the drives' stored domains are not their racks, because rows have yet to follow a change of labels.
+    /// The drives that share a row with another whose location has the same rack.
+    #[must_use]
+    pub fn crowded_drives(&self) -> BTreeSet<DriveId> {
+        let mut crowded = BTreeSet::new();
+        for (_, row) in self.rows().filter(|(table, _)| !table.per_drive) {
+            let live = row.cells.iter().filter(|cell| cell.state != CellState::Lost);
+            let mut racks: Vec<(DomainId, DriveId)> = live
+                .filter_map(|cell| Some((self.location(self.drive(cell.drive)?).rack, cell.drive)))
+                .collect();
+            racks.sort_unstable();
+            let shared = racks.chunk_by(|a, b| a.0 == b.0).filter(|run| run.len() > 1);
+            crowded.extend(shared.flatten().map(|(_, drive)| *drive));
+        }
+        crowded
+    }
+
+    /// Whether a node has yet to enter the rack that its label names.
     #[must_use]
     pub fn awaits_racks(&self) -> bool {
         self.drives.iter().any(|drive| self.location(drive).rack != drive.domain)
     }
 
-    /// Whether a stripe may have several chunks in one rack: after a change of labels, or on a former single node.
+    /// Whether one failure may take several chunks of a stripe: a relabelled machine may stand in its new rack before
+    /// it has entered it, and a former single node has whole stripes.
     #[must_use]
     pub fn has_crowded_racks(&self) -> bool {
         self.awaits_racks() || self.tables.iter().any(|table| table.per_drive)

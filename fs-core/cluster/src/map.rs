@@ -43,7 +43,7 @@ impl DriveState {
 pub struct DriveInfo {
     /// Its id, never reused.
     pub id: DriveId,
-    /// What no two cells of a row share: its rack, or its node while rows follow a change of labels.
+    /// What no two cells of a row share: its rack, or its node while that is entering a rack.
     pub domain: DomainId,
     /// Its share of the chunks relative to the others: MiB of its size, say. Above zero.
     pub weight: u32,

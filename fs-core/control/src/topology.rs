@@ -51,6 +51,9 @@ pub struct Topology {
     /// Set once each shard group has voters of its own. The layout then repeats those of group 0.
     #[serde(skip)]
     pub groups: Option<groups::GroupLayout>,
+    /// The nodes that have yet to enter the racks that their labels name; see [`domains`].
+    #[serde(skip)]
+    pub entering: BTreeSet<u32>,
 }
 
 /// The single node's metadata replicas that became voter 1: the epochs of their placements.
@@ -176,6 +179,7 @@ impl Topology {
             layout: None,
             adopted: None,
             groups: None,
+            entering: BTreeSet::new(),
         })
     }
 
@@ -309,7 +313,7 @@ impl Topology {
         Ok(Layout { map, slots, founders, voters, retiring: Vec::new(), replacements: 0 })
     }
 
-    /// A failure domain has the id of the first node in it.
+    /// The rack that a node is in, or is entering.
     fn domain(&self, node: u32) -> DomainId {
         self.location(node).rack
     }
@@ -317,6 +321,6 @@ impl Topology {
     fn drive_info(&self, id: DriveId) -> DriveInfo {
         let node = node_of_drive(id);
         let weight = weight(self.bytes_of(id));
-        DriveInfo { id, domain: self.domain(node), weight, state: DriveState::Up }
+        DriveInfo { id, domain: self.present_domain(node), weight, state: DriveState::Up }
     }
 }

@@ -85,6 +85,14 @@ impl OwnerAdmin {
                     format!("is in maintenance, and is not replaced for another {minutes} min"),
                 );
             }
+            if topology.entering.contains(&node)
+                && let Some(label) = topology.node(node).and_then(|it| it.label.as_deref())
+            {
+                add(
+                    "entering_rack",
+                    format!("enters rack {label} once it shares no stripe with it; chunks are moving"),
+                );
+            }
             let Some(report) = reports.get(&node) else {
                 add(
                     "down",

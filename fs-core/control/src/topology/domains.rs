@@ -1,14 +1,15 @@
 //! The labels that put nodes into failure domains: `RACK`, `ZONE/RACK` or `ZONE/`.
 //!
-//! Zones and changes of labels need cluster version 12. A cluster map is valid only if no row has two cells in one of
-//! its drives' stored domains. While new racks would break that, those domains are the nodes.
+//! Zones and changes of labels need cluster version 12. No row ever has two cells in one rack. So a node with a new
+//! label leaves its rack at once, and is *entering* the new one until it shares no row with it. Meanwhile it is a
+//! domain of its own, and cells are placed as if it had entered.
 
 #[cfg(test)]
 mod tests;
 
 use super::{NodeRecord, Topology, TopologyError, node_of_drive};
 use cluster::{DomainId, DriveInfo, Location};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
 
 const LABEL_BYTES_MAX: usize = 63;
@@ -44,13 +45,27 @@ impl NodeRecord {
 }
 
 impl Topology {
-    /// The failure domains of a node. Each has the id of the first node in it.
+    /// The failure domains that a node's label names. Each has the id of the first node in it.
     pub fn location(&self, node: u32) -> Location {
         let first = |name: fn(&NodeRecord) -> Option<&str>| {
             let own = name(self.node(node)?)?;
-            self.nodes.iter().find(|other| name(other) == Some(own)).map(|first| DomainId(first.id))
+            let mut all = self.nodes.iter().filter(|other| name(other) == Some(own)).map(|other| other.id);
+            all.clone().find(|id| !self.entering.contains(id)).or_else(|| all.next()).map(DomainId)
         };
         Location { zone: first(NodeRecord::zone), rack: first(NodeRecord::rack).unwrap_or(DomainId(node)) }
+    }
+
+    /// The failure domain that a node is in now.
+    pub(super) fn present_domain(&self, node: u32) -> DomainId {
+        if self.entering.contains(&node) { DomainId(node) } else { self.location(node).rack }
+    }
+
+    /// A node's label, without a rack that it has yet to enter.
+    pub fn present_label(&self, node: &NodeRecord) -> Option<String> {
+        match self.entering.contains(&node.id) {
+            true => node.zone().map(|zone| format!("{zone}/")),
+            false => node.label.clone(),
+        }
     }
 
     /// Changes a node's label, if the drives can hold `stored` bytes once the rows have followed.
@@ -65,10 +80,8 @@ impl Topology {
             return Ok(());
         }
         let racks = self.layout.as_ref().map_or(0, |layout| layout.map.domains_up());
-        if let Some(layout) = &mut next.layout {
-            layout.map.drives.iter_mut().for_each(|drive| drive.domain = DomainId(node_of_drive(drive.id)));
-            layout.map.epoch += 1;
-        }
+        next.entering.insert(id);
+        next.assign_domains();
         next.follow_labels();
         if let Some(layout) = &next.layout {
             if layout.map.domains_up() < racks {
@@ -104,7 +117,8 @@ impl Topology {
         let all = in_bays.chain(drives.iter().map(|drive| (drive.id, Some(drive.domain))));
         let differing = all.filter_map(|(id, domain)| {
             let location = *of_nodes.get(&node_of_drive(id))?;
-            (location.zone.is_some() || domain.unwrap_or(location.rack) != location.rack)
+            let is_entering = self.entering.contains(&node_of_drive(id));
+            (is_entering || location.zone.is_some() || domain.unwrap_or(location.rack) != location.rack)
                 .then_some((id, location))
         });
         differing.collect()
@@ -118,16 +132,28 @@ impl Topology {
         }
     }
 
-    /// Makes the racks the stored domains again, once no row has two cells in one.
+    /// Lets the nodes enter their racks that share no row with them any more.
     pub(super) fn follow_labels(&mut self) {
         self.locate_drives();
-        let Some(layout) = self.layout.as_mut().filter(|layout| layout.map.awaits_racks()) else { return };
-        let mut next = layout.map.clone();
-        next.drives.iter_mut().for_each(|drive| drive.domain = layout.map.location(drive).rack);
-        next.epoch += 1;
-        if next.validate().is_ok() {
-            layout.map = next;
-            self.locate_drives();
+        if self.entering.is_empty() {
+            return;
         }
+        let drives = self.layout.iter().flat_map(|layout| layout.map.crowded_drives());
+        let crowded: BTreeSet<u32> = drives.map(node_of_drive).collect();
+        if !self.entering.is_subset(&crowded) {
+            self.entering.retain(|node| crowded.contains(node));
+            self.assign_domains();
+        }
+    }
+
+    /// Stores each node's present domain with its drives.
+    fn assign_domains(&mut self) {
+        let Some(mut layout) = self.layout.take() else { return };
+        for drive in &mut layout.map.drives {
+            drive.domain = self.present_domain(node_of_drive(drive.id));
+        }
+        layout.map.epoch += 1;
+        self.layout = Some(layout);
+        self.locate_drives();
     }
 }

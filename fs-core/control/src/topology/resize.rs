@@ -35,6 +35,7 @@ impl Topology {
             layout: Some(layout),
             adopted: None,
             groups: None,
+            entering: Default::default(),
         }
     }
 

@@ -6,6 +6,7 @@ use super::{Adopted, Topology};
 use crate::snapshot;
 use bytes::Bytes;
 use cluster::Table;
+use std::collections::BTreeSet;
 
 /// Begins a topology that uses anything of cluster version 2. Older releases read it as a format that they refuse.
 const EXTENDED: u8 = 2;
@@ -13,10 +14,20 @@ const EXTENDED: u8 = 2;
 const WITH_DRIVE_REPLICAS: u8 = 3;
 /// Begins one with voters for each shard group, from cluster version 12 on.
 const WITH_GROUPS: u8 = 12;
+/// Begins one in which nodes are entering racks, from cluster version 12 on.
+const WITH_ENTERING: u8 = 13;
 
 impl Topology {
     /// The document's content, in format 1 if that can hold it.
     pub fn encode(&self) -> Bytes {
+        let rest = self.encode_without_entering();
+        if self.entering.is_empty() {
+            return rest;
+        }
+        [&[WITH_ENTERING][..], &snapshot::encode(&(rest, &self.entering))].concat().into()
+    }
+
+    fn encode_without_entering(&self) -> Bytes {
         let rest = self.encode_without_groups();
         match &self.groups {
             Some(groups) => [&[WITH_GROUPS][..], &snapshot::encode(&(rest, groups))].concat().into(),
@@ -40,7 +51,13 @@ impl Topology {
 
     /// The inverse of [`Topology::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Topology, String> {
-        let mut topology = Topology::decode_stored_fields(bytes)?;
+        let mut topology = match bytes {
+            [WITH_ENTERING, body @ ..] => {
+                let (rest, entering) = snapshot::decode::<(Bytes, BTreeSet<u32>)>(body)?;
+                Topology { entering, ..Topology::decode_stored_fields(&rest)? }
+            }
+            _ => Topology::decode_stored_fields(bytes)?,
+        };
         topology.locate_drives();
         Ok(topology)
     }
@@ -58,7 +75,7 @@ impl Topology {
                 if rest.starts_with(&[WITH_GROUPS]) || !groups.is_valid() {
                     return Err("the shard groups in the cluster's topology are damaged".to_owned());
                 }
-                return Ok(Topology { groups: Some(groups), ..Topology::decode(&rest)? });
+                return Ok(Topology { groups: Some(groups), ..Topology::decode_stored_fields(&rest)? });
             }
             _ => return snapshot::decode(bytes),
         };
