@@ -21,6 +21,8 @@ use tokio::time::timeout;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long a peer to which nothing can be sent any more is listened to.
 const LAST_WORDS: Duration = Duration::from_secs(1);
+/// See [`Client::close_when_idle`].
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 /// A reply and its payload.
 pub type Answer<A> = Result<(A, Bytes), FabricError>;
@@ -187,6 +189,28 @@ impl<Q: Query, A: Message> Client<Q, A> {
         }
     }
 
+    /// Ends the connection, and so its keep-alives, after 30 to 60 s without a call, unless it `is_needed`.
+    pub fn close_when_idle(&self, is_needed: impl Fn() -> bool + Send + 'static) {
+        let Way::Wire(wire) = &*self.way else { return };
+        let (way, mut open, mut seen) = (Arc::downgrade(&self.way), wire.open.clone(), 0);
+        env::spawn(async move {
+            while timeout(IDLE_PERIOD, open.changed()).await.is_err() {
+                let way = way.upgrade();
+                let Some(Way::Wire(wire)) = way.as_deref() else { return };
+                seen = wire.close_if_unused(seen, &is_needed);
+            }
+        });
+    }
+
+    /// Whether the connection is open. If so, it does not count as idle, and the caller has time for a call.
+    #[must_use]
+    pub fn renew(&self) -> bool {
+        if let Way::Wire(wire) = &*self.way {
+            wire.next.fetch_add(1, Ordering::Relaxed);
+        }
+        !self.is_closed()
+    }
+
     /// Waits until the connection has ended.
     pub async fn closed(&self) {
         match &*self.way {
@@ -210,6 +234,18 @@ impl<Q: Query, A: Message> Client<Q, A> {
 }
 
 impl<A: Message> Wire<A> {
+    /// Closes the connection if no call is under way, and the next call's ID is still `seen`. Returns that ID.
+    fn close_if_unused(&self, seen: u64, is_needed: &dyn Fn() -> bool) -> u64 {
+        // The lock orders this with `Client::renew`.
+        let mut table = self.pending.table();
+        let next = self.next.load(Ordering::Relaxed);
+        if table.take_if(|calls| calls.is_empty() && next == seen && !is_needed()).is_some() {
+            drop(table);
+            self.frames.close();
+        }
+        next
+    }
+
     async fn call<Q: Query>(&self, query: &Q, waits: bool, payload: Bytes) -> Answer<A> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let frame = Frame::new(Kind::Request, id, query, payload, &self.limits)?;

@@ -1,4 +1,4 @@
-//! A way to a peer: connected when it is needed, and again after it has ended.
+//! A way to a peer: connected when it is needed, and again after it has ended or has been idle.
 
 use crate::client::Answer;
 use crate::identity::pinned_config;
@@ -135,7 +135,7 @@ impl<Q: Query, A: Message> Link<Q, A> {
     pub async fn client(&self) -> Result<Client<Q, A>, FabricError> {
         let called = Instant::now();
         let mut state = self.state.lock().await;
-        if let Some(client) = state.client.as_ref().filter(|client| !client.is_closed()) {
+        if let Some(client) = state.client.as_ref().filter(|client| client.renew()) {
             return Ok(client.clone());
         }
         state.client = None;
@@ -144,10 +144,14 @@ impl<Q: Query, A: Message> Link<Q, A> {
         if state.failed.is_some_and(|failed| failed >= called) {
             return Err(FabricError::Closed);
         }
-        let connecting = address.connect(&self.service, self.limits.clone());
+        let connecting = address.connect::<Q, A>(&self.service, self.limits.clone());
         let connected = timeout(CONNECT, connecting).await.unwrap_or(Err(FabricError::TimedOut));
         match connected {
             Ok(client) => {
+                // A Unix socket has no keep-alives.
+                if !matches!(address, Address::Unix(_)) {
+                    client.close_when_idle(|| false);
+                }
                 state.client = Some(client.clone());
                 Ok(client)
             }

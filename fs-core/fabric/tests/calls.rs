@@ -227,3 +227,26 @@ async fn nonsense_ends_only_its_own_connection() {
     assert_eq!(client.call(Ask::Echo(3), Bytes::new(), None).await.unwrap().0, 3);
     server.abort();
 }
+
+#[tokio::test]
+async fn only_an_idle_connection_is_closed() {
+    let (dir, answers) = (tempfile::tempdir().unwrap(), Answers::new());
+    let path = dir.path().join("socket");
+    let listener = UnixListener::bind(&path).unwrap();
+    tokio::spawn(serve_unix(listener, "idle", answers.clone(), Limits::default(), pending::<()>()));
+    let connect = async || Client::<Ask, u64>::connect_unix(&path, "idle", Limits::default()).await.unwrap();
+    let (idle, needed, renewed, calling) =
+        (connect().await, connect().await, connect().await, connect().await);
+    let caller = calling.clone();
+    tokio::spawn(async move { caller.call(Ask::Wait, Bytes::new(), None).await });
+    answers.until_inside(1).await;
+    tokio::time::pause();
+    for (client, is_needed) in [(&idle, false), (&needed, true), (&renewed, false), (&calling, false)] {
+        client.close_when_idle(move || is_needed);
+    }
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(renewed.renew());
+    }
+    assert_eq!([&idle, &needed, &calling].map(Client::is_closed), [true, false, false]);
+}

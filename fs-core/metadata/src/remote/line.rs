@@ -32,15 +32,15 @@ pub(super) struct DialState {
 }
 
 impl Line {
-    /// The present connection, or a new one.
-    pub(super) async fn client(&self) -> Result<Client<ShardAsk, ShardTell>, FabricError> {
+    /// The present connection, or a new one. It stays open while `views` has clones.
+    pub(super) async fn client(&self, views: &Arc<()>) -> Result<Client<ShardAsk, ShardTell>, FabricError> {
         let (dialer, run, state) = match self {
             Line::Fixed(link) => return link.client().await,
             Line::Dialed { dialer, run, state } => (dialer, *run, state),
         };
         let called = Instant::now();
         let mut state = state.lock().await;
-        if let Some(client) = state.client.as_ref().filter(|client| !client.is_closed()) {
+        if let Some(client) = state.client.as_ref().filter(|client| client.renew()) {
             return Ok(client.clone());
         }
         // Callers that have waited for an attempt share its outcome.
@@ -48,6 +48,10 @@ impl Line {
             return Err(FabricError::Closed);
         }
         let connected = connect(&**dialer, run).await;
+        if let Ok(client) = &connected {
+            let views = Arc::downgrade(views);
+            client.close_when_idle(move || views.strong_count() > 1);
+        }
         state.client = connected.as_ref().ok().cloned();
         state.failed = connected.is_err().then(Instant::now);
         connected

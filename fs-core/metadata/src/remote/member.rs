@@ -37,6 +37,8 @@ pub struct RemoteShard {
 pub(crate) struct Way {
     commands: Line,
     reads: Line,
+    /// Each view that the server knows has a clone, since it would end with an idle connection.
+    pub(super) views: Arc<()>,
     numbers: AtomicU64,
     released: Mutex<Vec<u64>>,
     /// The caller, if it is the owner of another group.
@@ -71,6 +73,7 @@ impl Way {
         Way {
             commands: line(),
             reads: line(),
+            views: Arc::default(),
             numbers: AtomicU64::new(1),
             released: Mutex::default(),
             caller,
@@ -149,7 +152,7 @@ impl Way {
 
     async fn read_once(&self, ask: Ask, deadline: Option<Duration>) -> Result<(Tell, Bytes), MetadataError> {
         let lost = |error: FabricError| MetadataError::Stopped(away(&error));
-        let client = self.reads.client().await.map_err(lost)?;
+        let client = self.reads.client(&self.views).await.map_err(lost)?;
         let (ShardTell(tell), payload) =
             client.call(ShardAsk(ask), Bytes::new(), deadline).await.map_err(lost)?;
         Ok((tell?, payload))
@@ -162,7 +165,7 @@ impl Way {
         // A transaction does not wait for a successor, since it may have keys of other groups locked.
         let (waits, until) = (matches!(ask, Ask::SubmitAs { .. }), Instant::now() + FAIL_OVER_WAIT);
         let client = loop {
-            match self.commands.client().await {
+            match self.commands.client(&self.views).await {
                 Ok(client) => break client,
                 Err(_) if waits && Instant::now() < until => sleep(REDIAL_PAUSE).await,
                 Err(error) => {

@@ -33,8 +33,9 @@ struct State {
     known: Arc<Known>,
     wants: Vec<Want>,
     bytes: usize,
-    /// The server may know the view; it does.
-    asked: bool,
+    /// Set once the server may know the view. It keeps the connection open.
+    asked: Option<Arc<()>>,
+    /// Whether the server knows it.
     open: bool,
     /// Keys that were fetched, as far as it matters.
     keys: usize,
@@ -63,7 +64,7 @@ impl RemoteView {
     async fn ask(&self, wants: Vec<Want>) -> Result<(), MapError> {
         let open = {
             let mut state = self.state.lock();
-            state.asked = true;
+            state.asked = Some(self.way.views.clone());
             (!state.open).then_some(self.locking)
         };
         let released = self.way.released();
@@ -154,7 +155,7 @@ fn confused() -> MapError {
 
 impl Drop for RemoteView {
     fn drop(&mut self) {
-        if self.state.get_mut().asked {
+        if self.state.get_mut().asked.is_some() {
             self.way.release(self.number);
         }
     }

@@ -1,7 +1,7 @@
 //! The connections from one owner to the others: calls, and access to their shards.
 //!
 //! The group table names the node and the epoch of each owner, and its services carry that epoch in their names. A
-//! connection thus reaches one tenure. It is made when it is first needed, and closed when a successor is known.
+//! connection thus reaches one tenure. It is made when it is needed, and closed when it is idle or a successor is known.
 
 use super::claims::{Claim, Registrar};
 use super::{ClusterNode, NodeError};
@@ -270,12 +270,13 @@ impl Links {
         let mut cached = self.0.clients.get(usize::from(to.0)).ok_or(FsError::Invalid)?.lock().await;
         loop {
             until_leased(&self.0.tenure).await;
-            if let Some(client) = cached.clone().filter(|client| !client.is_closed()) {
+            if let Some(client) = cached.clone().filter(Client::renew) {
                 return Ok(client);
             }
             *cached = self.connect(to, None, limits()).await.ok();
-            if cached.is_none() {
-                sleep(RETRY_PAUSE).await;
+            match cached.as_ref() {
+                Some(client) => client.close_when_idle(|| false),
+                None => sleep(RETRY_PAUSE).await,
             }
         }
     }
