@@ -9,6 +9,7 @@ mod faults;
 mod isolation;
 mod machine;
 mod site;
+mod suspension;
 mod voters;
 mod workload;
 

@@ -160,6 +160,13 @@ impl Site {
         self.until(duration, |_| false);
     }
 
+    /// Lets time pass, and returns the number of segments that each machine has sent meanwhile.
+    pub(crate) fn segments_within(&mut self, duration: Duration) -> BTreeMap<u64, u64> {
+        self.streams.lock().sent.clear();
+        self.wait(duration);
+        self.streams.lock().sent.clone()
+    }
+
     /// The topology as each running node knows it.
     pub(crate) fn topologies(&self) -> impl Iterator<Item = Arc<Topology>> {
         self.daemons.values().filter_map(|daemon| Some(daemon.node()?.topology()))

@@ -3,7 +3,7 @@
 use super::check::assert_clean;
 use super::site::{Founding, LIMIT, Shape, Site, is_protected};
 use super::workload::{User, directories_in_slots, head_client, start_heads};
-use crate::heads::requests::name;
+use crate::heads::requests::{name, of};
 use crate::replay::{self, note};
 use bytes::Bytes;
 use client::{ClientOptions, VfsClient};
@@ -11,13 +11,14 @@ use cluster::{Scheme, SlotTable};
 use control::owners::{OWNERS_MAX, OwnerCount};
 use control::topology::node_of_voter;
 use env::SeededRandom;
+use futures_util::future::try_join_all;
 use map::OrderedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use types::{FileId, Mode, SetAttr, ShardId, Slot};
-use vfs::{Lookup, Mknod, NodeKind, Vfs};
+use vfs::{BreakCursor, GetAttr, Lookup, Mknod, NodeKind, PollBreaks, Vfs};
 
 /// For all rounds of splits and moves.
 const GROWTH_LIMIT: Duration = Duration::from_secs(1800);
@@ -207,17 +208,44 @@ fn stored_bytes(site: &Site, node: u32) -> usize {
     bytes
 }
 
+/// Starts each node's head session, which uses all of `dirs` and then polls for lease breaks as an SMB head does.
+fn start_sessions(site: &mut Site, dirs: &[FileId]) {
+    for id in 1..=site.machines.len() as u32 {
+        let (node, dirs) = (site.daemons[&id].node().unwrap().clone(), dirs.to_vec());
+        let starting = site.daemons[&id].runtime.spawn(async move {
+            let address = client::Address::Cluster(Arc::new(move || node.voter_addresses()));
+            let vfs = VfsClient::for_heads(address, ClientOptions::new(u128::from(id) << 64));
+            let (ctx, mut after) = (of(u128::from(id) << 32), BreakCursor::default());
+            let mut calls = Vec::new();
+            for file in dirs {
+                calls.push(vfs.getattr(&ctx, GetAttr { file }));
+            }
+            try_join_all(calls).await.unwrap();
+            tokio::spawn(async move {
+                while let Ok(reply) = vfs.poll_breaks(&ctx, PollBreaks { after }).await {
+                    after = reply.cursor;
+                }
+            });
+        });
+        site.finish(starting);
+    }
+}
+
+/// The most segments that an idle node sends, of those that do not vote in group 0.
+fn idle_segments(site: &mut Site) -> u64 {
+    site.wait(Duration::from_secs(90));
+    let mut sent = site.segments_within(Duration::from_secs(20));
+    for voter in site.topologies().next().unwrap().voters_of_group(0) {
+        sent.remove(&u64::from(node_of_voter(voter.id)));
+    }
+    sent.into_values().max().unwrap()
+}
+
 /// Creates the same files, evenly over the slots, on so many nodes. Notes the most commands and stored bytes of any node,
-/// and the median of what the nodes have sent while they were idle.
+/// and the [`idle_segments`] afterwards, with a session on each node.
 fn count(nodes: u64) {
     const FILES: usize = 200;
     let mut site = start(nodes as u32, OwnerCount::All, Founding::default(), GROWTH_LIMIT, 1);
-    site.wait(Duration::from_secs(60));
-    site.streams.lock().sent.clear();
-    site.wait(Duration::from_secs(20));
-    let mut sent = Vec::from_iter(site.streams.lock().sent.values().copied());
-    sent.sort_unstable();
-
     let address = site.address();
     let (vfs, dirs) = run(&mut site, async move {
         let vfs = Arc::new(VfsClient::for_heads(address, ClientOptions::new(1)));
@@ -251,8 +279,10 @@ fn count(nodes: u64) {
         BTreeSet::from([3]),
         "how often a create is applied"
     );
+    start_sessions(&mut site, &dirs);
+    let segments = idle_segments(&mut site);
     let bytes = site.machines.keys().map(|node| stored_bytes(&site, *node)).max().unwrap();
-    note(format_args!("{COUNTS}{commands} {bytes} {}", sent[sent.len() / 2]));
+    note(format_args!("{COUNTS}{commands} {bytes} {segments}"));
 }
 
 #[test]
@@ -303,5 +333,5 @@ fn large_cluster_divides_commands_and_metadata() {
     let report = format!("{COUNTS}{few:?} on 8 nodes, {many:?} on 64");
     println!("{report}");
     assert!(few[0] >= 6 * many[0] && few[1] >= 6 * many[1], "{report}");
-    assert!(many[2] <= few[2] * 11 / 10, "{report}");
+    assert!(many[2] <= few[2], "{report}");
 }
