@@ -52,6 +52,8 @@ pub enum Topic {
     Status,
     /// The sizes of directories.
     Sizes,
+    /// Whether suspended sessions are still connected to the first owner.
+    Sessions,
 }
 
 /// A message between owners.

@@ -15,7 +15,7 @@ pub fn of_call(call: &Call) -> Route {
         Call::CancelLock { lock } => Route::File(lock.file),
         Call::IsOurs { id, .. } | Call::ReturnDelegation { id } => Route::Id(id.0),
         Call::Tree { root, .. } => Route::File(*root),
-        Call::ProbeTrees => Route::First,
+        Call::ProbeTrees | Call::PollEpochs(_) => Route::First,
         // Each step is checked by itself.
         Call::Sequence { .. } => Route::Each,
         Call::Attach { .. } | Call::Restored { .. } => Route::Each,
@@ -28,6 +28,7 @@ pub fn of_call(call: &Call) -> Route {
         | Call::Locate(_)
         | Call::Join
         | Call::Revision
+        | Call::Suspend
         | Call::Hello { .. }
         | Call::HeadHello { .. }
         | Call::Probe

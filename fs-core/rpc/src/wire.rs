@@ -18,7 +18,7 @@ use vfs::{
 pub const SERVICE: &str = "vfs/16";
 
 /// Counts the releases that have added calls or requests to [`SERVICE`]. Releases up to 0.9 have revision 0.
-pub const REVISION: u32 = 2;
+pub const REVISION: u32 = 3;
 
 /// Why the first of several owners refuses the services of a sole owner. A mount of an earlier release shows this
 /// text. Later ones recognise it and use [`group_service`], so it must not change.
@@ -288,6 +288,11 @@ pub enum Call {
         /// The delegations that are returned after the last step.
         returned: Vec<DelegationId>,
     },
+    /// The session has no state at this owner, and wants to close the connection. It is not to expire while it is
+    /// connected to the first owner. The reply is [`Answer::Suspended`]. Needs revision 3.
+    Suspend,
+    /// Waits until the owners' epochs have another sum than this. The reply is [`Answer::Epochs`]. Needs revision 3.
+    PollEpochs(u64),
 }
 
 impl Query for Call {
@@ -304,7 +309,7 @@ impl Query for Call {
             | Call::ReturnDelegation { .. } => true,
             Call::WriteBehind { .. } | Call::IsOurs { .. } | Call::Locks { .. } => true,
             Call::Tree { .. } | Call::Delegation { .. } => true,
-            Call::HasOpen { .. } | Call::Locate(_) | Call::Relay(_) => true,
+            Call::HasOpen { .. } | Call::Locate(_) | Call::Relay(_) | Call::PollEpochs(_) => true,
             // A head session limits its requests itself, so that those that block cannot starve the rest.
             Call::Probe | Call::Head { .. } | Call::CancelLock { .. } => true,
             _ => false,
@@ -395,6 +400,10 @@ pub enum Answer {
     Reads(Vec<(Result<Reply, FsError>, u32)>),
     /// Reply to [`Call::Sequence`]: the outcomes of the steps that have run.
     Sequence(Vec<StepOutcome>),
+    /// Reply to [`Call::Suspend`]: the owner's epoch, or `None` if the session must stay connected.
+    Suspended(Option<u32>),
+    /// Reply to [`Call::PollEpochs`], by [`OwnerId`].
+    Epochs(Vec<u32>),
 }
 
 /// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.

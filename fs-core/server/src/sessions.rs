@@ -10,3 +10,4 @@ pub(crate) mod mounts;
 pub(crate) mod relay;
 pub(crate) mod sequence;
 pub(crate) mod serve;
+mod suspension;

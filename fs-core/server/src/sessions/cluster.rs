@@ -132,6 +132,7 @@ impl ClusterHandler {
         wrap: impl FnOnce(ClusterHandler) -> H,
     ) -> ClusterService {
         env::spawn(self.heads.clone().recover());
+        super::suspension::start(&self.mounts, &self.heads);
         let (lease, vfs) = (self.lease.clone(), self.mounts.vfs.clone());
         let registrations =
             register(port, &vfs, wire::SERVICE, access, Arc::new(wrap(self)), wire::cluster_limits());
@@ -190,6 +191,9 @@ impl ClusterHandler {
             (Call::Request { ctx, request, remark }, Some(session)) => {
                 let request = wire::join_request(request, payload);
                 self.heads.request(peer, session, None, (ctx, request, remark)).await
+            }
+            (Call::Suspend, Some(session)) => {
+                (Answer::Suspended(self.heads.suspend(peer, session)), Bytes::new())
             }
             (Call::CancelLock { lock }, Some(session)) => {
                 self.heads.cancel_lock(session, &lock);

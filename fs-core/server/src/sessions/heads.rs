@@ -14,6 +14,7 @@ use crate::recall::delegations::Unreachable;
 use crate::sessions::cluster::LeaseGate;
 use crate::sessions::mounts::POLL_INTERVAL;
 use crate::sessions::serve::{ServeOptions, Service};
+use crate::sessions::suspension;
 use calls::CachedCall;
 use env::SpawnOn;
 use fabric::Peer;
@@ -92,6 +93,22 @@ impl Heads {
         self.table.lock().connections.get(&peer.connection).copied()
     }
 
+    pub(super) fn is_connected(&self, session: ClientId) -> bool {
+        self.table.lock().sessions.get(&session).is_some_and(|state| state.peer.is_some())
+    }
+
+    /// Suspends `session`, unless it has given up this connection.
+    pub(super) fn suspend(&self, peer: &Peer, session: ClientId) -> Option<u32> {
+        let table = self.table.lock();
+        table
+            .sessions
+            .get(&session)?
+            .peer
+            .as_ref()
+            .filter(|current| current.connection == peer.connection)?;
+        suspension::begin(&self.mounts, session, peer.connection)
+    }
+
     /// Makes `peer` the connection of `session`.
     pub(super) async fn hello(&self, peer: &Peer, session: ClientId, is_new: bool) -> Answer {
         let transition = self.table.lock().sessions.entry(session).or_default().transition.clone();
@@ -111,6 +128,7 @@ impl Heads {
             }
             let greeted = (state.is_intact, state.peer.replace(peer.clone()));
             table.connections.insert(peer.connection, session);
+            self.mounts.suspensions.end(session);
             greeted
         };
         if let Some(replaced) = replaced {

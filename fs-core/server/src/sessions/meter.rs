@@ -63,8 +63,14 @@ tokio::task_local! {
 
 /// Counts a call, unless idle sessions send it too.
 pub(super) fn count_call(call: &Call) {
-    if !matches!(call, Call::PollCallbacks { .. } | Call::Sequence { .. } | Call::Probe)
-        && IS_COUNTED.try_with(|()| ()).is_err()
+    if !matches!(
+        call,
+        Call::PollCallbacks { .. }
+            | Call::Sequence { .. }
+            | Call::Probe
+            | Call::Suspend
+            | Call::PollEpochs(_)
+    ) && IS_COUNTED.try_with(|()| ()).is_err()
     {
         MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);
     }

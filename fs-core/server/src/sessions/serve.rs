@@ -2,6 +2,7 @@
 
 use crate::recall::coherent::{Coherent, new_files, open_leases};
 use crate::sessions::mounts::Process;
+use crate::sessions::suspension::{self, Suspensions};
 use bytes::Bytes;
 use env::{Clock, SpawnOn, SystemClock, awake};
 use fabric::{Handler, Peer, Who};
@@ -57,6 +58,7 @@ fn listen(service: Arc<Service>, listener: UnixListener, shutdown: BoxFuture<'_,
 pub(super) struct Service {
     pub(super) vfs: Arc<Coherent>,
     pub(super) options: ServeOptions,
+    pub(super) suspensions: Suspensions,
     clients: Arc<Mutex<Clients>>,
 }
 
@@ -74,12 +76,25 @@ struct Clients {
 
 impl Service {
     pub(super) fn new(vfs: Arc<Coherent>, options: ServeOptions) -> Arc<Service> {
-        Arc::new(Service { vfs, options, clients: Arc::default() })
+        Arc::new(Service { vfs, options, suspensions: Suspensions::default(), clients: Arc::default() })
     }
 
     /// Whether `client` is a mount that has connected and has not been ended.
     pub(super) fn has_mount(&self, client: ClientId) -> bool {
         self.clients.lock().of.contains_key(&client)
+    }
+
+    /// Whether `client` is a mount that has a connection.
+    pub(super) fn is_connected(&self, client: ClientId) -> bool {
+        self.clients.lock().of.get(&client).is_some_and(|connections| !connections.is_empty())
+    }
+
+    /// Suspends the mount whose only connection this is.
+    fn suspend(&self, peer: &Peer) -> Option<u32> {
+        let clients = self.clients.lock();
+        let (client, _) =
+            clients.of.iter().find(|(_, all)| all.len() == 1 && all.contains(&peer.connection))?;
+        suspension::begin(self, *client, peer.connection)
     }
 
     /// Grants `client` leases on the contents of a reply, read after `mark`, and sets their TTLs in it.
@@ -240,6 +255,7 @@ impl Service {
         let known = clients.of.contains_key(&client);
         clients.of.entry(client).or_default().insert(peer.connection);
         clients.left.remove(&client);
+        self.suspensions.end(client);
         clients.processes.extend(process_of(peer).and_then(Process::of).map(|process| (client, process)));
         Answer::Hello { instance: self.options.instance, known }
     }
@@ -346,6 +362,10 @@ impl Handler<Call, Answer> for Service {
             }
             Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
             Call::Revision => (Answer::Revision(wire::REVISION), Bytes::new()),
+            Call::Suspend => (Answer::Suspended(self.suspend(peer)), Bytes::new()),
+            Call::PollEpochs(sum) => {
+                (Box::pin(suspension::next_epochs(self.vfs.owners(), sum)).await, Bytes::new())
+            }
             Call::ProbeTrees => {
                 let answer = self.vfs.supports_trees().await.then_some(TreeAnswer::Supported);
                 (Answer::Tree(answer.ok_or(FsError::NotSupported)), Bytes::new())
@@ -403,7 +423,9 @@ impl Handler<Call, Answer> for Service {
             clients.left.insert(client, turn);
             let (vfs, all, lease) = (self.vfs.clone(), self.clients.clone(), self.options.client_lease);
             let process = clients.processes.remove(&client);
+            let unsuspended = self.suspensions.ended(client, peer.connection);
             runtime.spawn_boxed(async move {
+                unsuspended.await;
                 let left = awake::now();
                 Process::ends_before(left + lease.min(RECONNECT_GRACE), process).await;
                 if all.lock().left.get(&client) != Some(&turn) {

@@ -96,7 +96,12 @@ impl Gate {
                 // Every number has an owner, and none is delayed: that would show which of many guesses are plausible.
                 files.iter_mut().for_each(|file| *file = sealer.unseal_file(*file).unwrap_or(*file));
             }
-            Call::Probe | Call::Join | Call::ProbeTrees | Call::Revision => {}
+            Call::Probe
+            | Call::Join
+            | Call::ProbeTrees
+            | Call::Revision
+            | Call::Suspend
+            | Call::PollEpochs(_) => {}
             _ => return Err(Box::new(None)),
         }
         Ok((call, false))

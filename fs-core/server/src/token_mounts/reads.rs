@@ -18,7 +18,9 @@ const CONCURRENCY: usize = 32;
 pub(super) fn leaves_no_state(call: &Call) -> bool {
     match call {
         Call::Hello { listens, .. } => !listens,
-        Call::Probe | Call::Join | Call::Revision | Call::Locate(_) => true,
+        Call::Probe | Call::Join | Call::Revision | Call::Suspend | Call::PollEpochs(_) | Call::Locate(_) => {
+            true
+        }
         Call::Request { request, .. } => matches!(
             request,
             Request::Filesystem(_)

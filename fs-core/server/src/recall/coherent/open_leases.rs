@@ -168,6 +168,11 @@ pub(super) fn returned(this: &Coherent, acknowledged: &Invalidation) {
     }
 }
 
+/// Whether a client has a lease.
+pub(crate) fn has_any(this: &Coherent, client: ClientId) -> bool {
+    this.open_leases.0.lock().leases.keys().any(|key| key.1 == client)
+}
+
 /// Ends the leases of a client. Its proxy opens end with its other opens.
 pub(super) fn end_client(this: &Coherent, client: ClientId) {
     this.open_leases.0.lock().leases.retain(|key, _| key.1 != client);

@@ -79,6 +79,11 @@ impl Subscribers<'_> {
         self.0.listeners.remove(client);
     }
 
+    /// The client has no write left to replay, so no overwrite needs to call it back.
+    pub(crate) fn retains_nothing(self, client: ClientId) {
+        self.0.unsynced.end_client(client);
+    }
+
     /// The owner is disconnecting all sessions. Their silence is not their fault, so none is fenced from now on,
     /// and each brings its buffered writes to the next owner.
     pub(crate) fn leave_to_successor(self) {

@@ -5,6 +5,7 @@
 //! such as opens and locks; across a change of owner, the request's identity in the shard's log does the rest.
 
 use super::{Heads, Table, paths};
+use crate::sessions::suspension::Suspensions;
 use bytes::Bytes;
 use fabric::Peer;
 use rpc::callback::WriteSeq;
@@ -39,10 +40,11 @@ impl CachedCall {
 }
 
 impl Table {
-    /// Whether `client` belongs to a connected session other than `session`.
-    fn is_served_elsewhere(&self, client: ClientId, session: ClientId) -> bool {
+    /// Whether `client` belongs to a connected or suspended session other than `session`.
+    fn is_served_elsewhere(&self, client: ClientId, session: ClientId, suspensions: &Suspensions) -> bool {
         let other = self.clients.get(&client).filter(|bound| bound.session != session);
         other.and_then(|bound| self.sessions.get(&bound.session)).is_some_and(|other| other.peer.is_some())
+            || other.is_some_and(|bound| suspensions.has(bound.session))
     }
 }
 
@@ -186,7 +188,10 @@ impl Heads {
         }
         // A head ends the clients that fall silent, and that includes those that have moved to another node.
         self.heads_recovered().await;
-        self.end(|table| Vec::from_iter((!table.is_served_elsewhere(client, session)).then_some(client)))
-            .await
+        let suspensions = &self.mounts.suspensions;
+        self.end(|table| {
+            Vec::from_iter((!table.is_served_elsewhere(client, session, suspensions)).then_some(client))
+        })
+        .await
     }
 }

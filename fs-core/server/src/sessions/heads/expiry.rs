@@ -87,6 +87,9 @@ impl Heads {
     /// Unless `session` gets a newer connection than `connection`: fences it, then ends its own clients, then
     /// its kept clients.
     pub(super) async fn expire(self: Arc<Self>, session: ClientId, connection: Option<u64>) {
+        if let Some(connection) = connection {
+            self.mounts.suspensions.ended(session, connection).await;
+        }
         let (left, client_lease) = (awake::now(), self.options.client_lease);
         let absent_after = |time: Duration| self.absent_at(session, connection, left + time);
 
