@@ -159,6 +159,7 @@ pub(crate) async fn keep_heard(shared: Arc<Shared>) {
         shared.known.wanted.notified().await;
         let mut is_first = true;
         while shared.known.is_used() {
+            shared.links.all().iter().for_each(|link| link.wanted.notify_one());
             let Ok(owners) = shared.links.connected(|_| true).await else { return };
             let (asked, mut is_heard, mut calls) =
                 (Instant::now(), owners.len() == shared.links.count(), Vec::new());

@@ -6,6 +6,7 @@ use crate::token_access::TokenAccess;
 use bytes::Bytes;
 use fabric::FabricError;
 use rpc::ClusterEndpoint;
+use rpc::relay::NodeKey;
 use rpc::wire::{self, Answer, Call};
 use std::fmt;
 use std::path::PathBuf;
@@ -127,6 +128,11 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    /// The node of a cluster at the other end.
+    pub(crate) fn node(&self) -> Option<NodeKey> {
+        self.search.as_ref().map(|(_, found)| found.node)
+    }
+
     /// See [`Finder::replaced`].
     pub(crate) async fn replaced(&self) {
         match &self.search {
@@ -142,6 +148,8 @@ pub(crate) struct Greeting<'a> {
     pub(crate) owner: OwnerId,
     /// The slots that the owner must report. The first owner may report any.
     pub(crate) slots: Option<OwnerMap>,
+    /// The node to dial before all others.
+    pub(crate) expected: Option<NodeKey>,
     pub(crate) hello: &'a (dyn Fn() -> Call + Sync),
 }
 
@@ -185,8 +193,12 @@ impl Greeting<'_> {
     #[env::boxed]
     async fn search(&self, finder: Finder) -> Result<Connection, ConnectError> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let mut expected = self.expected;
         loop {
-            let found = finder.find(None, true, deadline).await?;
+            let found = match finder.find_at(expected.take()).await {
+                Some(found) => found,
+                None => finder.find(None, true, deadline).await?,
+            };
             let greeted = tokio::select! {
                 biased;
                 greeted = self.greet(found.member.clone(), true) => greeted,

@@ -44,6 +44,7 @@ mod recover;
 mod resend;
 mod retained;
 mod session;
+mod suspension;
 mod token_access;
 mod trees;
 mod write_behind;

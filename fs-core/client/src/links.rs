@@ -8,6 +8,7 @@ mod scope;
 pub(crate) use scope::{Scope, locate};
 
 use crate::heads::CallLimits;
+use crate::suspension::Epochs;
 use fabric::Client;
 use futures_util::future::select_ok;
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Mutex as AsyncMutex, OwnedRwLockReadGuard, RwLock, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedRwLockReadGuard, RwLock, watch};
 use tokio::time::Instant;
 use types::{FileId, FsError};
 use vfs::{FsResult, OwnerId, OwnerMap};
@@ -54,6 +55,8 @@ pub(crate) struct Link {
     pub(crate) expiry: AtomicU64,
     /// The [`rpc::wire::REVISION`] of the latest connection. Changes only under the recovery lock.
     pub(crate) revision: AtomicU32,
+    /// Notified by each use, which resumes the link or keeps it from being suspended.
+    pub(crate) wanted: Notify,
 }
 
 /// A link with a connection on which it has recovered.
@@ -102,6 +105,8 @@ struct Entry {
     link: Arc<Link>,
     /// The connection, or since when there has been none.
     member: Result<Member, Instant>,
+    /// It has no connection by agreement with its owner.
+    is_suspended: bool,
 }
 
 impl Entry {
@@ -121,6 +126,7 @@ struct State {
     locations: Option<Mutex<HashMap<FileId, OwnerId>>>,
     /// The error of all requests, once there will be no further connection.
     end: Option<FsError>,
+    epochs: Option<Epochs>,
 }
 
 impl State {
@@ -145,7 +151,11 @@ impl State {
 }
 
 fn entry(owner: OwnerId) -> Entry {
-    Entry { link: Arc::new(Link { owner, ..Link::default() }), member: Err(Instant::now()) }
+    Entry {
+        link: Arc::new(Link { owner, ..Link::default() }),
+        member: Err(Instant::now()),
+        is_suspended: false,
+    }
 }
 
 /// All links of a session.
@@ -156,7 +166,7 @@ impl Links {
     pub(crate) fn new(map: OwnerMap, is_sealed: bool) -> Links {
         let entries = map.owners().map(|(owner, _)| entry(owner)).collect();
         let locations = is_sealed.then(Mutex::default);
-        Links(watch::Sender::new(State { map, generation: 0, entries, locations, end: None }))
+        Links(watch::Sender::new(State { map, generation: 0, entries, locations, end: None, epochs: None }))
     }
 
     pub(crate) fn map(&self) -> OwnerMap {
@@ -194,10 +204,10 @@ impl Links {
         drop(self.0.subscribe().wait_for(|state| state.is_down(to)).await);
     }
 
-    /// The owners without a connection, and for how long they have had none.
+    /// The owners that lack a connection, and for how long they have had none.
     pub(crate) fn missing(&self) -> Vec<(OwnerId, Duration)> {
         let missing = |entry: &Entry| Some((entry.link.owner, entry.member.as_ref().err()?.elapsed()));
-        self.0.borrow().entries.iter().filter_map(missing).collect()
+        self.0.borrow().entries.iter().filter(|entry| !entry.is_suspended).filter_map(missing).collect()
     }
 
     /// Waits until there are connections that `is_wanted` accepts, and returns them.
@@ -224,10 +234,12 @@ impl Links {
                 let state = changes.borrow_and_update();
                 state.end.map_or(Ok(()), Err)?;
                 let entry = state.owner_of(to).map(|owner| state.entries.get(usize::from(owner.0)));
-                if let Some(entry) = entry
-                    && let Some(connected) = entry.ok_or(FsError::Stale)?.connected()
-                {
-                    return Ok(connected);
+                if let Some(entry) = entry {
+                    let entry = entry.ok_or(FsError::Stale)?;
+                    entry.link.wanted.notify_one();
+                    if let Some(connected) = entry.connected() {
+                        return Ok(connected);
+                    }
                 }
                 entry.is_some()
             };
@@ -282,7 +294,30 @@ impl Links {
             let Some(entry) = state.entries.get_mut(usize::from(owner.0)) else { return };
             entry.member.iter().for_each(Member::close);
             entry.member = member.filter(|_| state.end.is_none()).ok_or_else(Instant::now);
+            entry.is_suspended = false;
         });
+    }
+
+    /// Closes the connection to an owner, which does not count as missing until the next [`Self::set`].
+    pub(crate) fn suspend(&self, owner: OwnerId) {
+        self.0.send_modify(|state| {
+            let Some(entry) = state.entries.get_mut(usize::from(owner.0)) else { return };
+            entry.member.iter().for_each(Member::close);
+            (entry.member, entry.is_suspended) = (Err(Instant::now()), true);
+        });
+    }
+
+    pub(crate) fn is_suspended(&self, owner: OwnerId) -> bool {
+        self.0.borrow().entries.get(usize::from(owner.0)).is_some_and(|entry| entry.is_suspended)
+    }
+
+    pub(crate) fn set_epochs(&self, epochs: Epochs) {
+        self.0.send_modify(|state| state.epochs = Some(epochs));
+    }
+
+    /// Returns `None` unless the first link is following them.
+    pub(crate) fn epochs(&self) -> Option<Epochs> {
+        self.0.borrow().epochs.clone().filter(|epochs| epochs.has_changed().is_ok())
     }
 
     /// Adopts another map of slots, once every reply under the old one is recorded. No link may be reconnecting.

@@ -89,6 +89,11 @@ impl Opens {
         self.table.lock().opens.iter().map(|(id, open)| (*id, open.clone())).collect()
     }
 
+    /// Whether a file that `is_wanted` accepts is open.
+    pub(crate) fn has_file(&self, is_wanted: impl Fn(FileId) -> bool) -> bool {
+        self.table.lock().opens.values().any(|open| is_wanted(open.file))
+    }
+
     /// The opens of one owner's files, oldest first.
     pub(crate) fn within(&self, scope: &Scope) -> Vec<(OpenId, OpenFile)> {
         let mut opens = self.all();

@@ -32,6 +32,8 @@ const RELAY_INTERVAL: Duration = Duration::from_millis(400);
 const RELAYS_MAX: usize = 3;
 /// How often a relayed session tries to reach its owner directly, and for how long.
 const DIRECT_RETRY: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
+/// How long the node that is expected to be the owner is dialled alone.
+const EXPECTED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between probes of the current owner.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a probe may be unanswered before the other nodes are asked: normally, and after slow answers.
@@ -51,6 +53,8 @@ pub(crate) struct Finder {
 /// A connection to an owner that has answered under its lease.
 pub(crate) struct Found {
     pub(crate) member: Member,
+    /// The node at the other end.
+    pub(crate) node: NodeKey,
     instance: u64,
     pub(crate) is_relayed: bool,
 }
@@ -131,6 +135,13 @@ impl Finder {
         Err(ConnectError::NoOwner(if reasons.is_empty() { "no node answers".to_owned() } else { reasons }))
     }
 
+    /// Probes only the node that is `expected` to be the owner, once.
+    pub(crate) async fn find_at(&self, expected: Option<NodeKey>) -> Option<Found> {
+        let expected = expected?;
+        let address = (self.nodes)().into_iter().find(|address| expected.is_at(address))?;
+        tokio::time::timeout(EXPECTED_TIMEOUT, self.clone().attempt(address, None)).await.ok()?.ok()
+    }
+
     /// Connects to a node as the owner or, given the nodes that it need not try, as a relay.
     async fn attempt(
         self,
@@ -157,7 +168,9 @@ impl Finder {
             answer = member.call(Call::Probe, Bytes::new(), None).await?.0;
         }
         match answer {
-            Answer::Hello { instance, .. } => Ok(Found { member, instance, is_relayed }),
+            Answer::Hello { instance, .. } => {
+                Ok(Found { member, node: NodeKey::of(&address), instance, is_relayed })
+            }
             _ => Err(ConnectError::Confused),
         }
     }

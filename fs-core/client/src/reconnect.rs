@@ -7,8 +7,10 @@ use crate::connection::{ConnectError, Connection, Greeting};
 use crate::links::{Link, Scope};
 use crate::recover::{self, Recovery};
 use crate::session::{Backoff, Shared};
+use crate::suspension::{self, FEW_OWNERS};
 use env::SpawnIn;
 use fabric::FabricError;
+use rpc::relay::NodeKey;
 use rpc::wire::Call;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,18 +41,31 @@ struct Keeper {
     instance: Option<u64>,
     /// The last owner that received all of the state, and must not receive it twice.
     restored: Option<u64>,
+    /// Where the owner should be, while a new or a suspended link connects to one of many.
+    expected: Option<NodeKey>,
     /// At the first link: the tasks of the others.
     others: JoinSet<()>,
 }
 
 impl Keeper {
     fn new(shared: Arc<Shared>, link: Arc<Link>, is_new: bool) -> Keeper {
-        Keeper { shared, link, is_new, instance: None, restored: None, others: JoinSet::new() }
+        Keeper {
+            shared,
+            link,
+            is_new,
+            instance: None,
+            restored: None,
+            expected: None,
+            others: JoinSet::new(),
+        }
     }
 
     fn start_others(&mut self) {
-        for link in self.shared.links.all().into_iter().skip(1) {
-            self.others.spawn_boxed(Keeper::new(self.shared.clone(), link, self.is_new).run(None));
+        let map = self.shared.links.map();
+        for (link, (_, node)) in self.shared.links.all().into_iter().zip(map.owners()).skip(1) {
+            let expected = (map.count() > FEW_OWNERS).then_some(NodeKey::Id(node));
+            let keeper = Keeper { expected, ..Keeper::new(self.shared.clone(), link, self.is_new) };
+            self.others.spawn_boxed(keeper.run(None));
         }
     }
 
@@ -70,15 +85,24 @@ impl Keeper {
         })
     }
 
-    async fn until_lost(&self, current: Connection) {
+    /// Returns when the link needs a new connection.
+    async fn until_lost(&mut self, current: Connection) {
         let is_local = self.shared.is_local();
-        tokio::select! {
+        let suspended = tokio::select! {
             biased;
-            () = current.member.closed() => {}
-            () = current.replaced(), if !is_local => {}
+            () = current.member.closed() => None,
+            () = current.replaced(), if !is_local => None,
+            suspended = suspension::run(&self.shared, &self.link, &current) => suspended,
+        };
+        let (node, is_lost) = (current.node(), suspended.is_none());
+        drop(current);
+        if let Some(suspended) = suspended
+            && !suspended.ended(&self.link).await
+        {
+            self.expected = node;
         }
         self.shared.links.set(self.link.owner, None);
-        if !is_local {
+        if is_lost && !is_local {
             tracing::warn!(
                 group = self.link.owner.0,
                 "lost the connection to the daemon; requests wait until it is back"
@@ -100,7 +124,8 @@ impl Keeper {
             greeted = self.connect_and_restore() => greeted?,
             never = recalling => never?,
         };
-        if self.instance.is_some() {
+        let was_lost = self.expected.take().is_none();
+        if was_lost && self.instance.is_some() {
             tracing::info!(group = owner.0, "the daemon is back");
         }
         // Callbacks sent while the mount was disconnected are lost.
@@ -108,7 +133,7 @@ impl Keeper {
         shared.direct.ask_again();
         shared.links.set(owner, Some(greeted.member.clone()));
         self.is_new = false;
-        if self.instance.replace(greeted.instance) == Some(greeted.instance) {
+        if self.instance.replace(greeted.instance) == Some(greeted.instance) && was_lost {
             // The mount may have been fenced, and other clients may have overwritten data that it would
             // replay after a restart.
             env::spawn(async move { shared.commit_older(Instant::now()).await });
@@ -178,7 +203,9 @@ impl Keeper {
             }
         };
         let slots = (owner != OwnerId::FIRST).then(|| shared.links.map());
-        Greeting { client, owner, slots, hello: &hello }.connect(&shared.address).await
+        Greeting { client, owner, slots, expected: self.expected, hello: &hello }
+            .connect(&shared.address)
+            .await
     }
 
     async fn restore(&mut self, greeted: &Connection) -> Result<(), FabricError> {

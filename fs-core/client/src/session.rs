@@ -127,7 +127,9 @@ impl VfsClient {
         let client = options.client();
         let hello = || Call::Hello { client, mounted: None, listens: false };
         let connection =
-            Greeting { client, owner: OwnerId::FIRST, slots: None, hello: &hello }.connect(&address).await?;
+            Greeting { client, owner: OwnerId::FIRST, slots: None, expected: None, hello: &hello }
+                .connect(&address)
+                .await?;
         let (this, deadline) =
             (VfsClient::start(address, options, Some(connection), None), Instant::now() + START_TIMEOUT);
         for link in this.shared.links.all() {

@@ -4,9 +4,11 @@
 //! for each of those leases, and keeps the others.
 
 use crate::links::{Scope, To};
-use crate::session::Shared;
+use crate::session::{Shared, exchange};
+use bytes::Bytes;
 use env::SpawnIn;
 use parking_lot::Mutex;
+use rpc::wire::Call;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,7 +60,10 @@ impl BreakPolls {
         }
         let generation = shared.links.generation();
         if shared.links.count() == 1 || shared.head.is_none() {
-            return poll_once(shared, ctx, OwnerId::FIRST, request.after).await;
+            return match shared.send_to(To::FIRST, ctx, &request.into(), None).await?.0 {
+                Reply::PollBreaks(reply) => Ok(reply),
+                _ => Err(FsError::Io),
+            };
         }
         let (queue, breaks) = match kept.filter(|queue| queue.generation == generation) {
             Some(mut queue) => {
@@ -88,7 +93,7 @@ impl Queue {
         let (shared, ctx) = (shared.clone(), ctx.clone());
         self.polls.spawn_boxed(async move {
             loop {
-                if let Ok(reply) = poll_once(&shared, &ctx, owner, after).await {
+                if let Some(reply) = poll_once(&shared, &ctx, owner, after).await {
                     return (owner, after, reply);
                 }
                 sleep(RETRY_PAUSE).await;
@@ -109,7 +114,9 @@ impl Queue {
             next = self.polls.try_join_next();
         }
         for (owner, answered) in &mut self.answered {
-            if answered.take_if(|at| at.elapsed() >= SILENCE_MAX).is_some() {
+            if shared.links.is_suspended(*owner) {
+                *answered = Some(Instant::now());
+            } else if answered.take_if(|at| at.elapsed() >= SILENCE_MAX).is_some() {
                 breaks.extend(missed(shared, ctx, *owner));
             }
         }
@@ -118,15 +125,19 @@ impl Queue {
     }
 }
 
+/// A poll neither resumes a link nor keeps it from being suspended. The handle of any lease does that.
 async fn poll_once(
     shared: &Shared,
     ctx: &Ctx,
     owner: OwnerId,
     after: BreakCursor,
-) -> FsResult<PollBreaksReply> {
-    match shared.send_to(To::Owner(owner), ctx, &PollBreaks { after }.into(), None).await?.0 {
-        Reply::PollBreaks(reply) => Ok(reply),
-        _ => Err(FsError::Io),
+) -> Option<PollBreaksReply> {
+    let member = shared.links.connected(|it| it.link.owner == owner).await.ok()?.pop()?.member;
+    let ctx = Ctx { client: shared.client_at_owner(ctx.client), ..ctx.clone() };
+    let call = Call::Head { id: None, ctx, request: PollBreaks { after }.into(), remark: None };
+    match exchange(&member, call, Bytes::new()).await.ok()?.0 {
+        Ok(Reply::PollBreaks(reply)) => Some(reply),
+        _ => None,
     }
 }
 

@@ -86,6 +86,10 @@ impl Delegations {
         table.held.remove_entry(&key)
     }
 
+    pub(crate) fn has_any(&self, scope: &Scope) -> bool {
+        self.table.lock().held.keys().any(|key| scope.has(key.1))
+    }
+
     fn within(&self, scope: &Scope) -> Vec<(Key, Held)> {
         self.table
             .lock()

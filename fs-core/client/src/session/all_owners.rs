@@ -1,6 +1,6 @@
 //! Requests about a whole client, which each owner carries out for its own files.
 
-use super::Shared;
+use super::{START_TIMEOUT, Shared};
 use crate::links::To;
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -29,6 +29,14 @@ async fn send_to_others(shared: &Arc<Shared>, ctx: &Ctx, request: &Request) -> F
     for link in shared.links.all().into_iter().skip(1) {
         let (to, sender, request) = (To::Owner(link.owner), shared.clone(), request.clone());
         let ctx = Ctx { request: None, impatient: false, ..ctx.clone() };
+        let was_suspended = shared.links.is_suspended(link.owner);
+        let lost = async move {
+            if was_suspended {
+                // An owner that takes longer is away.
+                let _ = tokio::time::timeout(START_TIMEOUT, shared.links.reach(to)).await;
+            }
+            shared.links.lost(to).await;
+        };
         let sending = env::spawn(async move {
             // After that long, the owner has ended the session's clients by itself.
             let sent =
@@ -43,7 +51,7 @@ async fn send_to_others(shared: &Arc<Shared>, ctx: &Ctx, request: &Request) -> F
             tokio::select! {
                 biased;
                 sent = sending => sent.unwrap_or(Err(FsError::Io)),
-                () = shared.links.lost(to), if !must_arrive => Ok(()),
+                () = lost, if !must_arrive => Ok(()),
             }
         });
     }
