@@ -11,6 +11,7 @@ use frontend::{
 use fsck::Shards;
 use map::{MapError, MemoryMap};
 use metadata::sim::{MemoryShard, MemoryView};
+use metadata::split::{self, Cursor, Phase, Pull, Rest, Step};
 use metadata::{
     Answer, Anywhere, Locking, Member, MetadataError, Record, ShardSet, ShardSetConfig, TxId, UnderWay,
 };
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 use types::limits::BLOCK_BYTES;
-use types::{FsId, GroupId, ShardId, StripeId};
+use types::{FsId, GroupId, ShardId, Slot, StripeId};
 
 /// The life of a process: what is on its way when it ends has no effect any more, and gets no answer.
 #[derive(Clone, Default)]
@@ -139,6 +140,9 @@ pub struct MemoryShards {
 
 /// How long a message to a shard that is far away takes at most.
 const FAR: Duration = Duration::from_micros(300);
+
+/// The first shard that a split makes.
+const FIRST_CHILD: u16 = 17;
 
 /// A shard as executors of simulations have it.
 pub type SimShard = Anywhere<WeatheredShard>;
@@ -265,6 +269,49 @@ impl MemoryShards {
             epoch,
             clock,
         }
+    }
+
+    /// The shard of each slot.
+    #[must_use]
+    pub fn slots(&self) -> &SlotTable {
+        &self.slots
+    }
+
+    /// Splits each of sixteen shards in two, by the commands that a cluster logs. All executors must have ended;
+    /// their transactions are first resolved in `epoch`.
+    ///
+    /// # Errors
+    /// When a shard does not answer, or a split does not complete.
+    pub async fn split_all(&mut self, epoch: u32, clock: Arc<dyn Clock>) -> Result<(), MetadataError> {
+        let (life, random) = (Life::default(), SeededRandom::new(0));
+        for executor in 1..=self.executors.load(Ordering::Relaxed) {
+            drop(
+                ShardSet::open(self.config(&life, (executor, epoch), &|_| false, clock.clone()), &random)
+                    .await?,
+            );
+        }
+        life.end();
+        let stuck = || MetadataError::Damaged("a split does not complete".to_owned());
+        for (id, parent) in self.members.clone() {
+            let (at, (_, last)) = self.slots.middle_of(id).zip(self.slots.run_of(id)).ok_or_else(stuck)?;
+            let child_id = ShardId(FIRST_CHILD + id.0);
+            Arc::make_mut(&mut self.slots).split(at, child_id);
+            let child = MemoryShard::new(child_id, self.slots.clone(), self.machine.clone())?;
+            parent.apply(&Step::Begin { attempt: 1, at }.command())?;
+            parent.apply(&Step::Cut(Slot(at.0 - 1)).command())?;
+            let (mut pull, mut rest) = (Pull { at, attempt: None, cursor: Cursor::default() }, Rest::More);
+            while rest != Rest::Complete {
+                let page = pull.page(&*self.machine, &*parent.stored())?;
+                let page = page.filter(|page| page.rest != Rest::CaughtUp).ok_or_else(stuck)?;
+                (pull.cursor, rest) = (page.next.clone(), page.rest);
+                child.apply(&Step::Import(at, last, page).command())?;
+            }
+            while split::State::read(&*parent.stored())?.is_some_and(|state| state.phase != Phase::Whole) {
+                parent.apply(&Step::Purge.command())?;
+            }
+            self.members.insert(child_id, child);
+        }
+        Ok(())
     }
 
     /// What recovery would make of them now; they stay as they are.

@@ -49,7 +49,7 @@ impl Drop for Connections {
 
 pub(crate) struct OwnerNetwork {
     map: OwnerMap,
-    shard_count: u16,
+    shards: Vec<ShardId>,
     weather: Weather,
     peers: Mutex<BTreeMap<OwnerId, Peer>>,
     calls: Mutex<HashMap<Topic, u64>>,
@@ -62,16 +62,20 @@ pub(crate) struct OwnerNetwork {
 impl OwnerNetwork {
     /// Deals the shards to as many groups as there are `nodes`. Messages are as slow as `weather` makes them, so
     /// they overtake each other.
-    pub(crate) fn new(nodes: Vec<u32>, shard_count: u16, weather: Weather) -> Arc<OwnerNetwork> {
-        let (slots, count) = (SlotTable::even(shard_count).unwrap(), nodes.len() as u16);
+    pub(crate) fn new(nodes: Vec<u32>, slots: &SlotTable, weather: Weather) -> Arc<OwnerNetwork> {
+        let (shards, count) = (slots.shards(), nodes.len() as u16);
         let runs = slots.runs().map(|(first, _, shard)| (first, OwnerId((shard.0 % count) as u8))).collect();
         let (peers, calls, file_messages, held) = Default::default();
         let map = OwnerMap::new(nodes, runs).unwrap();
-        Arc::new(OwnerNetwork { map, shard_count, weather, peers, calls, file_messages, held })
+        Arc::new(OwnerNetwork { map, shards, weather, peers, calls, file_messages, held })
     }
 
     pub(crate) fn shards_of(&self, owner: OwnerId) -> BTreeSet<ShardId> {
-        (u16::from(owner.0)..self.shard_count).step_by(self.map.count()).map(ShardId).collect()
+        self.shards
+            .iter()
+            .copied()
+            .filter(|shard| usize::from(shard.0) % self.map.count() == usize::from(owner.0))
+            .collect()
     }
 
     /// Gives a group a new owner, and returns its view of the others.

@@ -86,14 +86,23 @@ impl Rig {
     /// has its own executor, and reaches the others' shards through a fabric.
     pub(crate) async fn start_owners(&mut self, count: u16) -> Tenure {
         let (life, epoch) = self.next_life();
-        let network =
-            OwnerNetwork::new((1..=u32::from(count)).collect(), SHARDS, self.shards.weather().clone());
+        let network = OwnerNetwork::new(
+            (1..=u32::from(count)).collect(),
+            self.shards.slots(),
+            self.shards.weather().clone(),
+        );
         let lives = Vec::from_iter((0..count).map(|_| life.child()));
         let starting =
             lives.iter().enumerate().map(|(own, life)| self.start_owner(&network, own, life, epoch));
         let (files, shared): (Vec<Real>, Vec<_>) = join_all(starting).await.into_iter().unzip();
         let fs = files[0].make_filesystem("default", &SeededRandom::new(epoch)).await.unwrap();
         Tenure { vfs: routed(&shared), top: FileId::root(fs), files, shared, network, lives }
+    }
+
+    /// Crashes all owners, and splits each shard. With 3 or 16 owners, the halves of each then have different ones.
+    pub(crate) async fn split_shards(&mut self) {
+        let (_, epoch) = self.next_life();
+        self.shards.split_all(epoch as u32, self.clock.clone()).await.unwrap();
     }
 
     /// Crashes one owner if it still runs, and starts its successor. Earlier clones of `tenure.vfs` miss that one.

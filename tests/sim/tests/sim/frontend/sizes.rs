@@ -121,6 +121,28 @@ async fn sizes_follow_changes_and_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn spread_trees_keep_their_sizes_on_split_shards() {
+    let ((mut rig, mut tenure), random) = (start(0).await, SeededRandom::new(0));
+    let (mut deep, mut dirs) = (tenure.top, Vec::new());
+    for _ in 0..3 {
+        deep = directory(&tenure.vfs, deep, "deep").await;
+    }
+    for splits in [true, false] {
+        for _ in 0..30 {
+            dirs.push(directory(&tenure.vfs, deep, &format!("d{}", dirs.len())).await);
+        }
+        change(&tenure, &mut dirs, &random).await;
+        if splits {
+            rig.split_shards().await;
+            tenure = rig.start_owners(3).await;
+        }
+        assert!(converges(&rig, &tenure, tenure.top).await);
+    }
+    assert!(dirs.iter().any(|dir| rig.shards.slots().shard(dir.ino.slot()).0 > 16), "none is in a child");
+    rig.audit().await;
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "run by the long run feature-seeds"]
 async fn sizes_of_many_seeds_and_of_a_directory_that_takes_several_rounds() {
     follow_changes(3..200).await;

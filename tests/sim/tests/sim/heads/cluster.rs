@@ -47,7 +47,6 @@ pub(crate) struct Cluster {
     handover: Handover,
     /// The coherence layer of the latest owner.
     pub(crate) coherent: Arc<Mutex<Option<Arc<Coherent>>>>,
-    shard_count: u16,
     /// The current generation of every floating address.
     generation: Arc<AtomicU64>,
     pub(crate) tokens: Arc<Tokens>,
@@ -139,7 +138,6 @@ impl Cluster {
             standalone: None,
             handover: Handover::default(),
             coherent: Arc::default(),
-            shard_count,
             generation: Arc::default(),
             tokens,
             ports,
@@ -244,7 +242,7 @@ impl Cluster {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let nodes = (0..self.owners).map(|owner| self.nodes[self.node_of(owner)].0).collect();
-        let network = OwnerNetwork::new(nodes, self.shard_count, Weather::default());
+        let network = OwnerNetwork::new(nodes, self.shards.slots(), Weather::default());
         let joined =
             Vec::from_iter((0..self.owners as u8).map(|own| self.start_owner(&network, own, &life, &lease)));
         let starting = joined.into_iter().map(|owner| runtime.spawn(owner));

@@ -13,13 +13,18 @@ use tokio::time::sleep;
 use types::{FileId, FsError};
 
 /// Returns how many changes quotas refused.
-async fn against_the_model(seed: u64) -> usize {
+async fn against_the_model(seed: u64, splits: bool) -> usize {
     let (random, weather) = (SeededRandom::new(seed), Weather::delaying(seed, 30));
     let mut rig = Rig::for_owners(seed, 8192, &weather);
     rig.options.grace = Duration::from_millis(50);
     let mut tenure = rig.start_owners(owner_count(seed)).await;
     let (top, mut model, mut log, mut refusals) = (tenure.top, Model::new(), Vec::new(), 0);
     for step in 0..300 {
+        if splits && step == 150 {
+            tenure.files[0].write_back().stripes_landed().await.unwrap();
+            rig.split_shards().await;
+            tenure = rig.start_owners(owner_count(seed)).await;
+        }
         let (first, tree) = (tenure.files[0].clone(), Usage::of(&model, model.root()).await.unwrap());
         let quotas = settled(&first, top.fs).await;
         let limit = |quota: &QuotaInfo| (scope(quota, &tree), quota.limits.both().map(|it| it.hard.unwrap()));
@@ -68,9 +73,14 @@ async fn every_verdict_and_usage_equals_the_model() {
     let mut refusals = 0;
     for seed in [4, 6] {
         println!("seed {seed}");
-        refusals += against_the_model(seed).await;
+        refusals += against_the_model(seed, false).await;
     }
     assert!(refusals > 2, "{refusals}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdicts_equal_the_model_on_split_shards() {
+    against_the_model(4, true).await;
 }
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
@@ -80,7 +90,8 @@ async fn verdicts_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 7)..).take(number("PLEXUS_SEEDS", 20) as usize) {
         println!("seed {seed}");
-        against_the_model(seed).await;
+        against_the_model(seed, false).await;
+        against_the_model(seed, true).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::model::Tree;
 use crate::frontend::owners::{Tenure, owner_count};
-use crate::frontend::rig::{Rig, attr, clear, close, file, open, read, refused, write};
+use crate::frontend::rig::{Rig, attr, clear, close, directory, file, open, read, refused, write};
 use ::archive::Archiver;
 use crypto::Key;
 use env::{Random, SeededRandom};
@@ -39,6 +39,13 @@ impl Site {
         let tenure = self.rig.start_owners(self.owners).await;
         self.configure(&tenure);
         tenure
+    }
+
+    /// Splits all shards, and starts at least three owners.
+    pub(super) async fn split(&mut self) -> Tenure {
+        self.rig.split_shards().await;
+        self.owners = self.owners.max(3);
+        self.start().await
     }
 
     /// Only the first owner gets the key.
@@ -82,7 +89,7 @@ pub(super) fn policy(age_seconds: Option<u64>) -> Option<TierPolicy> {
     Some(TierPolicy { store: "cold".into(), age_seconds, full_percent: 80, capacity: 1 << 40 })
 }
 
-async fn run(seed: u64, steps: usize) {
+async fn run(seed: u64, steps: usize, splits: bool) {
     let (random, weather) = (SeededRandom::new(seed), Weather::delaying(seed, 30));
     let mut rig = Rig::for_owners(seed, 4096 + 1000 * (seed as usize % 7), &weather);
     rig.fold_at_once();
@@ -96,6 +103,11 @@ async fn run(seed: u64, steps: usize) {
     let live = Tree::read(&tenure.vfs, top).await.unwrap();
     let mut family = vec![Member { top, live, taken: Vec::new() }];
     for step in 0..steps {
+        if splits && step == steps / 2 {
+            tenure.files[0].write_back().stripes_landed().await.unwrap();
+            tenure = site.split().await;
+            compare(&tenure, &family).await;
+        }
         let (count, chosen) = (family.len(), random.below(family.len() as u64) as usize);
         let Member { top, live, taken } = &mut family[chosen];
         let (top, any) = (*top, random.below(taken.len().max(1) as u64) as usize);
@@ -189,6 +201,10 @@ async fn run(seed: u64, steps: usize) {
     // The audit frees the chunks that a commit without a reply has left.
     assert_eq!(tenure.files[0].maintenance().audit_usage().await.unwrap().differences, 0);
     sleep(Duration::from_secs(70)).await;
+    // An object whose stripes have two owners is checked once an hour.
+    if splits && !site.store.list("tier", usize::MAX).await.unwrap().is_empty() {
+        sleep(Duration::from_secs(3600)).await;
+    }
     site.rig.must_be_empty().await;
     assert_eq!(site.store.list("tier", usize::MAX).await, Ok(Vec::new()));
 }
@@ -197,8 +213,13 @@ async fn run(seed: u64, steps: usize) {
 async fn all_features_equal_the_model_and_nothing_is_left() {
     for seed in [0, 2] {
         println!("seed {seed}");
-        run(seed, 250).await;
+        run(seed, 250, false).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_features_equal_the_model_on_split_shards() {
+    run(0, 250, true).await;
 }
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
@@ -208,7 +229,8 @@ async fn all_features_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 3)..).take(number("PLEXUS_SEEDS", 20) as usize) {
         println!("seed {seed}");
-        run(seed, 400).await;
+        run(seed, 400, false).await;
+        run(seed, 400, true).await;
     }
 }
 
@@ -274,6 +296,36 @@ async fn the_tier_and_encryption_cover_the_stripes_of_all_owners() {
     }
     clear(&tenure.vfs, top).await;
     site.rig.must_be_empty().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_are_read_fetched_and_written_on_split_shards() {
+    let mut site = Site::new(Rig::for_owners(0, 8192, &Weather::default()), 3);
+    let (tenure, mut files) = (site.start().await, Vec::new());
+    let top = tenure.top;
+    // So many that blocks have files in both halves.
+    for number in 0..48u8 {
+        let dir = directory(&tenure.vfs, top, &format!("d{number}")).await;
+        let file = file(&tenure.vfs, dir, "file").await;
+        write(&tenure.vfs, file, 0, &[number; 45_000]).await.unwrap();
+        files.push((file, number));
+    }
+    tenure.files[0].write_back().stripes_landed().await.unwrap();
+    tenure.files[0].tier().set_tier_policy(top.fs, policy(None)).await.unwrap();
+    assert_eq!(run_job(&tenure, TierJobKind::Release, top).await.result, Some(Ok(())));
+    let snapshot = tenure.shared[0].create_snapshot(top.fs, "one", None).await.unwrap().id;
+    let tenure = site.split().await;
+    for kind in [TierJobKind::Count, TierJobKind::Fetch, TierJobKind::Release] {
+        assert_eq!(run_job(&tenure, kind, top).await.result, Some(Ok(())));
+        sleep(Duration::from_secs(20)).await;
+        for &(file, number) in &files {
+            for fs in [top.fs, snapshot] {
+                assert_eq!(read(&tenure.vfs, FileId { fs, ..file }, 0, 1 << 20).await, vec![number; 45_000]);
+            }
+        }
+        site.rig.audit().await;
+    }
+    assert_eq!(site.rig.stripes.count(), 0, "all is in the tier");
 }
 
 #[tokio::test(start_paused = true)]

@@ -131,7 +131,7 @@ async fn complete(source: &Side, copy: &Side, name: &str) -> Option<String> {
     source.send_through(name, copy, Some).await.unwrap().base
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, splits: bool) {
     let random = &SeededRandom::new(seed);
     let (mut source, mut copy) = (side(random).await, side(random).await);
     copy.replicator().make_copy(copy.top.fs, None).await.unwrap();
@@ -146,6 +146,10 @@ async fn run(seed: u64) {
         source.take(&name).await;
         taken.insert(name.clone(), live.clone());
         interrupt(&mut source, &mut copy, &name, random).await;
+        if splits && round == 1 {
+            source.tenure = source.site.split().await;
+            copy.tenure = copy.site.split().await;
+        }
         shown(&copy, &taken).await;
         if round == 3 || random.below(3) > 0 {
             let base = complete(&source, &copy, &name).await;
@@ -184,11 +188,17 @@ async fn run(seed: u64) {
 
 #[test]
 fn the_copy_always_equals_a_snapshot_of_the_source() {
-    run_seeds(0..4, |seed| Box::pin(run(seed)));
+    run_seeds(0..4, |seed| Box::pin(run(seed, false)));
+}
+
+#[test]
+fn a_transfer_goes_on_and_is_reversed_on_split_shards() {
+    run_seeds(0..2, |seed| Box::pin(run(seed, true)));
 }
 
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn replication_of_many_seeds() {
-    run_seeds(chosen_seeds(1000), |seed| Box::pin(run(seed)));
+    run_seeds(chosen_seeds(1000), |seed| Box::pin(run(seed, false)));
+    run_seeds(chosen_seeds(200), |seed| Box::pin(run(seed, true)));
 }
