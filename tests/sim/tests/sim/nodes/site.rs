@@ -42,8 +42,8 @@ pub(crate) struct Shape {
 #[derive(Default)]
 pub(crate) struct Founding {
     pub(crate) slots: Option<SlotTable>,
-    /// Node n is in domain n modulo this.
-    pub(crate) domains: Option<u32>,
+    /// The label of each node.
+    pub(crate) domains: Option<fn(u32) -> String>,
 }
 
 pub(crate) struct Site {
@@ -235,7 +235,7 @@ fn first_states(shape: Shape, founding: Founding) -> Vec<NodeState> {
     let mut topology = Topology::new(cluster, shape.nodes as u16, Some(shape.scheme)).unwrap();
     for node in 1..=shape.nodes {
         let address = ([127, 0, 0, node as u8], 7440).into();
-        let label = founding.domains.map(|count| format!("domain{}", node % count));
+        let label = founding.domains.map(|label_of| label_of(node));
         let applicant = Applicant { address, label, bays: 1, drive_bytes: DRIVE_BYTES };
         topology.admit_for(&applicant, shape.owners.limit()).unwrap();
     }

@@ -125,7 +125,8 @@ fn lose_domain(site: &mut Site, domains: u32, lost: u32) {
 }
 
 fn lose_one_of_three_domains(seed: u64) {
-    let mut site = start(9, OwnerCount::All, Founding { slots: None, domains: Some(3) }, GROWTH_LIMIT, seed);
+    let founding = Founding { slots: None, domains: Some(|node| format!("zone{}/", node % 3)) };
+    let mut site = start(9, OwnerCount::All, founding, GROWTH_LIMIT, seed);
     under_load(&mut site, seed, (4096, 16), |site| {
         site.wait(Duration::from_secs(5));
         lose_domain(site, 3, (seed % 3) as u32);
@@ -134,7 +135,7 @@ fn lose_one_of_three_domains(seed: u64) {
 }
 
 fn lose_a_rack_of_256_nodes(seed: u64) {
-    let founding = Founding { slots: None, domains: Some(16) };
+    let founding = Founding { slots: None, domains: Some(|node| format!("rack{}", node % 16)) };
     let mut site = start(256, OwnerCount::All, founding, Duration::from_secs(60), seed);
     under_load(&mut site, seed, (4096, 16), |site| {
         lose_domain(site, 16, 1);
