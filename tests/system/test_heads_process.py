@@ -198,7 +198,10 @@ class HeadsProcess(Nodes):
         wait_for("the node to notice", lambda: not is_ready(node))
         self.assertEqual(tenures(nodes), before)
 
+        (self.scratch / "heads.sock").unlink()
         heads = self.start_heads(node)
+        for directory in [node.directory, self.own]:
+            self.assertRegex((directory / "log").read_text(), r"memory_mib=\d+ processors=\d+")
         self.use_all_protocols(node, key, top, "second")
         wait_for("the floating address", lambda: accepts(FLOATING, node.ports["nfs."]))
 
