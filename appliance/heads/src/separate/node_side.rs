@@ -22,7 +22,7 @@ use settings::options::{self, Effective, Follower, Problems};
 use settings::tenants::{Tenants, storage};
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -37,6 +37,8 @@ const QUESTIONS_MAX: usize = 256;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new process waits for the node to notice the end of the last one.
 const VACANCY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the node checks that its socket still exists.
+const REBIND_INTERVAL: Duration = Duration::from_secs(2);
 const ALERT: &str = "heads_down";
 const ALERT_AFTER: Duration = Duration::from_secs(10);
 
@@ -105,16 +107,27 @@ impl HeadsSocket {
         let port = Port::new(node.port().identity(), Arc::new(|_| true));
         let (state, has_question) = (Mutex::default(), Notify::new());
         let socket = Arc::new(HeadsSocket { node, tenants, port, take_metrics, state, has_question });
-        env::spawn(socket.clone().accept(listener));
+        env::spawn(socket.clone().accept(listener, path.to_owned()));
         Ok(socket)
     }
 
-    async fn accept(self: Arc<Self>, listener: UnixListener) {
+    async fn accept(self: Arc<Self>, mut listener: UnixListener, path: PathBuf) {
         let _service =
             self.port.register::<Call, Reply, Self>(SERVICE, Access::Nodes, self.clone(), limits());
         let mut connections = JoinSet::<()>::new();
         loop {
-            let accepted = listener.accept().await;
+            let Ok(accepted) = timeout(REBIND_INTERVAL, listener.accept()).await else {
+                if !path.exists() {
+                    match bind(&path).await {
+                        Ok(new) => {
+                            listener = new;
+                            tracing::warn!("{} was deleted, and has been created again", path.display());
+                        }
+                        Err(error) => tracing::warn!(%error, "cannot create {} again", path.display()),
+                    }
+                }
+                continue;
+            };
             while connections.try_join_next().is_some() {}
             match accepted {
                 Ok((stream, _)) if connections.len() < CONNECTIONS_MAX => {
