@@ -74,6 +74,8 @@ fn main() -> ExitCode {
         eprintln!("plexusd: {error}");
         return ExitCode::from(USAGE);
     }
+    let (memory_mib, processors) = (env::share::memory_bytes() >> 20, env::threads::parallelism());
+    tracing::info!(memory_mib, processors, "found the limits of this process");
     control::permissions::set_umask();
     if let Err(error) = env::awake::watch() {
         eprintln!("plexusd: cannot start threads: {error}");
