@@ -165,14 +165,20 @@ impl Shared {
         let (audited, metrics) = (audit::forward::take(), (self.read_metrics)(&self.tenants));
         let poll = Box::new(Poll { revision: self.node.revision(), state, audited, metrics });
         let Some(Reply::Update(mut update)) = self.node.call(Call::Poll(poll)).await else { return false };
-        for (number, question) in std::mem::take(&mut update.questions) {
+        let questions = std::mem::take(&mut update.questions);
+        let is_changed = update.revision != self.node.revision();
+        self.node.install(update);
+        // The CSI driver takes an answer as proof that the documents are in force.
+        if is_changed && let Some((_, all)) = self.servers.get() {
+            all.refresh_settings();
+        }
+        for (number, question) in questions {
             let (node, clients) = (self.node.clone(), self.clients.clone());
             env::spawn(async move {
                 let answer = clients.answer(&question).await;
                 node.call(Call::Answer(number, answer)).await;
             });
         }
-        self.node.install(update);
         true
     }
 
