@@ -7,7 +7,6 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 from csi_driver import (
@@ -34,6 +33,7 @@ from harness import (
     requires,
     wait_for,
 )
+from nfs_gss import NFS, Client, Failed, xdr
 
 
 def setUpModule() -> None:
@@ -147,47 +147,74 @@ class ThreeOwners(Volumes):
 class StalledServers(DriverCase):
     def start(self) -> Daemon:
         options = ["", "", f'heads.socket = "{self.scratch}/heads.sock"']
-        first, _, self.last = form_cluster([self.daemon(it, f"node-{number}") for number, it in enumerate(options)])
-        return first
+        self.nodes = form_cluster([self.daemon(it, f"node-{number}") for number, it in enumerate(options)])
+        return self.nodes[0]
 
-    def setUp(self) -> None:
-        super().setUp()
-        self.volume = self.driver.create("volume", protocol="nfs", address="127.0.0.1")
-        self.driver.attach(self.volume, access=ONCE)
+    def plexus(self, *arguments: str) -> str:
+        """Only the tenant default is served at the nodes' own addresses."""
+        return self.node.plexus(*arguments)
 
-    def detach(self) -> str:
-        """Returns why Kubernetes has to try again, or nothing."""
-        try:
-            self.driver.detach(self.volume)
-        except Refused as error:
-            self.assertRegex(str(error), "^unavailable")
-            return str(error)
-        return ""
+    def connect(self, node: Daemon, name: str) -> Client:
+        client = Client(node.ports["nfs."])
+        self.addCleanup(client.close)
+        client.open_session(name)
+        return client
 
-    def test_a_stalled_heads_process_is_cut_off_before_a_detachment_succeeds(self) -> None:
-        def is_attached() -> bool:
-            return self.last.request("GET", "/ready", headers={}).status == 200
+    def retry(self, call, *arguments):
+        def attempt():
+            with contextlib.suppress(Refused, Failed):
+                results.append(call(*arguments))
+            return results
 
-        own = self.scratch / "heads"
+        results = []
+        wait_for(call.__name__, attempt)
+        return results[0]
+
+    def check_late_write(self, node: Daemon, process: subprocess.Popen[bytes]) -> None:
+        def overwrite(handle: bytes, data: str) -> list[bytearray]:
+            return [xdr(22, handle), xdr(38, bytearray(16), 0, 0, 2, data)]
+
+        def handle_of(client: Client, export: str) -> bytes:
+            return self.retry(client.in_session, xdr(24), xdr(15, export), xdr(15, "file"), xdr(10)).opaque()
+
+        volume = self.driver.create("volume", protocol="nfs", address="127.0.0.1")
+        self.driver.attach(volume, access=ONCE)
+        # Both clients have the same address, so the second export stands for the next machine.
+        for path in [f"/{volume}", "/next"]:
+            self.plexus("export", "set", path, "--filesystem", volume, "--squash", "none", "--ports", "any")
+        old, new = self.connect(node, "old"), self.connect(self.node, "new")
+        create = xdr(18, 0, 0x403, 0, 0, 0, "owner", 1, 0, 0, "", 0, "file")
+        self.retry(new.in_session, xdr(24), xdr(15, "next"), create)
+        old_handle, new_handle = handle_of(old, volume), handle_of(new, "next")
+        self.retry(old.in_session, *overwrite(old_handle, "one"))
+
+        process.send_signal(signal.SIGSTOP)
+        os.waitpid(process.pid, os.WUNTRACED)
+        sequence = xdr(53, old.session, old.slot_sequence + 1, 0, 0, 0)
+        late = old.message(NFS, 4, 1, xdr("", 1, 3, sequence, *overwrite(old_handle, "old")))
+        old.socket.sendall(xdr(1 << 31 | len(late)) + late)
+        self.retry(self.driver.detach, volume)
+        self.retry(self.driver.attach, volume, OTHER_NODE, ONCE)
+        self.retry(new.in_session, *overwrite(new_handle, "new"))
+        process.send_signal(signal.SIGCONT)
+        # A heads process that has lost its node ends without a reply.
+        with contextlib.suppress(ConnectionError):
+            old.receive(4)
+        reply = self.retry(new.in_session, xdr(22, new_handle), xdr(25, bytearray(16), 0, 0, 3))
+        reply.word()
+        self.assertEqual(reply.opaque(), b"new")
+
+    def test_a_stalled_heads_process_does_not_write_for_a_detached_machine(self) -> None:
+        node, own = self.nodes[2], self.scratch / "heads"
         own.mkdir()
-        command = [PROGRAMS / "plexusd", "heads", "--config", self.last.directory / "plexus.toml", "--data", own]
+        command = [PROGRAMS / "plexusd", "heads", "--config", node.directory / "plexus.toml", "--data", own]
         heads = self.enterContext(subprocess.Popen(command))
         self.addCleanup(heads.kill)
-        wait_for("the heads", is_attached)
-        heads.send_signal(signal.SIGSTOP)
-        os.waitpid(heads.pid, os.WUNTRACED)
-        wait_for("the detachment", lambda: not self.detach())
-        self.assertFalse(is_attached())
-        self.assertNotIn(self.volume, self.plexus("export", "list"))
+        wait_for("the heads", lambda: node.request("GET", "/ready", headers={}).status == 200)
+        self.check_late_write(node, heads)
 
-    def test_a_silent_node_delays_a_detachment_but_not_for_ever(self) -> None:
-        self.last.process.send_signal(signal.SIGSTOP)
-        wait_for("the refusal", lambda: "of Plexus does not answer" in self.detach())
-        self.assertRaisesRegex(Refused, "^precondition", self.driver.attach, self.volume, OTHER_NODE, ONCE)
-        # The driver waits for as long as wait_for does.
-        time.sleep(100)
-        wait_for("the detachment", lambda: not self.detach())
-        self.driver.attach(self.volume, OTHER_NODE, ONCE)
+    def test_a_stalled_node_does_not_write_for_a_detached_machine(self) -> None:
+        self.check_late_write(self.nodes[1], self.nodes[1].process)
 
 
 @long_run("kubernetes")
