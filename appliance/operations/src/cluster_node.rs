@@ -274,6 +274,10 @@ impl StorageHandler for NodeAdmin {
         self.forward(ControlCall::drive_health {}).await
     }
 
+    async fn filesystem_fence(&self, name: String) -> Result<(), ControlError> {
+        self.forward(ControlCall::filesystem_fence { name }).await
+    }
+
     async fn node_drain(&self, id: u32) -> Result<(), ControlError> {
         self.forward(ControlCall::node_drain { id }).await
     }

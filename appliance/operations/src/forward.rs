@@ -94,7 +94,7 @@ fn is_changing(reply: &Reply) -> bool {
 }
 
 fn changes_nothing(call: &ControlCall) -> bool {
-    call.operation().is_read() || matches!(call, ControlCall::fsck {})
+    call.operation().is_read() || matches!(call, ControlCall::fsck {} | ControlCall::filesystem_fence { .. })
 }
 
 /// Runs `call` on the owner. If the owner fails meanwhile, only a call that changes nothing is repeated.

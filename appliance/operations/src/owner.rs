@@ -13,6 +13,7 @@ use admin::{
     Status, StorageHandler,
 };
 use cluster::CellState;
+use control::documents::Documents;
 use control::topology::outage::Erasure;
 use control::topology::repair::Observed;
 use control::topology::{Topology, TopologyError, drive_number, node_of_drive};
@@ -375,6 +376,21 @@ impl StorageHandler for OwnerAdmin {
 
     async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
         self.give_up(id, Topology::remove_node).await
+    }
+
+    async fn filesystem_fence(&self, name: String) -> Result<(), ControlError> {
+        let node = self.ownership.node();
+        if node.cluster_version() < namespace::VERSION_12 {
+            let why = "a fence needs cluster version 12: run `plexus upgrade finish` first";
+            return Err(ControlError::new(ErrorKind::Conflict, why));
+        }
+        let root = vfs::find_directory(&*self.core.files, &name).await;
+        let root = root.map_err(|error| admin::errors::failed(&name, error))?;
+        let revision = *Documents::changes(&**node).borrow();
+        server::fence(self.ownership.owners(), root.fs, revision).await.map_err(|_| {
+            let why = format!("{name} is not fenced yet: an owner is away or still runs a change; try again");
+            ControlError::new(ErrorKind::Unavailable, why)
+        })
     }
 
     async fn filesystem_delete(

@@ -196,7 +196,8 @@ impl Loaded {
     /// Served by `server` out of `files` from now on.
     pub fn served(self, server: Server, files: Arc<dyn Vfs>) -> Exports {
         let configured = Arc::new(Mutex::new(self.configured));
-        let current = configured.clone();
+        let (current, rows) = (configured.clone(), Arc::downgrade(&self.rows));
+        server.refresh_exports_with(move || Some(rows.upgrade()?.refreshed_revision()));
         self.rows.publish_to(move |set| {
             let mut lists = Lists { configured: current.lock().clone(), set: set.to_vec() };
             for reason in lists.drop_overlapped() {

@@ -138,6 +138,14 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
         self.state.lock().rows.clone()
     }
 
+    /// Refreshes the rows, and returns a revision of the documents whose changes they all have.
+    pub(crate) fn refreshed_revision(&self) -> u64 {
+        let Storage::Cluster(documents) = &self.storage else { return 0 };
+        let revision = *documents.changes().borrow();
+        self.refresh();
+        revision
+    }
+
     /// Publishes this node's copy of the document, if it is newer than the rows.
     pub fn refresh(&self) {
         let Storage::Cluster(documents) = &self.storage else { return };

@@ -261,7 +261,7 @@ impl Shared {
         let has_lost = head.clients.lock().get(&ctx.client).map(|state| state.has_lost.clone());
         // Once an attempt may have taken effect: the number of expiries before it.
         let mut in_doubt_since: Option<u64> = None;
-        let (mut deferred_since, mut pauses) = (None, Backoff::new());
+        let (mut deferred_since, mut pauses) = (None::<Instant>, Backoff::new());
         loop {
             let owner = reach(&self.links, to, &ctx, in_doubt_since.is_none() && !releases(request)).await?;
             let permit = owner.link.limits.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;
@@ -299,13 +299,21 @@ impl Shared {
                     }
                 }
             }
+            let mut remark = noted.map(|noted| RequestNote::Noted(self.retained.turn_of(noted)));
+            if let Some(admission) =
+                ctx.admission.as_ref().filter(|_| wire::fenced_filesystem(request).is_some() && !ctx.again)
+            {
+                // The client's next attempt gets the export's own refusal.
+                let withdrawn = if in_doubt_since.is_some() { FsError::Uncertain } else { FsError::Delay };
+                let revision = admission.confirm().ok_or(withdrawn)?;
+                remark = remark.or(owner.understands(3).then_some(RequestNote::Admitted(revision)));
+            }
             let mut sent = request.clone();
             self.opens.translate(&mut sent)?;
             head.before(&self.links, &ctx, request);
             let is_repeated = in_doubt_since.is_some() || deferred_since.is_some();
             let known = if is_repeated { skip_applied(client, &ctx, &mut sent).await } else { Ok(None) };
             let (sent, data) = wire::split_request(sent);
-            let remark = noted.map(|noted| RequestNote::Noted(self.retained.turn_of(noted)));
             let answer = match known.transpose() {
                 Some(known) => known.map(|outcome| (outcome, None)),
                 None => {
@@ -313,6 +321,12 @@ impl Shared {
                 }
             };
             match answer {
+                // The newer documents are on their way to this node.
+                Ok((_, Some(Piggyback::Outdated)))
+                    if deferred_since.is_none_or(|since| since.elapsed() < OWNER_TIMEOUT) =>
+                {
+                    deferred_since.get_or_insert_with(Instant::now);
+                }
                 Ok((Err(error @ (FsError::Delay | FsError::Grace | FsError::Uncertain)), _)) => {
                     // No other owner is going to give a better answer.
                     if self.is_local() && in_doubt_since.is_none() {

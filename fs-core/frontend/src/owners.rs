@@ -54,6 +54,8 @@ pub enum Topic {
     Sizes,
     /// Whether suspended sessions are still connected to the first owner.
     Sessions,
+    /// Fences against clients that have lost an export or a mount token.
+    Fences,
 }
 
 /// A message between owners.

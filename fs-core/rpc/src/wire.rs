@@ -57,6 +57,8 @@ pub enum RequestNote {
     Content,
     /// The mount has already answered this open, and an invalidation may be waiting for it. Needs revision 1.
     Opened,
+    /// The exports in this revision of the cluster's documents admit a head's change. Needs revision 3 of the calls.
+    Admitted(u64),
 }
 
 /// Identifies a head's call to one owner, which executes it once however often it is sent.
@@ -223,7 +225,7 @@ pub enum Call {
         ctx: Ctx,
         /// The operation, without its data.
         request: Request,
-        /// Extra information for a commit.
+        /// Extra information for a commit, or for a change of an NFS client.
         remark: Option<RequestNote>,
     },
     /// Interrupts a head's blocked lock request.
@@ -336,6 +338,8 @@ pub enum Piggyback {
     Delegated(DelegationId, vfs::Verifier, Option<GetAttrReply>),
     /// Like [`Self::ExtendedLease`], with all content of the file and its [`crate::callback::open_lease`].
     Content(Bytes),
+    /// With [`FsError::Delay`]: the [`RequestNote::Admitted`] is older than a fence.
+    Outdated,
 }
 
 /// The daemon's reply to a [`Call`].
@@ -414,6 +418,14 @@ pub fn limits() -> Limits {
 /// Message size limits in a cluster, where heads also list system attributes and name all their clients.
 pub fn cluster_limits() -> Limits {
     Limits { meta_bytes: 16 << 20, ..limits() }
+}
+
+/// The filesystem whose fence applies to `request`. Locks are exempt: they store nothing, and may wait for ever.
+#[must_use]
+pub fn fenced_filesystem(request: &Request) -> Option<FsId> {
+    let vfs::Route::File(file) = request.route() else { return None };
+    let is_exempt = request.is_read_only() || matches!(request, Request::Lock(_) | Request::ReleaseOwner(_));
+    (!is_exempt).then_some(file.fs)
 }
 
 /// Splits the data off a write or put request.

@@ -24,6 +24,7 @@ pub use recall::delegation_file::DelegationFile;
 pub use recall::lease_marker::LeaseMarker;
 pub use routed::Routed;
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
+pub use sessions::fence::fence;
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::relay::serve_relay;
 pub use sessions::serve::{ServeOptions, serve_unix};

@@ -23,6 +23,7 @@ pub use users::MountUser;
 
 use crate::recall::coherent::Coherent;
 use crate::sessions::cluster::{ClusterHandler, ClusterService, register};
+use crate::sessions::fence::Fences;
 use bytes::Bytes;
 use fabric::{Access, Handler, Peer, Port, Registration, Who};
 use parking_lot::Mutex;
@@ -82,7 +83,7 @@ pub trait MountTokens: Send + Sync + 'static {
         None
     }
 
-    /// Changes whenever a token may have been revoked.
+    /// The revision of this node's documents, which grows when a token is revoked.
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
@@ -96,6 +97,7 @@ impl ClusterHandler {
             inner,
             vfs: vfs.clone(),
             tokens,
+            fences: self.start_fences(changes.clone()),
             sessions: Mutex::default(),
             mounts: Mutex::default(),
             delayed: Mutex::default(),
@@ -133,6 +135,7 @@ struct Gate {
     vfs: Arc<Coherent>,
     inner: ClusterHandler,
     tokens: Arc<dyn MountTokens>,
+    fences: Arc<Fences>,
     instance: u64,
     /// Authenticated connections.
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
@@ -280,7 +283,7 @@ impl Gate {
             pause.await;
             self.check_token(&session).then_some(())?;
         }
-        let (call, is_unsearchable) = match self.admit_call(&session, call).await {
+        let (mut call, is_unsearchable) = match self.admit_call(&session, call).await {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 let refusal = (*refusal)?;
@@ -289,6 +292,15 @@ impl Gate {
                 return Some((refusal, Bytes::new()));
             }
         };
+        let changing = match &mut call {
+            Call::Request { ctx, request, .. } => wire::fenced_filesystem(request).and(Some(ctx)),
+            Call::Tree { ctx, .. } => Some(ctx),
+            _ => None,
+        };
+        if let Some(ctx) = changing {
+            ctx.in_flight = Some(self.fences.enter(session.grant.root.fs));
+            self.check_token(&session).then_some(())?;
+        }
         let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
         if is_unsearchable && let Answer::Done(Ok(Reply::ReadDir(listing)), _) = &mut answer {
             // A real inode number would open the file without a lookup.

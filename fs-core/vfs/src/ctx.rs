@@ -1,6 +1,7 @@
 //! What every request carries beside its own arguments.
 
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use types::{Cred, RequestId};
 
 /// An end client as opens and locks know it: an NFSv4 client, a FUSE mount session. The same over restarts. 0 is
@@ -11,6 +12,12 @@ pub struct ClientId(pub u128);
 impl ClientId {
     /// The SMB server of a single node. Like 0 it is not recorded, so no restart waits for it.
     pub const LOCAL_SMB: ClientId = ClientId(u128::MAX - 1);
+}
+
+/// A head's decision to serve a caller, which a change of the settings can withdraw.
+pub trait Admission: std::fmt::Debug + Send + Sync {
+    /// The head's revision of the cluster's documents, if the decision still holds under them.
+    fn confirm(&self) -> Option<u64>;
 }
 
 /// On whose behalf, and as which change of which client.
@@ -33,6 +40,12 @@ pub struct Ctx {
     pub restores: bool,
     /// Where the request comes from; `None` for the daemon's own work, which is not audited.
     pub origin: Option<crate::audit::Origin>,
+    /// At a head: what its session confirms before each attempt to send a change.
+    #[serde(skip)]
+    pub admission: Option<Arc<dyn Admission>>,
+    /// At an owner: a fence waits until all clones of this are dropped, so none may outlast the request's work.
+    #[serde(skip)]
+    pub in_flight: Option<Arc<()>>,
 }
 
 impl Ctx {
@@ -47,6 +60,8 @@ impl Ctx {
             impatient: false,
             restores: false,
             origin: None,
+            admission: None,
+            in_flight: None,
         }
     }
 }

@@ -33,7 +33,7 @@ pub use backend::Backend;
 pub use batch::{BATCH_CHANGES_MAX, BUFFERED_BYTES_MAX, BUFFERED_INODES_MAX, Batch, NewInode, TreeChange};
 pub use callback::{CallbackHandler, HeadCallback, Subscription};
 pub use confined::{Confined, Pause, Tenancy, Throttle};
-pub use ctx::{ClientId, Ctx};
+pub use ctx::{Admission, ClientId, Ctx};
 pub use delegation::{AskHolder, Delegate, HolderQuestion, NotDelegated, OpenElsewhere};
 pub use locks::{decided, in_way};
 pub use operation::{

@@ -200,6 +200,7 @@ impl Shared {
         self.check_peer(caller, export)?;
         let (root, cred) = (self.export_root(export).await?, export.anonymous());
         Ok(FileRef {
+            admission: None,
             export: Arc::clone(export),
             root,
             file: root.dir,
@@ -245,6 +246,7 @@ impl Shared {
             Sender::Kerberos(_) | Sender::Nobody => export.anonymous(),
         };
         Ok(FileRef {
+            admission: crate::admission::of(self, caller.peer, &export),
             export,
             root,
             file,

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod acl;
+mod admission;
 mod attrs;
 mod auth;
 mod backchannel;

@@ -1,5 +1,6 @@
 //! The server: what all connections share.
 
+use crate::admission::Refresh;
 use crate::auth::Service;
 use crate::clients::{Bounds, Client, Clients, Ended};
 use crate::connection;
@@ -21,8 +22,8 @@ use env::awake;
 use nfs_wire::Status;
 use serve::{Limits, Port, Shutdown};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -77,6 +78,7 @@ pub(crate) struct Shared {
     /// Cleared by [`Server::stop_replying`].
     pub(crate) is_replying: AtomicBool,
     pub(crate) exports: watch::Sender<ExportTable>,
+    pub(crate) refresh: Arc<OnceLock<Refresh>>,
     groups: Option<Groups>,
 }
 
@@ -88,7 +90,7 @@ impl Server {
     #[env::boxed]
     pub async fn open(vfs: Arc<dyn Vfs>, config: NfsConfig) -> Result<Server, FsError> {
         let exports = watch::Sender::new(config.exports.clone());
-        Server::open_with(vfs, config, exports).await
+        Server::open_with(vfs, config, exports, Arc::default()).await
     }
 
     /// Opens another server that always has this one's exports, instead of those in `config`.
@@ -97,13 +99,14 @@ impl Server {
     /// As [`Server::open`].
     #[env::boxed]
     pub async fn open_sibling(&self, vfs: Arc<dyn Vfs>, config: NfsConfig) -> Result<Server, FsError> {
-        Server::open_with(vfs, config, self.shared.exports.clone()).await
+        Server::open_with(vfs, config, self.shared.exports.clone(), self.shared.refresh.clone()).await
     }
 
     async fn open_with(
         vfs: Arc<dyn Vfs>,
         config: NfsConfig,
         exports: watch::Sender<ExportTable>,
+        refresh: Arc<OnceLock<Refresh>>,
     ) -> Result<Server, FsError> {
         let clients = Clients::new(Bounds {
             server: config.server(),
@@ -128,6 +131,7 @@ impl Server {
             requests: Arc::new(Semaphore::new(config.requests)),
             is_replying: AtomicBool::new(true),
             exports,
+            refresh,
             groups: config.groups.map(Groups::new),
             config,
         };
@@ -234,6 +238,12 @@ impl Server {
         let was_known = !ended.is_empty();
         self.shared.end_clients(ended).await;
         was_known
+    }
+
+    /// Has this server and its siblings call `refresh` before each change. It sets the newest exports, and returns a
+    /// revision of the cluster's documents that is no newer than they are. `None` stops the change.
+    pub fn refresh_exports_with(&self, refresh: impl Fn() -> Option<u64> + Send + Sync + 'static) {
+        self.shared.refresh.get_or_init(|| Arc::new(refresh));
     }
 
     /// Replaces the exports. Handles of exports that are gone become stale, and NFSv4 clients lose their state

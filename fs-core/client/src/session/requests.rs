@@ -125,7 +125,7 @@ impl Shared {
                         }
                         Some(Piggyback::Written(turn)) => noting.written = turn,
                         Some(Piggyback::ExtendedLease) => noting.lasts = true,
-                        None => {}
+                        Some(Piggyback::Outdated) | None => {}
                     }
                     return reply.map(|reply| (reply, noting));
                 }
@@ -266,7 +266,10 @@ fn unpack(asked: Instant, answer: (Answer, Bytes)) -> Exchanged {
                 Piggyback::Delegated(id, verifier, dir) => {
                     Piggyback::Delegated(id, verifier, dir.map(|dir| callbacks::left(asked, dir)))
                 }
-                other @ (Piggyback::Written(_) | Piggyback::Content(_) | Piggyback::ExtendedLease) => other,
+                other @ (Piggyback::Written(_)
+                | Piggyback::Content(_)
+                | Piggyback::ExtendedLease
+                | Piggyback::Outdated) => other,
             });
             Ok((reply, beside))
         }

@@ -2,17 +2,20 @@
 //! under the leader lease.
 
 use crate::recall::coherent::Coherent;
+use crate::sessions::fence::Fences;
 use crate::sessions::heads::Heads;
 use crate::sessions::joining::Joining;
 use crate::sessions::serve::{ServeOptions, Service};
 use bytes::Bytes;
 use fabric::{Access, Handler, Peer, Port, Registration, Who};
 use parking_lot::Mutex;
-use rpc::wire::{self, Answer, Call, HeadClient, Holding};
+use rpc::wire::{self, Answer, Call, HeadClient, Holding, Piggyback, RequestNote};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
+use types::FsError;
 
 /// Interval between checks for a lease that has lapsed.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -160,6 +163,12 @@ impl ClusterHandler {
         self.mounts.has_mount(client)
     }
 
+    /// Enforces fences from now on. `documents` has the revision of this node's documents.
+    pub(crate) fn start_fences(&self, documents: watch::Receiver<u64>) -> Arc<Fences> {
+        self.mounts.fences.clone().start(self.mounts.vfs.owners(), &self.lease, documents);
+        self.mounts.fences.clone()
+    }
+
     /// Waits until the leader lease is held.
     pub(crate) async fn lease_held(&self) {
         self.lease.held().await;
@@ -184,7 +193,15 @@ impl ClusterHandler {
                 Box::pin(self.heads.restored(session, reclaimed)).await;
                 (Answer::Noted, Bytes::new())
             }
-            (Call::Head { id, ctx, request, remark }, Some(session)) => {
+            (Call::Head { id, mut ctx, request, mut remark }, Some(session)) => {
+                if let Some(RequestNote::Admitted(revision)) = remark
+                    && let Some(fs) = wire::fenced_filesystem(&request)
+                {
+                    (ctx.in_flight, remark) = (Some(self.mounts.fences.enter(fs)), None);
+                    if !self.mounts.fences.accepts(fs, revision) {
+                        return (Answer::Done(Err(FsError::Delay), Some(Piggyback::Outdated)), Bytes::new());
+                    }
+                }
                 let request = wire::join_request(request, payload);
                 self.heads.request(peer, session, id, (ctx, request, remark)).await
             }

@@ -59,6 +59,7 @@ pub(super) struct Service {
     pub(super) vfs: Arc<Coherent>,
     pub(super) options: ServeOptions,
     pub(super) suspensions: Suspensions,
+    pub(super) fences: Arc<super::fence::Fences>,
     clients: Arc<Mutex<Clients>>,
 }
 
@@ -76,7 +77,13 @@ struct Clients {
 
 impl Service {
     pub(super) fn new(vfs: Arc<Coherent>, options: ServeOptions) -> Arc<Service> {
-        Arc::new(Service { vfs, options, suspensions: Suspensions::default(), clients: Arc::default() })
+        Arc::new(Service {
+            vfs,
+            options,
+            suspensions: Suspensions::default(),
+            fences: Arc::default(),
+            clients: Arc::default(),
+        })
     }
 
     /// Whether `client` is a mount that has connected and has not been ended.

@@ -32,6 +32,7 @@ pub(crate) struct FileRef {
     pub(crate) path_tag: u16,
     pub(crate) cred: Cred,
     pub(crate) origin: Origin,
+    pub(crate) admission: Option<Arc<dyn vfs::Admission>>,
     pub(crate) tenant: &'static str,
 }
 
@@ -146,7 +147,11 @@ impl Compound<'_> {
 impl FileRef {
     /// The context of a request of this caller.
     pub(crate) fn ctx(&self) -> Ctx {
-        Ctx { origin: Some(self.origin.clone()), ..Ctx::new(self.cred.clone()) }
+        Ctx {
+            origin: Some(self.origin.clone()),
+            admission: self.admission.clone(),
+            ..Ctx::new(self.cred.clone())
+        }
     }
 
     pub(crate) fn is_writable(&self) -> bool {
