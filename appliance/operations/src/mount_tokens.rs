@@ -186,14 +186,10 @@ impl MountTokenStore {
     }
 
     pub(super) async fn revoke(&self, name: String) -> Result<(), ControlError> {
-        let remove = move |rows: &mut Vec<Row>| {
-            let missing =
-                || ControlError::new(ErrorKind::NotFound, format!("there is no mount token {name:?}"));
-            let index = rows.iter().position(|row| row.name == name).ok_or_else(missing)?;
-            rows.remove(index);
-            Ok(())
-        };
-        self.rows.update(remove).await
+        let missing = ControlError::new(ErrorKind::NotFound, format!("there is no mount token {name:?}"));
+        // Only a completed update shows that this node's copy did not lack the token.
+        let remove = move |rows: &mut Vec<Row>| Ok(rows.extract_if(.., |row| row.name == name).count());
+        if self.rows.update(remove).await? == 0 { Err(missing) } else { Ok(()) }
     }
 
     /// Revokes the tokens of a deleted filesystem.
