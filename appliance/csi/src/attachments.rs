@@ -7,10 +7,11 @@ use crate::busy::Busy;
 use crate::checks::{self, required};
 use crate::class::Class;
 use crate::wire::{ControllerPublishRequest, ControllerPublishResponse, ControllerUnpublishRequest, Map};
-use crate::{barrier, names, records, sealing};
+use crate::{names, records, sealing};
+use reqwest::Method;
 use serde_json::json;
 use std::path::Path;
-use tonic::{Result, Status};
+use tonic::{Code, Result, Status};
 
 /// The directory of records that has a file for each attached node.
 pub(crate) fn directory(volume: &str) -> String {
@@ -69,7 +70,6 @@ pub(crate) async fn attach(
         sealing::seal(key_file, id, token)?
     } else {
         nodes.push(node.into());
-        barrier::reset(id);
         export(api, id, class, &nodes).await?;
         Map::new()
     };
@@ -91,13 +91,8 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
         .into_iter()
         .partition(|it| name.is_empty() || node_name(it) == name);
     if !class.fuse {
-        // Two detachments that wait at the same time must not admit each other's machines again.
-        let staying: Vec<_> =
-            staying.into_iter().filter(|it| !barrier::waits_for(id, node_name(it))).collect();
-        let silent = barrier::silent_nodes(api).await;
         // The filesystem may have been deleted by hand.
         found(export(api, id, class, &staying).await)?;
-        barrier::confirm(api, id, name, silent?).await?;
     } else if name.is_empty() {
         for node in &leaving {
             revoke(api, id, node_name(node)).await?;
@@ -105,11 +100,27 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
     } else {
         revoke(api, id, name).await?;
     }
+    fence(api, id).await?;
     // Only now may another node become the single writer.
     for node in leaving {
         records::remove(api, &format!("{directory}/{node}")).await?;
     }
     Ok(())
+}
+
+/// Waits until no late write of a detached node can take effect. A cluster before version 12 cannot ensure that.
+async fn fence(api: &Api, volume: &str) -> Result<()> {
+    const TOO_OLD: [&str; 2] = ["needs cluster version", "does not know this call"];
+    match api.send(Method::POST, &format!("filesystems/{volume}/fence"), String::new()).await {
+        // An earlier release lacks the route.
+        Err(error)
+            if error.code() == Code::NotFound || TOO_OLD.iter().any(|it| error.message().contains(it)) =>
+        {
+            eprintln!("volume {volume} is detached without a fence: {}", error.message());
+            Ok(())
+        }
+        fenced => fenced.map(drop),
+    }
 }
 
 async fn revoke(api: &Api, volume: &str, node_name: &str) -> Result<()> {
@@ -127,7 +138,7 @@ async fn new_token(api: &Api, volume: &str, node_name: &str) -> Result<String> {
 async fn export(api: &Api, volume: &str, class: Class, nodes: &[String]) -> Result<()> {
     let path = format!("/{volume}");
     if nodes.is_empty() {
-        // Only a change is sent to the nodes of Plexus, and a repeated deletion is none.
+        // A node of Plexus that has yet to receive the export would not delete it. A change makes it catch up.
         found(api.put("exports", json!({ "path": path, "filesystem": volume, "clients": [] })).await)?;
         return api.delete(&format!("exports?path={path}")).await;
     }

@@ -4,7 +4,6 @@
 
 mod api;
 mod attachments;
-mod barrier;
 mod busy;
 mod checks;
 mod class;

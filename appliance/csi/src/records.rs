@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tonic::{Code, Result, Status};
 
-pub(crate) const FILESYSTEM: &str = "plexus-csi";
+const FILESYSTEM: &str = "plexus-csi";
 const ROOT: &str = "plexus-csi/v1";
 
 #[derive(PartialEq, Serialize, Deserialize)]

@@ -168,7 +168,7 @@ impl Shared {
         let questions = std::mem::take(&mut update.questions);
         let is_changed = update.revision != self.node.revision();
         self.node.install(update);
-        // The CSI driver takes an answer as proof that the documents are in force.
+        // An answer must not overtake the documents that came with its question.
         if is_changed && let Some((_, all)) = self.servers.get() {
             all.refresh_settings();
         }
