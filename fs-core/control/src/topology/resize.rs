@@ -232,7 +232,10 @@ impl Topology {
                     && !taken.contains(&self.domain(node))
                     && (may_stay || also != Some(node))
             });
-            let drive = drives.min_by_key(|drive| also == Some(node_of_drive(*drive)))?;
+            let drive = drives.min_by_key(|drive| {
+                let node = node_of_drive(*drive);
+                (also == Some(node), self.voters_near(node, others))
+            })?;
             replacements += 1;
             Some(Voter { id: (u64::from(replacements) << 32) | u64::from(node_of_drive(drive)), drive })
         };
@@ -269,8 +272,32 @@ impl Topology {
             {
                 voters.push(new);
             }
+            // With more voters, each group gets its own, and those are spread.
+            if voters.len() == needed {
+                let near = |voter: Voter, all: &[Voter]| self.voters_near(node_of_voter(voter.id), all);
+                let most = (0..needed).max_by_key(|at| near(voters[*at], &voters))?;
+                let old = voters.remove(most);
+                let before = Some(near(old, &voters)).filter(|counts| *counts != (0, 0))?;
+                let new = place(&voters, Some(node_of_voter(old.id)), false)?;
+                if near(new, &voters) >= before {
+                    return None;
+                }
+                voters.push(new);
+                retiring.push(old);
+            }
         }
         Some((voters, retiring, replacements))
+    }
+
+    /// How many of the `voters` on other nodes are in the rack of `node`, and how many in its zone.
+    fn voters_near(&self, node: u32, voters: &[Voter]) -> (usize, usize) {
+        let (own, mut counts) = (self.location(node), (0, 0));
+        for other in voters.iter().map(|voter| node_of_voter(voter.id)).filter(|other| *other != node) {
+            let other = self.location(other);
+            counts.0 += usize::from(other.rack == own.rack);
+            counts.1 += usize::from(own.zone.is_some() && other.zone == own.zone);
+        }
+        counts
     }
 }
 

@@ -119,6 +119,27 @@ fn racks_stay_failure_domains_while_a_node_enters_one() {
     }
 }
 
+/// The nodes of the voters, once they move no more.
+fn settled_voters(topology: &mut Topology) -> BTreeSet<u32> {
+    for _ in 0..5 {
+        topology.layout.as_mut().unwrap().retiring.clear();
+        topology.resize(&observe(topology, &[]));
+    }
+    let before = topology.clone();
+    topology.resize(&observe(topology, &[]));
+    assert!(*topology == before && layout(topology).retiring.is_empty());
+    layout(topology).voters.iter().map(|voter| node_of_drive(voter.drive)).collect()
+}
+
+#[test]
+fn shared_voters_spread_over_zones_and_racks() {
+    assert_eq!(settled_voters(&mut formed("2+1", "a/ a/ a/ b/ b/ c/")), BTreeSet::from([1, 4, 6]));
+    assert_eq!(settled_voters(&mut formed("2+1", "a/ a/ b/ b/")), BTreeSet::from([1, 2, 3]));
+    let mut topology = formed("2+1", "a b c d");
+    topology.set_label(2, Some("a"), 0).unwrap();
+    assert_eq!(settled_voters(&mut topology), BTreeSet::from([1, 3, 4]));
+}
+
 #[test]
 fn a_zone_that_is_too_small_for_its_part_takes_only_its_share() {
     let mut topology = formed("2+1", "a/ a/ a/ b/ b/ b/");
