@@ -241,8 +241,13 @@ async fn find(node: &ClusterNode, id: u32, recorded: SocketAddr) {
     let hint = node.locator.hints.lock().get(&id).copied();
     let candidates: BTreeSet<_> =
         [Some(recorded), hint, moved_alike(*former, *bound, recorded)].into_iter().flatten().collect();
+    // A node that has moved stays up if it has a second network.
+    let has_left = recorded != route
+        && node.identity.neighbours().second_addresses.contains_key(&id)
+        && !node.locator.caller.answers(id, route).await;
     for address in candidates {
-        if address != route && !node.is_up(id) && node.locator.caller.answers(id, address).await {
+        if address != route && (has_left || !node.is_up(id)) && node.locator.caller.answers(id, address).await
+        {
             tracing::info!(node = id, %address, "found the node at a new address");
             return node.identity.set_route(id, address);
         }
