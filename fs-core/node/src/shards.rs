@@ -118,7 +118,7 @@ impl Member for ShardHandle {
             // A shard that could not be reopened accepts nothing.
             Kind::Single(local) => local.current().map_or(0, |shard| shard.cluster_version()),
             Kind::Replicated(leader) => leader.cluster_version(),
-            // All shards were raised before they were handed out.
+            // Its owner raises it.
             Kind::Remote(_) => return None,
         })
     }

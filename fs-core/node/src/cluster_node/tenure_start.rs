@@ -74,6 +74,9 @@ pub(super) async fn start(
     let shards = open_shards(node, tenure, slots, &table, &links).await?;
     shards.raise_cluster_version(node.cluster_version()).await?;
     super::upgrade::follow_shards(node, &shards);
+    if group != 0 {
+        tasks.spawn_boxed(super::upgrade::follow_switch(node.clone(), shards.clone()));
+    }
     if let Some(registrar) = registrar.as_ref().filter(|_| owners.is_alone()) {
         super::recovery::finish(node, tenure, slots).await?;
         // A new cluster gets its groups before it has clients.

@@ -1,7 +1,7 @@
 //! The switch of a cluster to the newest cluster version.
 //!
 //! The document `cluster-version` decides. Each node records it in its file `node`, which older releases then
-//! refuse, and every owner raises the shards to it before it serves.
+//! refuse, and every owner raises its shards to it: before it serves, or when it hears of the switch.
 
 use super::{ClusterNode, NodeError, Ownership, wire};
 use crate::shards::Shards;
@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Releases that implement only cluster version 1 lack this service.
 const SERVICE: &str = "release/1";
 const TIMEOUT: Duration = Duration::from_secs(10);
+const SWITCH_POLL: Duration = Duration::from_millis(100);
 
 /// The software that a node runs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,6 +104,16 @@ impl Ownership {
         self.shards().raise_to_newest().await?;
         follow_shards(node, self.shards());
         Ok(())
+    }
+}
+
+/// Raises a group's shards after a switch during its tenure. [`Ownership::finish_upgrade`] raises only those of group 0.
+pub(super) async fn follow_switch(node: Arc<ClusterNode>, shards: Shards) {
+    while shards.cluster_version() < NEWEST_VERSION {
+        sleep(SWITCH_POLL).await;
+        if let Err(error) = shards.raise_cluster_version(node.cluster_version()).await {
+            tracing::debug!(%error, "cannot raise the cluster version of the shards; will retry");
+        }
     }
 }
 

@@ -81,6 +81,8 @@ impl Frontend {
             }
             FileCall::Submit(claims, command) => {
                 let command = Command::decode(&command).ok_or(FsError::Invalid)?;
+                // The caller may have heard of an upgrade's switch first.
+                self.require_version(command.action.required_version()).map_err(|_| FsError::Delay)?;
                 return encode(&claims::under(claims, Box::pin(self.submit(&command, false))).await?);
             }
             FileCall::Step(claims, step) => return Box::pin(steps::answer(self, claims, *step)).await,
