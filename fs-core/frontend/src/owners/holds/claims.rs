@@ -178,6 +178,10 @@ pub(crate) async fn submit_at(fe: &Frontend, owner: OwnerId, command: &Command) 
         // The command may have changed an inode of this owner, and left an orphan or an intent to drain.
         fe.ledger.mark_all();
         fe.maintenance().needs_scan.store(true, Ordering::Relaxed);
+        if fe.watches().are_active() {
+            fe.watches().overflow(command.fs);
+            Box::pin(fe.watches().pass_events_on()).await;
+        }
     }
     result
 }
