@@ -139,6 +139,11 @@ fn format_12_existing_killed() {
 }
 
 #[test]
+fn format_13_zones_killed() {
+    check("format-13/zones-killed");
+}
+
+#[test]
 #[ignore = "run by the long run growth"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
