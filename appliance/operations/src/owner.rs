@@ -384,8 +384,9 @@ impl StorageHandler for OwnerAdmin {
             let why = "a fence needs cluster version 12: run `plexus upgrade finish` first";
             return Err(ControlError::new(ErrorKind::Conflict, why));
         }
-        let root = vfs::find_directory(&*self.core.files, &name).await;
-        let root = root.map_err(|error| admin::errors::failed(&name, error))?;
+        let ctx = vfs::Ctx::new(types::Cred::root());
+        let found = vfs::Vfs::filesystem(&*self.core.files, &ctx, vfs::Filesystem { name: name.clone() });
+        let root = found.await.map_err(|error| admin::errors::failed(&name, error))?.root;
         let revision = *Documents::changes(&**node).borrow();
         server::fence(self.ownership.owners(), root.fs, revision).await.map_err(|_| {
             let why = format!("{name} is not fenced yet: an owner is away or still runs a change; try again");
