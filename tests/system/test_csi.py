@@ -143,6 +143,21 @@ class ThreeOwners(Volumes):
         return form_cluster([self.daemon(name=f"node-{number}") for number in range(3)])[0]
 
 
+class RetryingClient(Client):
+    """A SEQUENCE that is refused during a fail-over does not use up its sequence ID."""
+
+    SEQ_MISORDERED = 10063
+
+    def in_session(self, *operations):
+        try:
+            return super().in_session(*operations)
+        except Failed as error:
+            if error.args != ("nfs", self.SEQ_MISORDERED):
+                raise
+        self.slot_sequence -= 2
+        return super().in_session(*operations)
+
+
 @long_run("kubernetes")
 class StalledServers(DriverCase):
     def start(self) -> Daemon:
@@ -155,7 +170,7 @@ class StalledServers(DriverCase):
         return self.node.plexus(*arguments)
 
     def connect(self, node: Daemon, name: str) -> Client:
-        client = Client(node.ports["nfs."])
+        client = RetryingClient(node.ports["nfs."])
         self.addCleanup(client.close)
         client.open_session(name)
         return client
