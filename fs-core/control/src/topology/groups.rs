@@ -97,7 +97,7 @@ pub struct ObservedGroups {
     pub hosts: BTreeMap<u32, u64>,
     /// The nodes that are short of space for metadata.
     pub full: BTreeSet<u32>,
-    /// Those that were so lately, and get no voters.
+    /// Those that were so lately, and get only voters that have no other place.
     pub lately_full: BTreeSet<u32>,
     /// By the index of each group that has an owner.
     pub reports: BTreeMap<usize, GroupReport>,

@@ -26,7 +26,7 @@ const VALIDITY: Duration = Duration::from_secs(4);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 /// The measurements over which a group's rate is averaged.
 const RATE_SAMPLES: u64 = 10;
-/// A node has space again once its voters have left. It gets none for so long, or they would come and go.
+/// A node has space again once its voters have left. It is avoided for so long, or they would come and go.
 const FULL_PAUSE: Duration = Duration::from_secs(3600);
 
 #[derive(Serialize, Deserialize)]

@@ -183,14 +183,18 @@ impl<'a> Planner<'a> {
     }
 
     /// The nodes that can take a voter beside `others`. A snapshot needs space for a second store.
-    fn candidates(&self, others: &[Voter]) -> Vec<u32> {
-        let observed = &self.observed.groups;
-        let has_space = |id: &u32| {
-            !observed.lately_full.contains(id)
-                && observed.hosts.get(id).is_some_and(|left| left / 2 >= self.bytes)
-        };
+    fn possible_nodes(&self, others: &[Voter]) -> Vec<u32> {
+        let has_space =
+            |id: &u32| self.observed.groups.hosts.get(id).is_some_and(|left| left / 2 >= self.bytes);
         let usable = self.hosts.iter().filter(|(_, host)| !host.drives.is_empty()).map(|(id, _)| *id);
         usable.filter(|id| has_space(id) && self.crowding(*id, others).0 == 0).collect()
+    }
+
+    /// Those of them that have not been short of space lately.
+    fn candidates(&self, others: &[Voter]) -> Vec<u32> {
+        let mut nodes = self.possible_nodes(others);
+        nodes.retain(|id| !self.observed.groups.lately_full.contains(id));
+        nodes
     }
 
     /// The best of them. The nodes of `avoided` are chosen only for their failure domains.
@@ -204,6 +208,15 @@ impl<'a> Planner<'a> {
                 self.load(id),
                 self.is_receiving(id),
             )
+        })
+    }
+
+    /// For a voter that must leave: [`Self::best`], or else a node that has only just got space again.
+    fn successor(&self, others: &[Voter], avoided: &[Voter]) -> Option<u32> {
+        self.best(others, avoided).or_else(|| {
+            self.possible_nodes(others)
+                .into_iter()
+                .min_by_key(|&id| (self.crowding(id, others), self.load(id)))
         })
     }
 
@@ -233,9 +246,8 @@ impl<'a> Planner<'a> {
                     && !self.is_lost(shard, *old)
                     && self.crowding(node(old), &others).0 == 0
             });
-            let Some(new) = back.or_else(|| self.best(&others, &[]).and_then(|id| self.new_voter(id))) else {
-                continue;
-            };
+            let new = back.or_else(|| self.successor(&others, &[]).and_then(|id| self.new_voter(id)));
+            let Some(new) = new else { continue };
             others.push(new);
             group.move_to(others);
         }
@@ -260,7 +272,10 @@ impl<'a> Planner<'a> {
     fn without_misplaced(&mut self, voters: &[Voter]) -> Option<Vec<Voter>> {
         for (index, old) in voters.iter().enumerate().rev() {
             let mut others = without(voters, index);
-            let Some(id) = self.best(&others, voters) else { continue };
+            let is_draining = self.topology.is(old.drive, DriveState::Draining);
+            let found =
+                if is_draining { self.successor(&others, voters) } else { self.best(&others, voters) };
+            let Some(id) = found else { continue };
             let is_better =
                 !self.may_stay(old) || self.crowding(id, &others) < self.crowding(node(old), &others);
             if is_better && (id != node(old) || voters.len() >= IN_PLACE_VOTERS) {

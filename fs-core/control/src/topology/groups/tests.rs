@@ -110,6 +110,18 @@ fn voters_leave_a_lost_node_and_a_full_one() {
 }
 
 #[test]
+fn a_lost_voter_is_replaced_on_a_node_that_was_full_lately() {
+    let mut topology = cluster(4, 0);
+    settle(&mut topology, |observed| {
+        *observed = observed.without(&[2]);
+        observed.overdue.insert(2);
+        observed.groups.lately_full = (1..=4).collect();
+    });
+    assert!(!topology.has_voter(2));
+    assert_eq!(topology.voters_to_spare(&observe(&topology)), Some(1));
+}
+
+#[test]
 fn a_group_without_an_owner_keeps_its_voters_and_their_drives() {
     let mut topology = cluster(8, 0);
     let (before, mut observed) = (layout(&topology).groups[3].clone(), observe(&topology));
