@@ -247,10 +247,16 @@ impl<'a> Planner<'a> {
                     && self.crowding(node(old), &others).0 == 0
             });
             let new = back.or_else(|| self.successor(&others, &[]).and_then(|id| self.new_voter(id)));
-            let Some(new) = new else { continue };
-            others.push(new);
-            group.move_to(others);
+            if new.is_some() || self.are_enough(&others) {
+                others.extend(new);
+                group.move_to(others);
+            }
         }
+    }
+
+    /// Whether the protection needs no more than `voters`.
+    fn are_enough(&self, voters: &[Voter]) -> bool {
+        voters.len() > 2 * self.topology.scheme.parity()
     }
 
     /// More or fewer voters, if the protection asks for that and there are racks for them.
@@ -275,10 +281,15 @@ impl<'a> Planner<'a> {
             let is_draining = self.topology.is(old.drive, DriveState::Draining);
             let found =
                 if is_draining { self.successor(&others, voters) } else { self.best(&others, voters) };
-            let Some(id) = found else { continue };
+            let Some(id) = found.filter(|id| *id != node(old) || voters.len() >= IN_PLACE_VOTERS) else {
+                if is_draining && self.are_enough(&others) {
+                    return Some(others);
+                }
+                continue;
+            };
             let is_better =
                 !self.may_stay(old) || self.crowding(id, &others) < self.crowding(node(old), &others);
-            if is_better && (id != node(old) || voters.len() >= IN_PLACE_VOTERS) {
+            if is_better {
                 others.push(self.planned_voter(id)?);
                 return Some(others);
             }

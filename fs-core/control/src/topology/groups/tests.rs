@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::topology::Applicant;
-use cluster::Scheme;
+use cluster::{DriveState, Scheme};
 
 /// A cluster with 2+1 and two drives in each node, just after its first division.
 fn cluster(nodes: u16, zones: u16) -> Topology {
@@ -119,6 +119,35 @@ fn a_lost_voter_is_replaced_on_a_node_that_was_full_lately() {
     });
     assert!(!topology.has_voter(2));
     assert_eq!(topology.voters_to_spare(&observe(&topology)), Some(1));
+}
+
+#[test]
+fn a_lost_voter_without_a_successor_is_dropped_only_if_enough_are_left() {
+    for (scheme, voters) in [(Scheme::NONE, 2), (Scheme::new(2, 1).unwrap(), 3)] {
+        let mut topology = cluster(4, 0);
+        topology.scheme = scheme;
+        for lost in [vec![4], vec![3, 4]] {
+            settle(&mut topology, |observed| {
+                *observed = observed.without(&lost);
+                observed.overdue.extend(&lost);
+            });
+        }
+        assert!(layout(&topology).groups.iter().all(|group| group.all().count() == voters));
+    }
+}
+
+#[test]
+fn a_cluster_without_parity_is_drained_to_one_node() {
+    let mut topology = cluster(4, 0);
+    topology.scheme = Scheme::NONE;
+    let kept = topology.drives_of(1).unwrap();
+    for drive in &mut topology.layout.as_mut().unwrap().map.drives {
+        if !kept.contains(&drive.id) {
+            drive.state = DriveState::Draining;
+        }
+    }
+    settle(&mut topology, |_| {});
+    assert!(topology.all_voters().all(|voter| kept.contains(&voter.drive)));
 }
 
 #[test]
