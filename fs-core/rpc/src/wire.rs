@@ -417,7 +417,8 @@ pub fn limits() -> Limits {
 
 /// Message size limits in a cluster, where heads also list system attributes and name all their clients.
 pub fn cluster_limits() -> Limits {
-    Limits { meta_bytes: 16 << 20, ..limits() }
+    // Every node connects to each owner, once for its heads and once for each mount.
+    Limits { meta_bytes: 16 << 20, connections: 4096, ..limits() }
 }
 
 /// The filesystem whose fence applies to `request`. Locks are exempt: they store nothing, and may wait for ever.
