@@ -351,13 +351,30 @@ impl<'a> Planner<'a> {
         if rest.is_empty() || groups.iter().any(|group| group.voters.len() < IN_PLACE_VOTERS) {
             return;
         }
-        let Some(new) = self.best(&common, &rest).and_then(|id| self.new_voter(id)) else { return };
+        let Some(id) = self.best(&common, &rest) else { return };
+        groups.iter_mut().for_each(|group| self.vacate(group, id));
+        if groups.iter().any(|group| group.is_moving) {
+            return;
+        }
+        let Some(new) = self.new_voter(id) else { return };
         self.count(&[new], groups.len() as i64);
         for group in groups {
             let own = group.all().filter(|voter| !common.contains(voter));
             let old = own.max_by_key(|voter| (node(voter) == node(&new), self.crowding(node(voter), &[new])));
             let voters = group.all().filter(|voter| Some(*voter) != old).chain([new]).collect();
             group.move_to(voters);
+        }
+    }
+
+    /// Moves a group's voter from node `id` to as good a place, so that a new voter there erases no replica that counts.
+    fn vacate(&mut self, group: &mut GroupVoters, id: u32) {
+        let Some(index) = group.voters.iter().position(|voter| node(voter) == id) else { return };
+        let others = without(&group.voters, index);
+        let is_as_good = |to: &u32| *to != id && self.crowding(*to, &others) <= self.crowding(id, &others);
+        if let Some(new) =
+            self.best(&others, &group.voters).filter(is_as_good).and_then(|to| self.new_voter(to))
+        {
+            group.move_to([others, vec![new]].concat());
         }
     }
 

@@ -187,6 +187,18 @@ fn groups_are_merged_down_to_the_limit_and_divided_again() {
     for (nodes, limit) in [(4, 1), (8, 3), (20, 2)] {
         let mut topology = cluster(nodes, 0);
         for limit in [nodes.into(), limit, nodes.into()] {
+            for _ in 0..100 {
+                let (before, mut observed) = (topology.clone(), observe(&topology));
+                observed.groups.limit = limit;
+                topology.place_voters(&observed);
+                for (old, new) in layout(&before).groups.iter().zip(&layout(&topology).groups) {
+                    let keeps_running = |voter: &Voter| new.all().any(|it| it == *voter);
+                    assert!(
+                        old.voters.iter().all(keeps_running),
+                        "a replica is erased before its successor is filled"
+                    );
+                }
+            }
             settle(&mut topology, |observed| observed.groups.limit = limit);
             assert_eq!(layout(&topology).groups.len(), limit);
         }
