@@ -118,6 +118,12 @@ pub(crate) fn add_attributes(
     if c.minor == 0 || !request.intersects(&CONCERNED) || !c.shared.offers_layouts(c.caller) {
         return;
     }
+    // A Linux that asks for this also retries. RFC 8881 section 18.35.3 forbids going by the client's implementation ID.
+    if request.contains(attr::OPEN_ARGUMENTS)
+        && let Ok(client) = c.client()
+    {
+        client.state().data_servers.retries_writes = true;
+    }
     for number in [attr::FS_LAYOUT_TYPES, attr::MDSTHRESHOLD] {
         values.supported_attrs.get_or_insert_default().insert(number);
         if request.contains(number) {

@@ -107,7 +107,12 @@ fn choose(c: &Compound<'_>, file: &FileRef, need: Need) -> Option<DataServer> {
     if !state.reclaimed || !state.table.has_room() {
         return None;
     }
-    state.data_servers.choose(client.id, file.file, &servers, awake::now())
+    let chosen = state.data_servers.choose(client.id, file.file, &servers, awake::now())?;
+    if need == Need::Write {
+        state.data_servers.for_writing(chosen, c.caller.called(), &servers)
+    } else {
+        Some(chosen)
+    }
 }
 
 fn content(segment: Segment, handle: Bytes) -> Content {

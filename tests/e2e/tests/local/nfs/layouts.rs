@@ -102,6 +102,8 @@ impl Site {
         assert!(
             client.run(vec![Args::ReclaimComplete(ReclaimCompleteArgs { one_fs: false })]).await[0].is_ok()
         );
+        let as_recent_linux = getattr(&[attr::SUPPORTED_ATTRS, attr::OPEN_ARGUMENTS]);
+        assert!(client.run(vec![Args::Putrootfh(()), as_recent_linux]).await[1].is_ok());
         client
     }
 
