@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use types::limits::BLOCK_BYTES;
 use types::{DriveId, StripeId};
 
-const OWNERS_MAX: u32 = 8;
+/// Of each group, with 2+1.
+const VOTERS: usize = 3;
 const CLIENTS_PER_NODE: u32 = 8;
 /// Processor time of an owner for a request, and of every voter for applying a command.
 const REQUEST: Duration = Duration::from_millis(4);
@@ -131,8 +132,9 @@ async fn bandwidth(count: u32) -> [f64; 2] {
 
 /// Creates and 4 KiB reads a second, with a directory for each client or one for all.
 async fn requests(count: u32, is_shared: bool) -> [f64; 2] {
-    let owners = nodes(count.min(OWNERS_MAX));
-    let mut rig = Rig::for_owners(0, 1 << 20, &Weather::default());
+    let owners = nodes(count);
+    // Shards are halved, so some owners have twice the slots of others.
+    let mut rig = Rig::of_shards(count.next_power_of_two().max(16) as u16, 1 << 20, &Weather::default());
     rig.options.split_entries = 100;
     let tenure = rig.start_owners(owners.len() as u16).await;
     let (mut dirs, mut files) = (Vec::new(), Vec::new());
@@ -151,8 +153,8 @@ async fn requests(count: u32, is_shared: bool) -> [f64; 2] {
     let creator = async |client: usize| {
         for step in 0..STEPS {
             serve(dirs[client]).await;
-            file(&tenure.vfs, dirs[client], &format!("{client}-{step}")).await;
-            for voter in &owners {
+            let created = file(&tenure.vfs, dirs[client], &format!("{client}-{step}")).await;
+            for voter in owners.iter().cycle().skip(tenure.owner_of(created)).take(VOTERS) {
                 voter.processor.queue(APPLY);
             }
         }
@@ -171,7 +173,7 @@ async fn requests(count: u32, is_shared: bool) -> [f64; 2] {
 #[ignore = "run by the long run feature-seeds"]
 async fn throughput_grows_with_the_nodes() {
     let mut rows = Vec::new();
-    for count in [3, 6, 12, 24] {
+    for count in [3, 6, 12, 24, 96] {
         let ([writes, reads], [creates, small]) = (bandwidth(count).await, requests(count, false).await);
         let [shared, _] = requests(count, true).await;
         println!(
