@@ -90,7 +90,7 @@ fn one_mount_uses_all_nodes_and_survives_a_killed_data_server() {
 }
 
 #[test]
-#[ignore = "long run pnfs"]
+#[ignore = "run by the long run pnfs"]
 fn linux_6_12_survives_a_killed_data_server() {
     kill_a_data_server(Guest::qemu());
 }
@@ -101,19 +101,19 @@ fn a_client_that_reaches_one_address_keeps_working() {
 }
 
 #[test]
-#[ignore = "long run pnfs"]
+#[ignore = "run by the long run pnfs"]
 fn a_client_whose_packets_are_dropped_keeps_working() {
     reach_one_address(Guest::uml(), DROP);
 }
 
 #[test]
-#[ignore = "long run pnfs"]
+#[ignore = "run by the long run pnfs"]
 fn linux_6_12_keeps_working_while_its_packets_are_dropped() {
     reach_one_address(Guest::qemu(), DROP);
 }
 
 #[test]
-#[ignore = "long run pnfs"]
+#[ignore = "run by the long run pnfs"]
 fn a_data_server_that_wakes_from_a_pause_overwrites_nothing() {
     let Some(mut site) = Site::enter() else { return };
     for last in 201..=203 {
@@ -130,7 +130,7 @@ fn a_data_server_that_wakes_from_a_pause_overwrites_nothing() {
 }
 
 #[test]
-#[ignore = "long run pynfs"]
+#[ignore = "run by the long run pynfs"]
 fn the_flexible_file_tests_of_pynfs_pass_or_are_explained() {
     let Some(site) = Site::enter() else { return };
     export(&site);
