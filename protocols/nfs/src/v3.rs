@@ -69,7 +69,10 @@ pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, Re
 pub(crate) fn is_for_data_server(shared: &Shared, request: &Request) -> bool {
     request.version == nfs_wire::v3::VERSION
         && shared.layout_key().is_ok()
-        && request.decode(Args::decode).is_ok_and(|args| args == Args::Null(()) || has_layout_handle(&args))
+        && request.decode(Args::decode).is_ok_and(|args| {
+            (args == Args::Null(()) && shared.is_metadata_server_for(&request.caller))
+                || has_layout_handle(&args)
+        })
 }
 
 fn has_layout_handle(args: &Args) -> bool {
