@@ -174,7 +174,8 @@ def state(tenant, document):
     found = {}
     for (verb, path, operation), text in itertools.product(routes(document), ["home", "other", "other/file"]):
         # A diff and a tar archive also show the records that the S3 server keeps in the background, and usage depends on the time.
-        if verb == "GET" and "x-tenant" in operation and not path.endswith(("/openapi.json", "/diff", "/files/archive", "/growth", "/busiest")):
+        changing = ("/openapi.json", "/diff", "/files/archive", "/growth", "/busiest", "/sizes")
+        if verb == "GET" and "x-tenant" in operation and not path.endswith(changing):
             target = request_for(path, operation, text, document, is_full=False)[0]
             body = tenant.daemon.request(verb, f"{target}&tenant={tenant.name}").body
             # The S3 server's first clean-up adds a hidden entry to a filesystem's root.
