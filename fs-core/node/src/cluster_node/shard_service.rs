@@ -34,12 +34,27 @@ pub(super) enum Question {
     /// Takes the view that this connection's gets and scans read.
     Pin,
     Get(Bytes),
-    Scan {
-        from: Bytes,
-        to: Bytes,
-        ascending: bool,
-        rows: usize,
-    },
+    Scan(Span),
+}
+
+/// The keys from `from` to before `to`, and how many of them the next page is to have.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Span {
+    from: Bytes,
+    to: Bytes,
+    ascending: bool,
+    rows: usize,
+}
+
+impl Span {
+    fn new(from: &[u8], to: &[u8], ascending: bool) -> Span {
+        Span {
+            from: Bytes::copy_from_slice(from),
+            to: Bytes::copy_from_slice(to),
+            ascending,
+            rows: PAGE_ROWS.0,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -131,25 +146,37 @@ impl StoredShard {
         ascending: bool,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), MapError> {
-        let (mut from, mut to, mut rows) =
-            (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to), PAGE_ROWS.0);
-        loop {
-            let (mut page, has_more) = match self
-                .0
-                .ask(Question::Scan { from: from.clone(), to: to.clone(), ascending, rows })
-                .await
-            {
-                Ok(Answer::Rows(page, has_more)) => (page, has_more),
-                other => return Err(away(other)),
-            };
-            let goes_on = page.iter().all(|(key, value)| visit(key, value)) && has_more;
-            match page.pop().filter(|_| goes_on) {
-                Some((last, _)) if ascending => from = [&last[..], &[0]].concat().into(),
-                Some((last, _)) => to = last,
-                None => return Ok(()),
-            }
-            rows = PAGE_ROWS.1.min(4 * rows);
+        let mut rest = Some(Span::new(from, to, ascending));
+        while let Some(span) = rest {
+            let (page, next) = self.page(span).await?;
+            rest = if page.iter().all(|(key, value)| visit(key, value)) { next } else { None };
         }
+        Ok(())
+    }
+
+    /// Calls `visit` outside the runtime, so that it can block on further reads.
+    fn walk_blocking(&self, span: Span, visit: &mut Visit<'_>) -> Result<(), MapError> {
+        let mut rest = Some(span);
+        while let Some(span) = rest {
+            let (page, next) = Handle::current().block_on(self.page(span))?;
+            rest = if page.iter().all(|(key, value)| visit(key, value)) { next } else { None };
+        }
+        Ok(())
+    }
+
+    /// The first rows of `span`, and what is left of it.
+    async fn page(&self, mut span: Span) -> Result<(Vec<(Bytes, Bytes)>, Option<Span>), MapError> {
+        let (page, has_more) = match self.0.ask(Question::Scan(span.clone())).await {
+            Ok(Answer::Rows(page, has_more)) => (page, has_more),
+            other => return Err(away(other)),
+        };
+        match page.last().filter(|_| has_more) {
+            Some((last, _)) if span.ascending => span.from = [&last[..], &[0]].concat().into(),
+            Some((last, _)) => span.to = last.clone(),
+            None => return Ok((page, None)),
+        }
+        span.rows = PAGE_ROWS.1.min(4 * span.rows);
+        Ok((page, Some(span)))
     }
 }
 
@@ -162,11 +189,11 @@ impl OrderedMap for StoredShard {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        Handle::current().block_on(self.walk(from, to, true, visit))
+        self.walk_blocking(Span::new(from, to, true), visit)
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        Handle::current().block_on(self.walk(from, to, false, visit))
+        self.walk_blocking(Span::new(from, to, false), visit)
     }
 }
 
@@ -189,7 +216,7 @@ impl Service {
     ) -> Result<Arc<View>, NodeError> {
         let absent =
             || NodeError::Failed(format!("node {} is not the owner of shard {}", self.node.id, shard.0));
-        if matches!(question, Question::Get(_) | Question::Scan { .. }) {
+        if matches!(question, Question::Get(_) | Question::Scan(_)) {
             return self.pinned.lock().get(&peer.connection).cloned().ok_or_else(absent);
         }
         let (tenure, leader) = group_reports::leading(&self.node, *shard).ok_or_else(absent)?;
@@ -221,8 +248,8 @@ fn answer(view: &View, question: Question) -> Result<Answer, NodeError> {
         ),
         Question::Pin => Answer::Pinned,
         Question::Get(key) => Answer::Value(store.get(&key).map_err(NodeError::failed)?),
-        Question::Scan { from, to, .. } if from >= to => Answer::Rows(Vec::new(), false),
-        Question::Scan { from, to, ascending, rows } => {
+        Question::Scan(Span { from, to, .. }) if from >= to => Answer::Rows(Vec::new(), false),
+        Question::Scan(Span { from, to, ascending, rows }) => {
             let (mut page, mut bytes, mut is_full) = (Vec::new(), 0, false);
             let mut visit = |key: &[u8], value: &[u8]| {
                 page.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
