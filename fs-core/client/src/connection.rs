@@ -1,7 +1,7 @@
 //! Connecting to the daemon: its address, the client's options and the handshake.
 
 use crate::links::Member;
-use crate::owner::{Finder, Found, POLL_INTERVAL, SEARCH_TIMEOUT};
+use crate::owner::{DialTurns, Finder, Found, POLL_INTERVAL, SEARCH_TIMEOUT};
 use crate::token_access::TokenAccess;
 use bytes::Bytes;
 use fabric::FabricError;
@@ -150,6 +150,7 @@ pub(crate) struct Greeting<'a> {
     pub(crate) slots: Option<OwnerMap>,
     /// The node to dial before all others.
     pub(crate) expected: Option<NodeKey>,
+    pub(crate) turns: DialTurns,
     pub(crate) hello: &'a (dyn Fn() -> Call + Sync),
 }
 
@@ -163,8 +164,7 @@ impl Greeting<'_> {
             Address::Relay(relay) => {
                 let relay = relay.clone();
                 let nodes: Nodes = Arc::new(move || vec![relay.clone()]);
-                let finder =
-                    Finder { nodes, token: None, client: self.client, owner: self.owner, only_relays: true };
+                let finder = Finder { only_relays: true, ..self.finder(nodes, None) };
                 return self.search(finder).await;
             }
             Address::Folder(folder) => match ClusterEndpoint::read(folder)? {
@@ -187,7 +187,18 @@ impl Greeting<'_> {
         nodes: Nodes,
         token: Option<Arc<TokenAccess>>,
     ) -> Result<Connection, ConnectError> {
-        self.search(Finder { nodes, token, client: self.client, owner: self.owner, only_relays: false }).await
+        self.search(self.finder(nodes, token)).await
+    }
+
+    fn finder(&self, nodes: Nodes, token: Option<Arc<TokenAccess>>) -> Finder {
+        Finder {
+            nodes,
+            token,
+            client: self.client,
+            owner: self.owner,
+            only_relays: false,
+            turns: self.turns.clone(),
+        }
     }
 
     #[env::boxed]

@@ -38,6 +38,22 @@ const EXPECTED_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a probe may be unanswered before the other nodes are asked: normally, and after slow answers.
 const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(700), Duration::from_millis(2500));
+/// The searches for so many groups share one turn at each node.
+const GROUPS_PER_TURN: u8 = 16;
+
+/// Has the searches of one session dial each node in turn. If all dialled at once, their handshakes could delay those
+/// between the nodes until they time out, and no owner would ever be elected.
+#[derive(Clone, Default)]
+pub(crate) struct DialTurns(Arc<parking_lot::Mutex<BTreeMap<(NodeKey, u8), Turn>>>);
+
+type Turn = Arc<tokio::sync::Mutex<()>>;
+
+impl DialTurns {
+    async fn take(&self, node: NodeKey, owner: OwnerId) -> tokio::sync::OwnedMutexGuard<()> {
+        let turn = self.0.lock().entry((node, owner.0 / GROUPS_PER_TURN)).or_default().clone();
+        turn.lock_owned().await
+    }
+}
 
 /// Looks for the owner of one shard group.
 #[derive(Clone)]
@@ -48,6 +64,7 @@ pub(crate) struct Finder {
     pub(crate) owner: OwnerId,
     /// Whether `nodes` offer nothing but their relay, so that there is no better way to look for.
     pub(crate) only_relays: bool,
+    pub(crate) turns: DialTurns,
 }
 
 /// A connection to an owner that has answered under its lease.
@@ -151,6 +168,7 @@ impl Finder {
         let (is_relayed, token) =
             (reached.is_some(), self.token.as_ref().map(|token| (token.secret(), self.client)));
         let target = Target { owner: self.owner, token, reached: reached.unwrap_or_default() };
+        let turn = self.turns.take(NodeKey::of(&address), self.owner).await;
         let (member, first): (Member, Call) = if is_relayed || self.only_relays {
             let service = if token.is_some() { relay::TOKEN_SERVICE } else { relay::SERVICE };
             let relay: Member = address.connect(service, target.limits()).await?;
@@ -158,6 +176,7 @@ impl Finder {
         } else {
             (target.connect(&address).await?, target.first_call())
         };
+        drop(turn);
         let mut answer = member.call(first, Bytes::new(), None).await?.0;
         if let Some(token) = &self.token {
             // A refusal is final, and only the first owner is certain to know the newest tokens.

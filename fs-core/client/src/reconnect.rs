@@ -5,6 +5,7 @@
 
 use crate::connection::{ConnectError, Connection, Greeting};
 use crate::links::{Link, Scope};
+use crate::owner::DialTurns;
 use crate::recover::{self, Recovery};
 use crate::session::{Backoff, Shared};
 use crate::suspension::{self, FEW_OWNERS};
@@ -43,6 +44,7 @@ struct Keeper {
     restored: Option<u64>,
     /// Where the owner should be, while a new or a suspended link connects to one of many.
     expected: Option<NodeKey>,
+    turns: DialTurns,
     /// At the first link: the tasks of the others.
     others: JoinSet<()>,
 }
@@ -56,6 +58,7 @@ impl Keeper {
             instance: None,
             restored: None,
             expected: None,
+            turns: DialTurns::default(),
             others: JoinSet::new(),
         }
     }
@@ -64,7 +67,11 @@ impl Keeper {
         let map = self.shared.links.map();
         for (link, (_, node)) in self.shared.links.all().into_iter().zip(map.owners()).skip(1) {
             let expected = (map.count() > FEW_OWNERS).then_some(NodeKey::Id(node));
-            let keeper = Keeper { expected, ..Keeper::new(self.shared.clone(), link, self.is_new) };
+            let keeper = Keeper {
+                expected,
+                turns: self.turns.clone(),
+                ..Keeper::new(self.shared.clone(), link, self.is_new)
+            };
             self.others.spawn_boxed(keeper.run(None));
         }
     }
@@ -203,7 +210,7 @@ impl Keeper {
             }
         };
         let slots = (owner != OwnerId::FIRST).then(|| shared.links.map());
-        Greeting { client, owner, slots, expected: self.expected, hello: &hello }
+        Greeting { client, owner, slots, expected: self.expected, turns: self.turns.clone(), hello: &hello }
             .connect(&shared.address)
             .await
     }

@@ -126,10 +126,16 @@ impl VfsClient {
     pub async fn connect(address: Address, options: ClientOptions) -> Result<VfsClient, ConnectError> {
         let client = options.client();
         let hello = || Call::Hello { client, mounted: None, listens: false };
-        let connection =
-            Greeting { client, owner: OwnerId::FIRST, slots: None, expected: None, hello: &hello }
-                .connect(&address)
-                .await?;
+        let connection = Greeting {
+            client,
+            owner: OwnerId::FIRST,
+            slots: None,
+            expected: None,
+            turns: crate::owner::DialTurns::default(),
+            hello: &hello,
+        }
+        .connect(&address)
+        .await?;
         let (this, deadline) =
             (VfsClient::start(address, options, Some(connection), None), Instant::now() + START_TIMEOUT);
         for link in this.shared.links.all() {
