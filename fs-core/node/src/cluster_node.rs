@@ -146,6 +146,7 @@ pub struct ClusterNode {
     /// The running voters.
     replicas: watch::Sender<Vec<local::voters::OpenSet>>,
     group_reports: group_reports::State,
+    group_links: raft_links::GroupLinks,
     /// The epoch under which this node is the first owner, or 0.
     owner_epoch: AtomicU64,
     tenures: groups::Tenures,
@@ -230,6 +231,7 @@ impl ClusterNode {
             headrooms: Arc::new(Headrooms::new(BTreeMap::new())),
             replicas: watch::Sender::default(),
             group_reports: group_reports::State::default(),
+            group_links: raft_links::GroupLinks::default(),
             owner_epoch: AtomicU64::new(0),
             tenures: groups::Tenures::default(),
             runtime: Handle::current(),

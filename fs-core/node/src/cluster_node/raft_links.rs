@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use types::ShardId;
 
@@ -49,6 +49,22 @@ fn limits() -> Limits {
     }
 }
 
+/// The links of [`GROUP_SERVICE`], by node and urgency. A node's voters share them, so that they need few handshakes.
+#[derive(Default)]
+pub(super) struct GroupLinks(Mutex<BTreeMap<(u32, bool), Weak<RaftLink>>>);
+
+impl GroupLinks {
+    fn get(&self, key: (u32, bool), address: fabric::Address) -> Arc<RaftLink> {
+        let mut links = self.0.lock();
+        let existing = links.get(&key).and_then(Weak::upgrade);
+        let link = existing.unwrap_or_else(|| {
+            Arc::new(RaftLink::Group(Link::new(address, GROUP_SERVICE.to_owned(), limits())))
+        });
+        links.insert(key, Arc::downgrade(&link));
+        link
+    }
+}
+
 /// The links of one voter: two to each node, so that heartbeats do not queue behind entries.
 pub(super) struct RaftLinks {
     node: Arc<ClusterNode>,
@@ -75,10 +91,10 @@ impl RaftLinks {
             return Some(link.clone());
         }
         let address = self.node.address_of(node)?;
-        let link = Arc::new(match self.anchor {
-            ShardId(0) => RaftLink::First(Link::new(address, SERVICE.to_owned(), limits())),
-            _ => RaftLink::Group(Link::new(address, GROUP_SERVICE.to_owned(), limits())),
-        });
+        let link = match self.anchor {
+            ShardId(0) => Arc::new(RaftLink::First(Link::new(address, SERVICE.to_owned(), limits()))),
+            _ => self.node.group_links.get((node, urgent), address),
+        };
         if let Some(layout) = &self.node.topology().groups {
             // Ends the keep-alives to former voters.
             let voters = layout.voters_of(self.anchor);
