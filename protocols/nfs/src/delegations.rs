@@ -212,6 +212,7 @@ pub(crate) async fn answer(shared: Arc<Shared>, question: AskHolder) -> bool {
         HolderQuestion::Lost => {
             let Some(client) = shared.clients.by_vfs_id(question.client) else { return false };
             let open = client.state().table.revoke(question.id);
+            client.state().table.remove_guard(question.file, question.id);
             // If it is being granted right now, the client gets it after all.
             env::spawn(ask_back(shared.clone(), question));
             // Nothing comes through it any more; who asks does not wait for its end.
@@ -243,17 +244,19 @@ async fn ask_back(shared: Arc<Shared>, question: AskHolder) {
         // A recall can overtake the grant.
         let is_granting = Arc::strong_count(&client.state().grants) > 1;
         let found = client.state().table.delegation(question.id);
-        let Some((stateid, held)) = found else {
+        let is_guard = client.state().table.guard_of(question.file) == Some(question.id);
+        if found.is_none() && !is_guard {
             if !is_granting {
                 return;
             }
             tokio::time::sleep(AGAIN / 10).await;
             continue;
-        };
+        }
         if client.state().lapsed(awake::now(), shared.config.lease) {
             shared.evict(&client).await;
             return;
         }
+        let Some((stateid, held)) = found else { return shared.release_guard(&client, question.file) };
         let object = Opaque(held.handle);
         let recall = CbArgs::Recall(CbRecallArgs { stateid, truncate: false, object });
         let asked = match shared.clients.back_channel(&client) {

@@ -2,9 +2,10 @@
 //!
 //! Each layout segment has an open of its own at the file's owner. Its signed `handle` lends that open to the data
 //! server, which speaks NFSv3 and keeps no state, so closing the open fences the segment. `choice` picks the data
-//! server, and `recall` takes back the layouts of one that is gone. Design: docs/internals/pnfs.md.
+//! server, `guard` keeps other writers out, and `recall` takes layouts back. Design: docs/internals/pnfs.md.
 
 pub(crate) mod choice;
+pub(crate) mod guard;
 pub(crate) mod handle;
 mod recall;
 
@@ -91,11 +92,14 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends the segments of `file` to which no open or delegation entitles the client any more.
+    /// Ends the segments and the guard of `file` to which no open or delegation entitles the client any more.
     pub(crate) async fn trim_layout(&self, client: &Client, file: FileId) {
         client.state().table.trim_layout(file);
         // After a failure, `trim_layouts` repeats it within a lease.
-        let _ = self.fence_segments(client, file).await;
+        if self.fence_segments(client, file).await.is_ok() {
+            let unneeded = client.state().table.unneeded_guard(file);
+            unneeded.into_iter().for_each(|id| self.end_guard(client, file, id));
+        }
     }
 
     /// Like [`Self::trim_layout`], for all files.

@@ -137,7 +137,7 @@ impl Server {
         };
         shared.recall().await?;
         let shared = Arc::new(shared);
-        if !shared.grants_delegations() {
+        if !shared.gets_recalls() {
             return Ok(Server { shared });
         }
         let weak = Arc::downgrade(&shared);
@@ -267,6 +267,11 @@ impl Shared {
     /// The servers of other tenants may share the file system session, which has one subscriber for recalls.
     pub(crate) fn grants_delegations(&self) -> bool {
         self.vfs.tenant() == vfs::tenant::DEFAULT
+    }
+
+    /// A server whose address can move has a session of its own, whatever its tenant.
+    pub(crate) fn gets_recalls(&self) -> bool {
+        self.grants_delegations() || self.config.records_peers
     }
 
     /// Waits until a request can begin. Fails with NFS4ERR_DELAY if the server reaches no owner.

@@ -3,6 +3,7 @@
 mod fencing;
 pub(crate) mod layouts;
 mod minor0;
+mod write_guards;
 
 use bytes::Bytes;
 use nfs_wire::{Stateid, Status};
@@ -31,6 +32,7 @@ pub(crate) struct StateTable {
     /// How many more SEQUENCE replies report them.
     fence_reports: u8,
     layouts: layouts::Layouts,
+    guards: HashMap<FileId, write_guards::WriteGuard>,
 }
 
 /// What a stateid stands for.
@@ -170,6 +172,7 @@ impl StateTable {
             fenced: BTreeSet::new(),
             fence_reports: 0,
             layouts: layouts::Layouts::default(),
+            guards: HashMap::new(),
         }
     }
 

@@ -1,6 +1,6 @@
-//! Recalls the layouts that name a data server which has failed, restarted or moved (RFC 8881 section 20.3).
+//! Recalls layouts (RFC 8881 section 20.3), and finds those whose data server has failed, restarted or moved.
 //!
-//! No safety rests on this. It makes Linux cancel its requests to that server, which it would otherwise repeat for as
+//! A recall makes Linux cancel its requests to that server, which it would otherwise repeat for as
 //! long as the connection lasts.
 
 use super::DataServer;
@@ -43,7 +43,7 @@ fn start_recalls(shared: &Arc<Shared>) {
 }
 
 /// Repeats each recall until the client accepts it, for up to a lease.
-async fn recall(shared: Arc<Shared>, client: Arc<Client>, files: Vec<FileId>) {
+pub(super) async fn recall(shared: Arc<Shared>, client: Arc<Client>, files: Vec<FileId>) {
     let until = awake::now() + shared.config.lease;
     let mut pending: Vec<(FileId, RecalledFile)> = Vec::new();
     for file in files {
@@ -55,6 +55,9 @@ async fn recall(shared: Arc<Shared>, client: Arc<Client>, files: Vec<FileId>) {
                 Err(CallError::Down | CallError::Refused(Status::Delay)) => pending.push((file, recalled)),
                 // The reply to a later LAYOUTGET has overtaken it.
                 Err(CallError::Refused(Status::OldStateId)) => pending.extend(begin(&client, file)),
+                Err(CallError::Refused(Status::NoMatchingLayout)) => {
+                    client.state().table.remove_empty_layout(file);
+                }
                 _ => {}
             }
         }

@@ -10,8 +10,12 @@ pub(super) async fn delegreturn(c: &mut Compound<'_>, args: DelegreturnArgs) -> 
     let client = c.client()?.clone();
     let held = client.state().table.returned(&stateid, file.file)?;
     // First what it had open, so that it is in nobody's way.
-    c.shared.trim_layout(&client, file.file).await;
     delegations::close(c.shared, &client, held.open).await;
-    c.vfs().give_back(held.id);
+    c.shared.trim_layout(&client, file.file).await;
+    if client.state().table.guard_of(file.file) == Some(held.id) {
+        c.shared.release_guard(&client, file.file);
+    } else {
+        c.vfs().give_back(held.id);
+    }
     Ok(())
 }

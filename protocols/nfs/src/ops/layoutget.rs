@@ -35,6 +35,9 @@ pub(super) async fn layoutget(c: &mut Compound<'_>, args: LayoutgetArgs) -> Resu
     // An open that has lost a lock fails all I/O, and a new open must not get around that.
     c.vfs().lend_open(entitling).ok_or(Status::LayoutUnavailable)?;
     let server = choose(c, &file, need).ok_or(Status::LayoutUnavailable)?;
+    if need == Need::Write {
+        c.shared.take_guard(&client, file.file, false).await?;
+    }
 
     // The client's own open has passed the access check. Share modes apply to this one too.
     let ctx = Ctx { client: client.vfs, impatient: true, ..Ctx::new(Cred::root()) };

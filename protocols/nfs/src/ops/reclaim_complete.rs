@@ -15,6 +15,9 @@ pub(super) async fn reclaim_complete(c: &mut Compound<'_>, args: ReclaimComplete
     if client.state().reclaimed {
         return Err(Status::CompleteAlready);
     }
+    if c.shared.offers_layouts(c.caller) {
+        c.shared.reclaim_guards(&client).await;
+    }
     let ctx = Ctx { client: client.vfs, ..Ctx::new(Cred::root()) };
     c.vfs().reclaimed(&ctx, Reclaimed { client: client.vfs }).await.or_status()?;
     client.state().reclaimed = true;

@@ -24,6 +24,7 @@ pub(super) async fn write(c: &mut Compound<'_>, args: WriteArgs) -> Result<Write
     // This may repeat a write that a data server still has, and which must not follow the client's later writes.
     if let Ok(client) = c.client() {
         client.state().table.retire_segments(file.file, &[Need::Write]);
+        client.state().table.note_guarded_write(file.file);
         c.shared.fence_segments(client, file.file).await?;
     }
     let written = c.vfs().write(&c.change(&file, 0)?, request).await;

@@ -60,10 +60,10 @@ impl StateTable {
         self.named_layout(stateid, file)?.map(|_| ()).ok_or(Status::BadStateId)
     }
 
-    fn entitling_open(&self, file: FileId, basis: u64, need: Need) -> Option<OpenId> {
+    pub(super) fn entitling_open(&self, file: FileId, basis: Option<u64>, need: Need) -> Option<OpenId> {
         let mut opens = self.opens.get(&file).into_iter().flatten();
         opens.find_map(|index| self.open_at(*index)?.with(need)).or_else(|| {
-            let Some(State { kind: Kind::Delegation(held), .. }) = self.states.get(&basis) else {
+            let Some(State { kind: Kind::Delegation(held), .. }) = self.states.get(&basis?) else {
                 return None;
             };
             held.open.filter(|_| need == Need::Read || held.kind == Delegation::Write)
@@ -73,7 +73,7 @@ impl StateTable {
     /// An open of the client that allows what a LAYOUTGET with `stateid` asks for.
     pub(crate) fn entitlement(&self, stateid: &Stateid, file: FileId, need: Need) -> Result<OpenId, Status> {
         let basis = self.named_layout(stateid, file)?.map_or(self.index(stateid)?, |layout| layout.basis);
-        self.entitling_open(file, basis, need).ok_or(Status::LayoutUnavailable)
+        self.entitling_open(file, Some(basis), need).ok_or(Status::LayoutUnavailable)
     }
 
     /// Takes in the new segment of a LAYOUTGET, or retires it. Returns what the reply is to carry.
@@ -86,6 +86,9 @@ impl StateTable {
     ) -> Result<(Stateid, Segment), Status> {
         self.retire_open(file, new.open);
         self.entitlement(stateid, file, new.need)?;
+        if !self.guard_allows(file, new.need) {
+            return Err(Status::LayoutUnavailable);
+        }
         let index = self.index(stateid)?;
         let granted = if self.check_layout(stateid, file).is_ok() {
             self.bump(index).ok_or(Status::BadStateId)?
@@ -120,11 +123,18 @@ impl StateTable {
         self.check_layout(stateid, file)?;
         self.find(stateid)?;
         self.retire_segments(file, needs);
+        self.remove_empty_layout(file);
+        Ok(if self.has_layout(file) { self.bump(self.index(stateid)?) } else { None })
+    }
+
+    pub(crate) fn has_layout(&self, file: FileId) -> bool {
+        self.layouts.files.contains_key(&file)
+    }
+
+    pub(crate) fn remove_empty_layout(&mut self, file: FileId) {
         if self.layouts.files.get(&file).is_some_and(|layout| layout.segments.iter().all(Option::is_none)) {
             self.remove_layout(file);
-            return Ok(None);
         }
-        Ok(self.bump(self.index(stateid)?))
     }
 
     /// The data server of the file's segment for reading.
@@ -142,7 +152,7 @@ impl StateTable {
     pub(crate) fn trim_layout(&mut self, file: FileId) {
         let Some(basis) = self.layouts.files.get(&file).map(|layout| layout.basis) else { return };
         let lost: Vec<Need> =
-            BOTH.into_iter().filter(|need| self.entitling_open(file, basis, *need).is_none()).collect();
+            BOTH.into_iter().filter(|need| self.entitling_open(file, Some(basis), *need).is_none()).collect();
         if lost == BOTH { self.remove_layout(file) } else { self.retire_segments(file, &lost) }
     }
 
@@ -192,9 +202,9 @@ impl StateTable {
         self.layouts.retired.remove(&(file, open));
     }
 
-    /// The files with a layout or a retired segment.
+    /// The files with a layout, a retired segment or a write guard.
     pub(crate) fn layout_files(&self) -> BTreeSet<FileId> {
         let retired = self.layouts.retired.iter().map(|(file, _)| file);
-        self.layouts.files.keys().chain(retired).copied().collect()
+        self.layouts.files.keys().chain(retired).chain(self.guards.keys()).copied().collect()
     }
 }

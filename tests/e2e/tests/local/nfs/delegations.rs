@@ -31,17 +31,17 @@ async fn serve(config: NfsConfig) -> (Arc<Files>, Running) {
 }
 
 /// A client that can be called, and has nothing to claim.
-async fn callable(running: &Running, owner: &'static str) -> Client {
+pub(super) async fn callable(running: &Running, owner: &'static str) -> Client {
     let mut client = introduced(running, owner).await;
     assert!(client.run(vec![complete()]).await[0].is_ok());
     client
 }
 
-fn complete() -> Args {
+pub(super) fn complete() -> Args {
     Args::ReclaimComplete(ReclaimCompleteArgs { one_fs: false })
 }
 
-async fn introduced(running: &Running, owner: &'static str) -> Client {
+pub(super) async fn introduced(running: &Running, owner: &'static str) -> Client {
     let mut client = Client::connect(running.address).await;
     let Ok(Reply::ExchangeId(known)) = client.exchange_id(owner, 1).await else { panic!() };
     client.clientid = known.clientid;
@@ -339,22 +339,26 @@ async fn a_client_that_comes_back_over_another_connection_is_asked_there() {
 }
 
 /// Lives of a daemon over one model and one file of delegations.
-struct Lives {
-    model: Arc<Model>,
+pub(super) struct Lives {
+    pub(super) model: Arc<Model>,
     folder: tempfile::TempDir,
 }
 
 impl Lives {
-    fn new() -> Lives {
+    pub(super) fn new() -> Lives {
         Lives { model: Arc::new(Model::new()), folder: tempfile::tempdir().unwrap() }
     }
 
     async fn begin(&self, boot: &str, instance: u64) -> (Arc<Files>, Running) {
+        self.begin_with(boot, config(instance)).await
+    }
+
+    pub(super) async fn begin_with(&self, boot: &str, config: NfsConfig) -> (Arc<Files>, Running) {
         let begun = std::time::Instant::now() - Duration::from_secs(5);
         let file = DelegationFile::open(self.folder.path().join("delegated"), boot).unwrap();
         let files = Coherent::new(self.model.clone(), begun).with_delegations(file).unwrap();
         let files = Arc::new(files);
-        let running = start(&files, config(instance)).await;
+        let running = start(&files, config).await;
         (files, running)
     }
 
@@ -390,7 +394,7 @@ impl InnerLookup for Arc<Files> {
     }
 }
 
-fn reclaim(kind: u32) -> Args {
+pub(super) fn reclaim(kind: u32) -> Args {
     let claim = OpenClaim::Previous(kind);
     Args::Open(OpenArgs { how: OpenHow::NoCreate(()), claim, ..open_args("", "o", BOTH, 0) })
 }

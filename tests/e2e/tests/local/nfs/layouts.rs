@@ -1,8 +1,10 @@
 //! pNFS: what a layout allows, when it ends, and when a client gets none. NFSv3 is off in all these tests.
 
+mod guards;
 mod planted;
 
 use crate::nfs::client::*;
+use crate::nfs::delegations::callable;
 use bytes::Bytes;
 use env::{SeededRandom, SystemClock};
 use frontend::{Frontend, Options};
@@ -27,7 +29,6 @@ const WRITE: u32 = 0x402;
 const BOTH: u32 = 0x403;
 const BOTH_DELEGATED: u32 = 3;
 const DENY_WRITE: u32 = 2;
-const PERSIST_AND_CALL: u32 = 3;
 
 #[derive(Default)]
 struct Servers {
@@ -93,15 +94,7 @@ impl Site {
     }
 
     async fn client(&self, owner: &'static str) -> Client {
-        let mut client = Client::connect(self.metadata.address).await;
-        let Ok(Reply::ExchangeId(known)) = client.exchange_id(owner, 1).await else { panic!() };
-        client.clientid = known.clientid;
-        let created = client.create_session_with(known.sequence, PERSIST_AND_CALL).await;
-        let Ok(Reply::CreateSession(created)) = created else { panic!() };
-        client.session = created.session;
-        assert!(
-            client.run(vec![Args::ReclaimComplete(ReclaimCompleteArgs { one_fs: false })]).await[0].is_ok()
-        );
+        let mut client = callable(&self.metadata, owner).await;
         let as_recent_linux = getattr(&[attr::SUPPORTED_ATTRS, attr::OPEN_ARGUMENTS]);
         assert!(client.run(vec![Args::Putrootfh(()), as_recent_linux]).await[1].is_ok());
         client
@@ -329,7 +322,7 @@ async fn a_data_server_applies_the_rules_of_the_export() {
 async fn a_layout_needs_an_open_that_the_acl_has_allowed() {
     let site = Site::start(false).await;
     let mut owner = site.client("owner").await;
-    open(&mut owner, BOTH, 0).await.unwrap();
+    open(&mut owner, READ, 0).await.unwrap();
     let ace = |kind, mask, who: &'static str| Ace { kind, flag: 0, mask, who: Opaque(Bytes::from(who)) };
     // User 1000 may not write, and user 1001 may not read.
     let acl = List(vec![ace(1, 6, "1000"), ace(1, 1, "1001"), ace(0, 0x12_0087, "EVERYONE@")]);
