@@ -49,6 +49,8 @@ pub(super) struct Peers {
     /// For the tasks of heartbeats.
     node: OnceLock<Weak<ClusterNode>>,
     all: RwLock<BTreeMap<u32, Arc<Peer>>>,
+    /// The nodes that get heartbeats now.
+    polled: Mutex<Arc<BTreeSet<u32>>>,
     /// What the cluster's time is ahead of this node's clock.
     correction_us: Arc<AtomicI64>,
     /// How far the median of all clocks is ahead of this node's.
@@ -82,8 +84,8 @@ struct Seen {
     /// From its last replies.
     median_us: i64,
     runs: BTreeMap<u32, u64>,
-    /// Its run, if it is not polled and answers a voter.
-    relayed_run: Option<u64>,
+    /// A report with only its run, if it is not polled and answers a voter.
+    relayed: Option<Arc<NodeReport>>,
 }
 
 impl Peer {
@@ -170,7 +172,7 @@ impl ClusterNode {
     /// Whether `node` answers this one, or a voter if this one does not poll it.
     pub fn is_up(&self, node: u32) -> bool {
         let is_up = |peer: Arc<Peer>| {
-            let is_relayed = peer.seen.lock().relayed_run.is_some();
+            let is_relayed = peer.seen.lock().relayed.is_some();
             is_relayed || peer.report().is_some()
         };
         node == self.id || self.peer(node).is_some_and(is_up)
@@ -185,9 +187,15 @@ impl ClusterNode {
     /// The latest reports of the nodes that are up, this one included. Of a node that this one does not poll,
     /// only the run is known; a voter of group 0 polls all.
     pub fn reports(&self) -> BTreeMap<u32, Arc<NodeReport>> {
-        let report = |id: u32| match id == self.id {
-            true => Some(Arc::new(self.report())),
-            false => report_of(self, id),
+        // Repair would take a report without drives for the loss of them all.
+        let takes_relayed = !is_voter(self);
+        let report = |id: u32| {
+            if id == self.id {
+                return Some(Arc::new(self.report()));
+            }
+            let peer = self.peer(id)?;
+            let relayed = peer.seen.lock().relayed.clone();
+            relayed.filter(|_| takes_relayed).or_else(|| peer.report())
         };
         self.topology().members().filter_map(|node| Some((node.id, report(node.id)?))).collect()
     }
@@ -269,7 +277,7 @@ impl ClusterNode {
                 clock_offset_us: None,
                 median_us: 0,
                 runs: BTreeMap::new(),
-                relayed_run: None,
+                relayed: None,
             }),
         };
         Some(self.peers.all.write().entry(id).or_insert(Arc::new(peer)).clone())
@@ -279,6 +287,7 @@ impl ClusterNode {
         let (space, mut drives) = (self.headrooms.status(), self.local.reports());
         drives.iter_mut().for_each(|drive| drive.can_vote &= self.roles.compute);
         let is_missing = |id: &u32| self.peer(*id).is_some_and(|peer| peer.is_missing());
+        let polled = self.peers.polled.lock().clone();
         NodeReport {
             run: self.run,
             owner_epoch: self.owner_epoch.load(Ordering::Acquire),
@@ -287,7 +296,7 @@ impl ClusterNode {
             room: ROOMS.iter().take_while(|room| **room != space.room).count() as u8,
             metadata_left: space.left,
             serving: self.serving_epochs(),
-            unreached: polled_nodes(self).into_iter().filter(is_missing).collect(),
+            unreached: polled.iter().copied().filter(is_missing).collect(),
         }
     }
 
@@ -320,7 +329,7 @@ impl ClusterNode {
         let round_trip = sent.elapsed();
         let received_us = micros(SystemClock::new().now());
         let mut seen = peer.seen.lock();
-        let was_relayed = seen.relayed_run.take().is_some();
+        let was_relayed = seen.relayed.take().is_some();
         match reply {
             Ok(HeartbeatReply { report, clock_us, median_us, runs, .. }) => {
                 (seen.median_us, seen.last_run) = (median_us, Some(report.run));
@@ -409,14 +418,6 @@ fn is_voter(node: &ClusterNode) -> bool {
     voter_nodes(node).contains(&node.id)
 }
 
-fn report_of(node: &ClusterNode, id: u32) -> Option<Arc<NodeReport>> {
-    let peer = node.peer(id)?;
-    let relayed = peer.seen.lock().relayed_run;
-    // Repair would take a report without drives for the loss of them all.
-    let relayed = relayed.filter(|_| !is_voter(node));
-    relayed.map(|run| Arc::new(NodeReport { run, ..NodeReport::default() })).or_else(|| peer.report())
-}
-
 /// Whether the daemon with this run is up, or has answered after `since` and may only be overloaded.
 pub(super) fn may_run(node: &ClusterNode, run: u64, since: Instant) -> bool {
     let is_late = |peer: &Arc<Peer>| {
@@ -446,16 +447,19 @@ fn polled_nodes(node: &ClusterNode) -> BTreeSet<u32> {
 
 /// Takes the state of the nodes that are not `polled` from the replies of those that are.
 fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
-    let mut runs = BTreeMap::new();
+    let mut runs = BTreeMap::<u32, u64>::new();
     for peer in polled.iter().filter_map(|id| node.peer(*id)).filter(|peer| peer.report().is_some()) {
-        runs.extend(peer.seen.lock().runs.clone());
+        runs.extend(&peer.seen.lock().runs);
     }
     for id in node.topology().nodes.iter().map(|it| it.id).filter(|id| !polled.contains(id)) {
         let Some(peer) = node.peer(id) else { continue };
         *peer.heartbeats.lock() = None;
         let mut seen = peer.seen.lock();
-        (seen.report, seen.clock_offset_us, seen.relayed_run) = (None, None, runs.get(&id).copied());
-        if seen.relayed_run.is_some() {
+        (seen.report, seen.clock_offset_us) = (None, None);
+        let known = seen.relayed.take();
+        if let Some(&run) = runs.get(&id) {
+            let new = || Arc::new(NodeReport { run, ..NodeReport::default() });
+            seen.relayed = Some(known.filter(|report| report.run == run).unwrap_or_else(new));
             seen.at = awake::now();
         }
     }
@@ -487,6 +491,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
         }
         adopt_relayed(&node, &polled);
         node.summarize(&polled);
+        *node.peers.polled.lock() = Arc::new(polled);
         node.peers.outages.update(&node);
         tokio::time::sleep(INTERVAL / 2).await;
     }

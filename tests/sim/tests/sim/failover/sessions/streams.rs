@@ -34,6 +34,10 @@ struct Pipe {
 }
 
 impl Pipe {
+    fn is_idle(&self) -> bool {
+        self.written.is_empty() && self.in_flight.is_empty() && !self.is_writer_gone && !self.has_ended
+    }
+
     /// Sends what was written and delivers what is due. Returns whether the connection is to be reset.
     fn step(&mut self, network: &Network, link: (u64, u64)) -> bool {
         if !self.written.is_empty() {
@@ -142,6 +146,9 @@ pub(crate) struct Streams {
 impl Streams {
     pub(crate) fn step(&mut self, network: &Network) {
         self.connections.retain_mut(|connection| {
+            if connection.requests.lock().is_idle() && connection.replies.lock().is_idle() {
+                return true;
+            }
             let (client, node) = (connection.client, connection.node);
             for (sender, pipe) in [(client, &connection.requests), (node, &connection.replies)] {
                 if !pipe.lock().written.is_empty() {
