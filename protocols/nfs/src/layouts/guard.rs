@@ -12,12 +12,13 @@ use env::awake;
 use nfs_wire::Status;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::RwLock;
 use types::{Cred, Delegation, DelegationId, FileId};
 use vfs::{Ctx, Delegate, NotDelegated};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A client repeats its writes as soon as it has returned the layout. It is taken to have finished when it pauses for
-/// so long, or after so many of these periods.
+/// A client repeats the writes that a program waits for as soon as it has returned the layout. It is taken to have
+/// finished when it pauses for so long, or after so many of these periods.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const PERIODS_MAX: usize = 5;
 
@@ -61,9 +62,9 @@ impl Shared {
     /// Recalls the layout of `file` in the background, and ends its guard once the client has repeated its writes.
     pub(crate) fn release_guard(self: &Arc<Self>, client: &Arc<Client>, file: FileId) {
         let table = &mut client.state().table;
-        if let Some(id) = table.guard_of(file).filter(|_| table.begin_guard_release(file)) {
+        if let Some((id, in_flight)) = table.begin_guard_release(file) {
             table.retire_segments(file, &BOTH);
-            env::spawn(release(Arc::clone(self), Arc::clone(client), file, id));
+            env::spawn(release(Arc::clone(self), Arc::clone(client), file, id, in_flight));
         }
     }
 
@@ -75,7 +76,13 @@ impl Shared {
     }
 }
 
-async fn release(shared: Arc<Shared>, client: Arc<Client>, file: FileId, id: DelegationId) {
+async fn release(
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    file: FileId,
+    id: DelegationId,
+    in_flight: Arc<RwLock<()>>,
+) {
     // Linux cancels its requests at a recall. After the fence, few of those can have taken effect. If this one fails,
     // the client's next write repeats it.
     let _ = shared.fence_segments(&client, file).await;
@@ -91,10 +98,12 @@ async fn release(shared: Arc<Shared>, client: Arc<Client>, file: FileId, id: Del
     }
     for _ in 0..PERIODS_MAX {
         let before = writes();
+        drop(in_flight.write().await);
         tokio::time::sleep(QUIET_PERIOD).await;
         if writes() == before {
             break;
         }
     }
+    let _drained = in_flight.write().await;
     shared.end_guard(&client, file, id);
 }

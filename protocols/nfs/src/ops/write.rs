@@ -21,10 +21,11 @@ pub(super) async fn write(c: &mut Compound<'_>, args: WriteArgs) -> Result<Write
     };
     let request =
         Write { file: file.file, open, offset: WriteOffset::At(args.offset), data: args.data.0, durability };
+    let guarded = c.client().ok().and_then(|client| client.state().table.note_guarded_write(file.file));
+    let _in_flight = if let Some(lock) = guarded { Some(lock.read_owned().await) } else { None };
     // This may repeat a write that a data server still has, and which must not follow the client's later writes.
     if let Ok(client) = c.client() {
         client.state().table.retire_segments(file.file, &[Need::Write]);
-        client.state().table.note_guarded_write(file.file);
         c.shared.fence_segments(client, file.file).await?;
     }
     let written = c.vfs().write(&c.change(&file, 0)?, request).await;

@@ -35,6 +35,9 @@ impl StateTable {
         if !opens.is_empty() {
             self.remove_opens(&mut opens);
         }
+        for (index, id) in &delegations {
+            self.remove_guard(self.states[index].file, *id);
+        }
         Fenced {
             opens: opens.into_values().collect(),
             delegations: delegations.into_values().map(|id| (id, self.revoke(id))).collect(),

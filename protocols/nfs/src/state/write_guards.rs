@@ -1,6 +1,8 @@
 //! The [write guards](crate::layouts::guard) of one client.
 
 use super::{Kind, Need, StateTable};
+use std::sync::Arc;
+use tokio::sync::RwLock;
 use types::{DelegationId, FileId};
 
 /// The delegation that keeps other clients from changing a file.
@@ -10,6 +12,8 @@ pub(super) struct WriteGuard {
     is_ending: bool,
     /// Counts the client's writes to the file at this server.
     writes: u64,
+    /// Each of them holds it shared until it has ended.
+    in_flight: Arc<RwLock<()>>,
 }
 
 impl StateTable {
@@ -28,7 +32,7 @@ impl StateTable {
     }
 
     pub(crate) fn add_guard(&mut self, file: FileId, id: DelegationId) {
-        self.guards.insert(file, WriteGuard { id, is_ending: false, writes: 0 });
+        self.guards.insert(file, WriteGuard { id, is_ending: false, writes: 0, in_flight: Arc::default() });
     }
 
     pub(crate) fn guard_of(&self, file: FileId) -> Option<DelegationId> {
@@ -39,13 +43,18 @@ impl StateTable {
         self.guards.get(&file).map_or(need == Need::Read, |guard| !guard.is_ending)
     }
 
-    /// Returns `false` if the file has no guard, or its release has begun already.
-    pub(crate) fn begin_guard_release(&mut self, file: FileId) -> bool {
-        self.guards.get_mut(&file).is_some_and(|guard| !std::mem::replace(&mut guard.is_ending, true))
+    /// Returns the guard and the lock of its writes, unless its release has begun already.
+    pub(crate) fn begin_guard_release(&mut self, file: FileId) -> Option<(DelegationId, Arc<RwLock<()>>)> {
+        let guard = self.guards.get_mut(&file).filter(|guard| !guard.is_ending)?;
+        guard.is_ending = true;
+        Some((guard.id, guard.in_flight.clone()))
     }
 
-    pub(crate) fn note_guarded_write(&mut self, file: FileId) {
-        self.guards.entry(file).and_modify(|guard| guard.writes += 1);
+    /// Returns the lock that the write must hold.
+    pub(crate) fn note_guarded_write(&mut self, file: FileId) -> Option<Arc<RwLock<()>>> {
+        let guard = self.guards.get_mut(&file)?;
+        guard.writes += 1;
+        Some(guard.in_flight.clone())
     }
 
     /// `None` once the guard `id` is gone.
