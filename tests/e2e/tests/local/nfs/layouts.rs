@@ -354,6 +354,13 @@ async fn a_deny_mode_and_a_layout_for_writing_exclude_each_other() {
     let site = Site::start(false).await;
     let (mut client, opened, granted) = writer(&site).await;
     let mut denier = site.client("denier").await;
+    // The layout is recalled first, like a delegation.
+    assert_eq!(open(&mut denier, READ, DENY_WRITE).await, Err(Status::Delay));
+    let CbArgs::Layoutrecall(recall) = client.next_call().await else { panic!() };
+    let Recalled::File(RecalledFile { stateid, .. }) = recall.recalled;
+    let granted = Granted { stateid, ..granted };
+    on_file(&mut client, layoutreturn(&granted, None)).await.unwrap();
+    while open(&mut denier, READ, DENY_WRITE).await == Err(Status::Delay) {}
     assert_eq!(open(&mut denier, READ, DENY_WRITE).await, Err(Status::ShareDenied));
     on_file(&mut client, close(opened)).await.unwrap();
     open(&mut denier, READ, DENY_WRITE).await.unwrap();
