@@ -129,17 +129,17 @@ impl Pynfs {
             ..DaemonOptions::default()
         };
         let mut target = Target::start(folder.path(), options, self.cluster)?;
-        let server = target.daemon().nfs().to_string();
-        self.run_at(&server, &mut || target.restart())
+        let directory = format!("{}/default", target.daemon().nfs());
+        self.run_at(&directory, &mut || target.restart())
     }
 
-    /// Runs it against the caller's own `server`, given as `IP:PORT`. Some tests call `restart`.
+    /// Runs it in a `directory` of the caller's own server, given as `IP:PORT/PATH`. Some tests call `restart`.
     ///
     /// # Errors
     /// As [`Pynfs::run`].
     pub fn run_at(
         &self,
-        server: &str,
+        directory: &str,
         restart: &mut dyn FnMut() -> Result<(), DaemonError>,
     ) -> Result<PynfsReport, PynfsError> {
         let home = self.checkout.join(if self.minor == 0 { "nfs4.0" } else { "nfs4.1" });
@@ -154,7 +154,7 @@ impl Pynfs {
         let output = File::create(&said)?;
         let mut pynfs = crate::isolate(&mut Command::new("python3"), folder.path())
             .current_dir(&home)
-            .args(["testserver.py", &format!("{server}/default"), "--maketree", "--nocleanup"])
+            .args(["testserver.py", directory, "--maketree", "--nocleanup"])
             .arg(format!("--minorversion={}", self.minor))
             .arg(format!("--json={}", results.display()))
             .arg(format!("--serverhelper={helper}"))

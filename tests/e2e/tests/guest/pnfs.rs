@@ -134,12 +134,15 @@ fn a_data_server_that_wakes_from_a_pause_overwrites_nothing() {
 fn the_flexible_file_tests_of_pynfs_pass_or_are_explained() {
     let Some(site) = Site::enter() else { return };
     export(&site);
-    let run = |tests: &str| {
+    // pynfs cannot clear its earlier tree, since it would change the mode of a symbolic link.
+    let mut runs = 0;
+    let mut run = |tests: &str| {
+        runs += 1;
         let checkout = std::env::var_os("PYNFS").expect("PYNFS names a built pynfs").into();
         let known = Known::parse(include_str!("../../known-failures/pynfs"), 2).unwrap();
         let pynfs =
             Pynfs { checkout, minor: 2, lease: 45, tests: vec![tests.to_owned()], known, cluster: true };
-        pynfs.run_at(&format!("{}:2049", fixed_address(1)), &mut || Ok(())).unwrap()
+        pynfs.run_at(&format!("{}:2049/default/run{runs}", fixed_address(1)), &mut || Ok(())).unwrap()
     };
     site.cluster.wait_for("a layout", || (run("FFST1").passed == 1).then_some(())).unwrap();
     let report = run("flex");
