@@ -6,8 +6,7 @@
 use super::DataServer;
 use nfs_wire::Status;
 use nfs_wire::layout::DeviceError;
-use std::collections::{BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::FileId;
@@ -38,10 +37,8 @@ pub(crate) struct ServerChoice {
     unreachable: Option<Unreachable>,
     /// The oldest first.
     failures: VecDeque<(FileId, Instant)>,
-    /// The client is known to repeat a write whose data server it cannot connect to. Linux 6.1 fails a direct one.
+    /// The client is known to repeat the writes that fail at a data server. Linux 6.1 drops direct ones.
     pub(crate) retries_writes: bool,
-    /// The servers through which it has read.
-    reached: BTreeSet<DataServer>,
 }
 
 impl ServerChoice {
@@ -66,29 +63,6 @@ impl ServerChoice {
         Some(servers[(first + self.turn) % servers.len()])
     }
 
-    /// The server for a layout for writing: `chosen` if that is safe, and else the one at the `called` address.
-    pub(crate) fn for_writing(
-        &mut self,
-        chosen: DataServer,
-        called: SocketAddr,
-        servers: &[DataServer],
-    ) -> Option<DataServer> {
-        if self.retries_writes || self.reached.contains(&chosen) {
-            return Some(chosen);
-        }
-        // The next layout for reading tries that server.
-        self.turn += servers.len().min(SERVERS_MAX) - 1;
-        let ip = called.ip().to_canonical();
-        servers.iter().copied().find(|it| (it.address.ip(), it.address.port()) == (ip, called.port()))
-    }
-
-    /// The client has returned a layout for reading `file` through `server`. Call after its errors are recorded.
-    pub(crate) fn note_read(&mut self, file: FileId, server: DataServer, servers: &[DataServer]) {
-        if self.failures.iter().all(|(failed, _)| *failed != file) && self.reached.insert(server) {
-            self.reached.retain(|it| servers.contains(it));
-        }
-    }
-
     fn is_paused(&mut self, servers: &[DataServer], now: Instant) -> bool {
         // If the server has failed or restarted since, the client's network was not the cause.
         self.unreachable.take_if(|it| !servers.contains(&it.server));
@@ -103,10 +77,6 @@ impl ServerChoice {
         servers: &[DataServer],
         now: Instant,
     ) {
-        let is_cut = |server: &DataServer, error: &DeviceError| {
-            error.status == Status::NxIo.number() && error.device == server.device()
-        };
-        self.reached.retain(|server| !errors.iter().any(|error| is_cut(server, error)));
         if self.failures.len() < FAILURES_MAX {
             self.failures.push_back((file, now));
         }
@@ -129,6 +99,7 @@ impl ServerChoice {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
     use types::{FsId, InodeId};
 
     const FILE: FileId = FileId { fs: FsId(1), ino: InodeId(7) };
@@ -146,25 +117,6 @@ mod tests {
         };
         assert_eq!(used_by(1).len(), SERVERS_MAX);
         assert_eq!((0..100).flat_map(used_by).collect::<BTreeSet<_>>().len(), servers.len());
-    }
-
-    #[test]
-    fn writes_go_only_to_servers_through_which_the_client_has_read() {
-        let (servers, now, mut choice) = (servers(3), Instant::now(), ServerChoice::default());
-        let writable = |choice: &mut ServerChoice| {
-            [1, 2].map(|it| {
-                choice.for_writing(servers[it], servers[0].address, &servers).unwrap().address.port()
-            })
-        };
-        assert_eq!(writable(&mut choice), [0, 0]);
-        choice.note_read(FILE, servers[1], &servers);
-        assert_eq!(writable(&mut choice), [1, 0]);
-        let error = DeviceError { device: servers[1].device(), status: Status::NxIo.number(), opnum: 0 };
-        choice.note_errors(FILE, &[error], &servers, now);
-        choice.note_read(FILE, servers[1], &servers);
-        assert_eq!(writable(&mut choice), [0, 0]);
-        choice.retries_writes = true;
-        assert_eq!(writable(&mut choice), [1, 2]);
     }
 
     #[test]

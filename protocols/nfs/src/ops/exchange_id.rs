@@ -33,6 +33,10 @@ pub(super) async fn exchange_id(c: &mut Compound<'_>, args: ExchangeIdArgs) -> R
     let known = c.shared.clients.exchange_id(&args.owner, who, update, awake::now(), &mut ended);
     c.shared.end_clients(ended).await;
     let known = known?;
+    // Linux never asks for this role. Other clients are trusted to follow RFC 8435 section 7.
+    if args.flags & USE_PNFS_MDS != 0 {
+        c.shared.clients.client(known.id)?.state().data_servers.retries_writes = true;
+    }
     let scope = Bytes::copy_from_slice(c.shared.config.scope.as_bytes());
     // Another server of the cluster is another one to a client that looks for connections to share.
     let major_id = Bytes::from(format!("{}/{}", c.shared.config.scope, c.shared.config.server()));

@@ -110,12 +110,10 @@ fn choose(c: &Compound<'_>, file: &FileRef, need: Need) -> Option<DataServer> {
     if !state.reclaimed || !state.table.has_room() {
         return None;
     }
-    let chosen = state.data_servers.choose(client.id, file.file, &servers, awake::now())?;
-    if need == Need::Write {
-        state.data_servers.for_writing(chosen, c.caller.called(), &servers)
-    } else {
-        Some(chosen)
+    if need == Need::Write && !state.data_servers.retries_writes {
+        return None;
     }
+    state.data_servers.choose(client.id, file.file, &servers, awake::now())
 }
 
 fn content(segment: Segment, handle: Bytes) -> Content {

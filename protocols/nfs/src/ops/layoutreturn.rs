@@ -41,12 +41,7 @@ pub(super) async fn layoutreturn(
     note_errors(c, file, &errors)?;
 
     let needs: &[Need] = if (returned.offset, returned.length) == (0, u64::MAX) { needs } else { &[] };
-    let read_through = client.state().table.reading_server(file).filter(|_| needs.contains(&Need::Read));
     let stateid = client.state().table.return_layout(&stateid, file, needs)?;
-    if let Some(server) = read_through {
-        let servers = c.shared.data_servers(c.caller.called());
-        client.state().data_servers.note_read(file, server, &servers);
-    }
     if errors.is_empty() && needs == BOTH {
         client.state().data_servers.note_success(file);
     }

@@ -137,11 +137,6 @@ impl StateTable {
         }
     }
 
-    /// The data server of the file's segment for reading.
-    pub(crate) fn reading_server(&self, file: FileId) -> Option<DataServer> {
-        self.layouts.files.get(&file)?.segments[Need::Read as usize].map(|(segment, _)| segment.server)
-    }
-
     pub(crate) fn return_all_layouts(&mut self) {
         for file in self.layout_files() {
             self.remove_layout(file);

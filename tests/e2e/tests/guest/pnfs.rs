@@ -9,6 +9,10 @@ use std::time::Duration;
 const REJECT: &str = "ip route add unreachable 10.0.2.102/31";
 const DROP: &str = "for n in 2 3; do ip neighbour add 10.0.2.10$n lladdr 02:00:00:00:00:99 dev eth0; done";
 
+/// Counters of a server's socket. Linux 6.1 only reads through layouts.
+const READS: &[&str] = &["bytes_acked:"];
+const READS_AND_WRITES: &[&str] = &["bytes_acked:", "bytes_received:"];
+
 struct Client(RunningGuest);
 
 fn export(site: &Site) {
@@ -16,12 +20,12 @@ fn export(site: &Site) {
     site.cluster.plexus(1, &export).unwrap();
 }
 
-/// Whether the node's present connections to the guest have carried file data in both directions.
-fn carries_data(node: usize) -> bool {
+/// Whether the node's present connections to the guest have carried file data in these directions.
+fn carries_data(node: usize, directions: &[&str]) -> bool {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/node{node}")).args(["ss", "-Htin", "dst", "10.0.2.15"]);
     let sockets = String::from_utf8(command.output().unwrap().stdout).unwrap();
-    ["bytes_received:", "bytes_acked:"].into_iter().all(|name| {
+    directions.iter().all(|name| {
         let counts =
             sockets.split_whitespace().filter_map(|word| word.strip_prefix(name)?.parse::<u64>().ok());
         counts.sum::<u64>() >= 1 << 20
@@ -50,7 +54,8 @@ impl Client {
         }
     }
 
-    fn wait_for_io_on_all_nodes(&mut self, site: &Site) {
+    fn wait_for_io_on_all_nodes(&mut self, site: &Site, directions: &[&str]) {
+        let carries_data = |node| carries_data(node, directions);
         for _ in 0..50 {
             self.wait_for_rounds(site);
             if (1..=3).all(carries_data) {
@@ -68,14 +73,14 @@ impl Client {
     }
 }
 
-fn kill_a_data_server(guest: Guest) {
+fn kill_a_data_server(guest: Guest, directions: &[&str]) {
     let Some(mut site) = Site::enter() else { return };
     let mut client = Client::start(&site, guest, &fixed_address(1), "true");
-    client.wait_for_io_on_all_nodes(&site);
+    client.wait_for_io_on_all_nodes(&site, directions);
     site.cluster.kill(2).unwrap();
     client.wait_for_rounds(&site);
     site.cluster.restart(2).unwrap();
-    client.wait_for_io_on_all_nodes(&site);
+    client.wait_for_io_on_all_nodes(&site, directions);
     client.finish();
 }
 
@@ -86,13 +91,13 @@ fn reach_one_address(guest: Guest, preparation: &str) {
 
 #[test]
 fn one_mount_uses_all_nodes_and_survives_a_killed_data_server() {
-    kill_a_data_server(Guest::uml());
+    kill_a_data_server(Guest::uml(), READS);
 }
 
 #[test]
 #[ignore = "run by the long run pnfs"]
 fn linux_6_12_survives_a_killed_data_server() {
-    kill_a_data_server(Guest::qemu());
+    kill_a_data_server(Guest::qemu(), READS_AND_WRITES);
 }
 
 #[test]
@@ -115,13 +120,23 @@ fn linux_6_12_keeps_working_while_its_packets_are_dropped() {
 #[test]
 #[ignore = "run by the long run pnfs"]
 fn a_data_server_that_wakes_from_a_pause_overwrites_nothing() {
+    pause_a_data_server(Guest::qemu(), READS_AND_WRITES);
+}
+
+#[test]
+#[ignore = "run by the long run pnfs"]
+fn linux_6_1_survives_a_paused_data_server() {
+    pause_a_data_server(Guest::uml(), READS);
+}
+
+fn pause_a_data_server(guest: Guest, directions: &[&str]) {
     let Some(mut site) = Site::enter() else { return };
     for last in 201..=203 {
         site.cluster.plexus(1, &["address", "add", &format!("10.0.2.{last}/24")]).unwrap();
     }
     let paused = site.wait_served(|nodes| (1..=3).all(|node| nodes.contains(&node)))[1];
-    let mut client = Client::start(&site, Guest::uml(), "10.0.2.201", "true");
-    client.wait_for_io_on_all_nodes(&site);
+    let mut client = Client::start(&site, guest, "10.0.2.201", "true");
+    client.wait_for_io_on_all_nodes(&site, directions);
     site.cluster.pause(paused).unwrap();
     client.wait_for_rounds(&site);
     site.cluster.resume(paused).unwrap();

@@ -94,10 +94,7 @@ impl Site {
     }
 
     async fn client(&self, owner: &'static str) -> Client {
-        let mut client = callable(&self.metadata, owner).await;
-        let as_recent_linux = getattr(&[attr::SUPPORTED_ATTRS, attr::OPEN_ARGUMENTS]);
-        assert!(client.run(vec![Args::Putrootfh(()), as_recent_linux]).await[1].is_ok());
-        client
+        recent_linux(&self.metadata, owner).await
     }
 
     /// Calls the data server as root. `None` if the call is refused or fails.
@@ -132,6 +129,13 @@ impl Site {
     async fn read(&self, handle: &Bytes) -> Option<v3::ReadOk> {
         self.call(v3::Args::Read(range(handle))).await
     }
+}
+
+async fn recent_linux(server: &Running, owner: &'static str) -> Client {
+    let mut client = callable(server, owner).await;
+    let probe = getattr(&[attr::SUPPORTED_ATTRS, attr::OPEN_ARGUMENTS]);
+    assert!(client.run(vec![Args::Putrootfh(()), probe]).await[1].is_ok());
+    client
 }
 
 fn range(handle: &Bytes) -> v3::RangeArgs {
@@ -236,6 +240,15 @@ async fn layouts_name_each_server_in_turn_and_allow_only_their_own_io() {
     let mut unsigned = reading.handle.to_vec();
     *unsigned.last_mut().unwrap() ^= 1;
     assert_eq!(site.read(&Bytes::from(unsigned)).await, None);
+}
+
+#[tokio::test]
+async fn a_client_that_may_drop_failed_writes_gets_layouts_only_for_reading() {
+    let site = Site::start(false).await;
+    let mut client = callable(&site.metadata, "older Linux").await;
+    let opened = open(&mut client, BOTH, 0).await.unwrap().stateid;
+    assert_eq!(get(&mut client, opened, IOMODE_RW).await, Err(Status::LayoutUnavailable));
+    get(&mut client, opened, IOMODE_READ).await.unwrap();
 }
 
 const ENDINGS: [&str; 8] =

@@ -55,7 +55,7 @@ async fn other_writers_wait_for_the_repetition_after_the_metadata_server_has_res
     let (_, running) = runs.begin_with("boot", of(1)).await;
     let both = [0, 1].map(|generation| DataServer { address: running.address, generation });
     servers.up.lock().unwrap().extend(both);
-    let mut client = callable(&running, "a").await;
+    let mut client = recent_linux(&running, "a").await;
     let opened = open(&mut client, BOTH, 0).await.unwrap().stateid;
     get(&mut client, opened, IOMODE_RW).await.unwrap();
     running.stop().await;
