@@ -20,10 +20,13 @@ def fill(directory, count):
     directory.mkdir(parents=True, exist_ok=True)
     for number in range(count):
         os.close(os.open(directory / f"f{number}", os.O_CREAT | os.O_EXCL | os.O_WRONLY))
+    descriptor = os.open(directory, os.O_RDONLY)
+    os.fsync(descriptor)
+    os.close(descriptor)
 
 
-def fill_all(directories, count):
-    with ThreadPoolExecutor(8) as pool:
+def fill_all(directories, count, threads=8):
+    with ThreadPoolExecutor(threads) as pool:
         list(pool.map(lambda directory: fill(directory, count), directories))
 
 
@@ -88,21 +91,32 @@ class ManyFiles(Case):
     def test_the_cost_of_a_create_does_not_grow(self):
         nodes = [self.daemon(name=f"node-{number}", size="512M") for number in [1, 2, 3]]
         form_cluster(nodes)
-        top, costs = self.fuse(nodes[0]), []
+        top, buffered = self.fuse(nodes[0]), self.fuse(nodes[0], "default", "-o", "write_behind")
 
         def totals():
             return sum(map(commands, nodes)), sum(of_process(node, "io", "write_bytes") for node in nodes)
 
-        for stage in range(10):
-            before = totals()
-            fill_all([top / f"a/b/s{stage}/d{number}" for number in range(300)], 1000)
-            costs.append([(now - then) / 300_000 for now, then in zip(totals(), before, strict=True)])
+        def stage(number, mount, thousands):
+            before, began, parent = totals(), time.monotonic(), f"a/b/s{number}"
+            (top / parent).mkdir(parents=True)
+            # A batch of write-behind ends wherever the next change is in another tree.
+            threads = 1 if mount == buffered else 8
+            fill_all([mount / parent / f"d{index}" for index in range(thousands)], 1000, threads)
+            cost = [(now - then) / thousands / 1000 for now, then in zip(totals(), before, strict=True)]
             peak = max(of_process(node, "status", "VmHWM") for node in nodes) << 10
-            print(f"stage {stage}: commands and bytes for each create {costs[-1]}, peak {peak // MIB} MiB", flush=True)
+            print(f"stage {number}, {time.monotonic() - began:.0f} s: commands and bytes for each create {cost}")
+            print(f"peak memory: {peak // MIB} MiB", flush=True)
             self.assertLessEqual(peak, MEMORY_MAX)
-        for first, last in zip(costs[0], costs[-1], strict=True):
+            return cost
+
+        # Write-behind makes the bulk many times faster. The first and the last stage use the default.
+        empty = stage(0, top, 25)
+        bulk = [stage(number, buffered, 295) for number in range(1, 11)]
+        full = stage(11, top, 25)
+        for first, last, in_bulk in zip(empty, full, zip(*bulk, strict=True), strict=True):
             self.assertGreater(first, 0)
-            self.assertLessEqual(last, 1.3 * first)
+            # The short last stage may miss the large compactions, so their growth is added.
+            self.assertLessEqual(last + max(in_bulk) - in_bulk[0], 1.3 * first)
         wait_for_files(nodes[0], "default/a", 3_000_000)
 
         for node in nodes:
