@@ -8,10 +8,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Output;
-use std::time::{Duration, Instant};
-
-/// The usage audit runs hourly.
-const ORPHANS_TIMEOUT: Duration = Duration::from_secs(3900);
 
 pub(super) enum Servers {
     Single(Box<Daemon>),
@@ -121,20 +117,8 @@ impl Servers {
         (log, outcome)
     }
 
-    /// A node that fails during a write can keep an orphan chunk until the next usage audit. While a cluster has no
-    /// other finding, this checks again. Each such check takes 15 s.
     pub(super) fn fsck(&self) -> io::Result<Output> {
-        let began = Instant::now();
-        loop {
-            let output = self.daemon_of(0)?.plexus(&["fsck"])?;
-            let report = String::from_utf8_lossy(&output.stdout);
-            let orphans = report.lines().filter(|line| line.starts_with("orphan-chunk: ")).count();
-            let has_only_orphans = orphans > 0 && report.contains(&format!("\n{orphans} damaged: "));
-            if !has_only_orphans || matches!(self, Servers::Single(_)) || began.elapsed() > ORPHANS_TIMEOUT {
-                return Ok(output);
-            }
-            eprintln!("after {:.0?}: {report}", began.elapsed());
-        }
+        self.daemon_of(0)?.plexus(&["fsck"])
     }
 
     /// The end of each daemon's log.
