@@ -177,7 +177,8 @@ impl Frontend {
             if attempt.views.asked() <= 1 {
                 return found.map(Glance::Found).map_err(stop);
             }
-            *attempt = self.begin_read(true);
+            // The views have all that the query reads, so the second run fetches nothing.
+            attempt.recorded = true;
         }
         let passing = RelaxedViews::new(&attempt.views, attempt.past.as_ref());
         let recorder = Recorder::new(&passing);
@@ -199,6 +200,7 @@ impl Frontend {
             return found.map(Glance::Found).map_err(stop);
         };
         let later = attempt.far.get_or_insert_with(|| attempt.views.again());
+        split_directory::want_parts(&older, later);
         match older.hold_in(later) {
             Ok(true) => found.map(Glance::Found).map_err(stop),
             Ok(false) => Ok(Glance::Torn),

@@ -8,7 +8,7 @@
 use super::Stop;
 use crate::Frontend;
 use bytes::Bytes;
-use map::{MapError, OrderedMap, Visit};
+use map::{MapError, OrderedMap, Reads, Visit};
 use metadata::Locking;
 use namespace::keys::{self, kind};
 use namespace::queries::Answer;
@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// Failed attempts after which a split directory's base and parts are each accepted as they were when read.
 pub(super) const EXACT_READ_TRIES: usize = 4;
+/// Those of one directory. Many more could overflow a shard's reply.
+const PARTS_PER_FETCH: usize = 16;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Frontend {
@@ -56,6 +58,18 @@ impl Frontend {
     }
 }
 
+fn is_part(key: &[u8]) -> bool {
+    matches!(keys::parse_kind(key), Some((_, kind::PART)))
+}
+
+/// Has the next fetch of `views` get the parts among `reads` concurrently.
+pub(super) fn want_parts(reads: &Reads, views: &dyn OrderedMap) {
+    for key in reads.gets.keys().filter(|key| is_part(key)).take(PARTS_PER_FETCH) {
+        // The caller reads the key again, and handles any error then.
+        let _ = views.get(key);
+    }
+}
+
 /// Views that read the parts of split directories from the `past` views, if there are any.
 pub(super) struct RelaxedViews<'a, V> {
     views: &'a V,
@@ -76,7 +90,7 @@ impl<'a, V> RelaxedViews<'a, V> {
 
 impl<V: OrderedMap> OrderedMap for RelaxedViews<'_, V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        let past = self.past.filter(|_| matches!(keys::parse_kind(key), Some((_, kind::PART))));
+        let past = self.past.filter(|_| is_part(key));
         match past.map(|past| past.get(key)) {
             // A missing part may be about to be created.
             None | Some(Ok(None)) => self.views.get(key),

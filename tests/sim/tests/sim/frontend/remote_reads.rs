@@ -1,6 +1,6 @@
-//! Counts the round trips to other owners' shards before the reply to a rename or unlink.
+//! Counts the round trips to other owners' shards before the reply to a request.
 
-use crate::frontend::rig::{Rig, name, root, unlink};
+use crate::frontend::rig::{Rig, attr, file, name, root, unlink};
 use sim::weather::Weather;
 use std::time::Duration;
 use vfs::{Rename, RenameHow, Vfs};
@@ -27,4 +27,20 @@ async fn changes_of_names_read_little_from_other_owners() {
     counts.push(rig.shards.far_calls() - before);
     println!("{counts:?}");
     assert!(counts.iter().zip([0, 9, 11, 13, 1, 4]).all(|(count, most)| *count <= most), "{counts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_attributes_of_a_split_directory_take_two_reads_of_each_shard() {
+    let mut rig = Rig::for_owners(0, 4096, &Weather::default());
+    rig.options.split_entries = 40;
+    let tenure = rig.start_owners(3).await;
+    let dir = tenure.file_of_each().await[0].0;
+    for number in 0..50 {
+        file(&tenure.vfs, dir, &format!("f{number}")).await;
+    }
+    let before = rig.shards.far_calls();
+    attr(&tenure.vfs, dir).await.unwrap();
+    let count = rig.shards.far_calls() - before;
+    println!("{count}");
+    assert!((1..=22).contains(&count), "{count}");
 }
