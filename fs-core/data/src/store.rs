@@ -272,8 +272,8 @@ impl StripeStore {
         self.inner.narrow_stripes.load(Ordering::Relaxed)
     }
 
-    /// The first 1,024 places at which writes have failed since the last call, and where a drive may have a chunk or
-    /// may yet store one. Only the metadata can tell whether those may be freed.
+    /// The first 1,024 places since the last call at which a failed or cancelled write, or the repair after a read, may
+    /// leave an orphan chunk. Only the metadata can tell whether those may be freed.
     #[must_use]
     pub fn take_abandoned(&self) -> Vec<StripePlace> {
         std::mem::take(&mut *self.inner.abandoned.lock())

@@ -4,7 +4,7 @@ use super::{DEADLINE, Inner};
 use crate::{DataError, StripePlace};
 use cluster::{CellState, ClusterMap, Scheme};
 use drive::service::LIST_MAX;
-use drive::{ChunkInfo, ChunkKey, DriveReply, DriveRequest};
+use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{ChunkId, DriveId, GroupId, StripeId};
@@ -63,6 +63,13 @@ pub(super) async fn list(
     for info in view.map.drives.iter().filter(|drive| drive.state.is_in_service()) {
         let away = |why: String| DataError::Unavailable(format!("drive {}: {why}", info.id.0));
         let drive = view.drives.get(&info.id).ok_or_else(|| away("it is unreachable".into()))?;
+        if from == StripeCursor::START {
+            // A drive that was away during a takeover would otherwise accept the former owner's chunks after its listing.
+            // The fence is usually known, so its speed says nothing about the drive's health.
+            let fence = drive.peer.call(DriveRequest::Fence { writer: inner.writer });
+            let fenced = tokio::time::timeout(DEADLINE, fence).await.unwrap_or(Err(DriveError::Closed));
+            fenced.map_err(|error| away(error.to_string()))?;
+        }
         let request = match inner.listed_slots.get().cloned() {
             Some(runs) => DriveRequest::ListSlots { from: from.key(), limit: limit as u32, runs },
             None => DriveRequest::List { from: from.key(), limit: limit as u32 },

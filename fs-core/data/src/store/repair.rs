@@ -38,7 +38,8 @@ pub(super) fn later(inner: &Arc<Inner>, place: &StripePlace, faulty: &[usize]) {
                 continue;
             }
             match rewrite(&inner, &place, index, &faulty).await {
-                Ok(_) => {}
+                // The chunk may have been missing because its stripe was being freed.
+                Ok(_) => super::write::note_abandoned(&inner, place),
                 // The read has just succeeded, so the stripe is most likely being freed. Only the metadata can
                 // tell; the next read or scrub reports a real loss.
                 Err(DataError::Lost(_)) => tracing::debug!(stripe = place.stripe.0, "gone before its repair"),

@@ -51,7 +51,9 @@ pub(super) fn pick_group(inner: &Inner, stripe: StripeId, tried: &[GroupId]) -> 
     }
     let best = drawn.into_iter().min_by_key(|&id| {
         let drives = cells(id).iter().filter_map(|cell| view.drive_of(cell));
-        (flaws(id), drives.map(|drive| drive.health.in_flight()).sum::<u32>())
+        // Orphan chunks in a narrow stripe's widening group cannot be told from those of a widening, and would stay.
+        let widens_into_tried = table.group_after(id).is_some_and(|next| tried.contains(&next));
+        (flaws(id), widens_into_tried, drives.map(|drive| drive.health.in_flight()).sum::<u32>())
     });
     best.unwrap_or(nth(0))
 }
@@ -261,6 +263,8 @@ async fn attempt(
     let chunks = encode(&*inner.codec, &place, data)?;
     // Where there is no elsewhere, patience is all there is.
     let deadline = if view.map.table().groups == 1 { DEADLINE } else { WRITE_DEADLINE };
+    // The next attempt at a re-encoding replaces its chunks.
+    let mut unfinished = UnfinishedWrite { inner, place: (!replace).then_some(place) };
     let mut writes = JoinSet::new();
     for (index, ((data, crcs), cell)) in chunks.into_iter().zip(&cells).enumerate() {
         let Some(drive) = view.drive_of(cell).cloned() else {
@@ -304,7 +308,10 @@ async fn attempt(
             }
         }
     }
-    let Some(error) = failed else { return Ok(place) };
+    let Some(error) = failed else {
+        unfinished.place.take();
+        return Ok(place);
+    };
     // Chunks of a stripe that will not be: what cannot be freed now, the search for orphans finds.
     for (index, drive) in written {
         let free = DriveRequest::Free { keys: vec![place.key(index)], writer: inner.writer };
@@ -313,14 +320,27 @@ async fn attempt(
             may_leave_chunks = true;
         }
     }
-    // The next attempt at a re-encoding replaces its chunks.
-    if may_leave_chunks && !replace {
-        note_abandoned(inner, place);
+    if !may_leave_chunks {
+        unfinished.place.take();
     }
     Err(error)
 }
 
-fn note_abandoned(inner: &Inner, place: StripePlace) {
+/// Reports the place of a write that fails or is cancelled.
+struct UnfinishedWrite<'a> {
+    inner: &'a Inner,
+    place: Option<StripePlace>,
+}
+
+impl Drop for UnfinishedWrite<'_> {
+    fn drop(&mut self) {
+        if let Some(place) = self.place {
+            note_abandoned(self.inner, place);
+        }
+    }
+}
+
+pub(super) fn note_abandoned(inner: &Inner, place: StripePlace) {
     let mut abandoned = inner.abandoned.lock();
     if abandoned.len() < ABANDONED_MAX {
         abandoned.push(place);

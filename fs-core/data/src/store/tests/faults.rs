@@ -237,6 +237,16 @@ async fn an_older_life_can_write_and_free_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_former_writer_adds_no_chunk_after_a_listing() {
+    let bench = Bench::new(1, 6, "4+2", 16 << 20).await;
+    let (map, peers) = (bench.map.clone(), peers(&bench.stores));
+    let config = StripeStoreConfig { map, peers, writer: writer(5), random: Arc::new(SystemRandom) };
+    StripeStore::open(config).unwrap().list_stripes(crate::StripeCursor::START, 100).await.unwrap();
+    let late = bench.stripes.write(StripeId(3), GroupId(0), content(3, 50_000)).await;
+    assert_eq!(late, Err(DataError::Fenced { newest: 5 }));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replaced_drive_is_filled_by_repair() {
     let mut bench = Bench::new(1, 6, "4+2", 16 << 20).await;
     let mut places = Vec::new();

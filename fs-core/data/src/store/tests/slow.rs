@@ -105,3 +105,30 @@ async fn the_places_of_chunks_that_land_late_are_reported_once() {
     assert_eq!(bench.stripes.take_abandoned(), late);
     assert!(bench.stripes.take_abandoned().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_place_of_a_cancelled_write_is_reported() {
+    let bench = Bench::new(2, 6, "4+2", 16 << 20).await;
+    bench.disks[2].set_faults(|faults| faults.delay = SLOW);
+    assert!(tokio::time::timeout(SLOW / 2, write(&bench, 1..2)).await.is_err());
+    let listing = bench.stripes.list_stripes(crate::StripeCursor::START, 100).await.unwrap();
+    assert_eq!(bench.stripes.take_abandoned(), [listing.stripes[0].place]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retried_write_leaves_no_chunk_in_its_widening_group() {
+    let bench = std::sync::Arc::new(Bench::new(2, 6, "4+2", 16 << 20).await);
+    bench.disks[2].set_faults(|faults| faults.delay = Duration::from_secs(100));
+    let mut writes = tokio::task::JoinSet::new();
+    for id in 1..40 {
+        let bench = bench.clone();
+        writes.spawn(async move { write(&bench, id..id + 1).await });
+    }
+    let written = writes.join_all().await.concat();
+    let abandoned = bench.stripes.take_abandoned();
+    assert!(abandoned.len() >= written.len());
+    for left in abandoned {
+        let place = written.iter().find(|place| place.stripe == left.stripe).unwrap();
+        assert_ne!(bench.stripes.widening_group(place).unwrap(), left.group);
+    }
+}
