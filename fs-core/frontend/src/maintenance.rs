@@ -62,6 +62,8 @@ pub struct MaintenanceState {
     /// Whether widening has been stopped. It is locked while a stripe is widened.
     is_widening_stopped: tokio::sync::Mutex<bool>,
     inconsistent: inconsistencies::Inconsistent,
+    /// Places that may have orphan chunks, until [`abandoned`] takes them.
+    suspects: parking_lot::Mutex<Vec<PlacedStripe>>,
     /// Whether stripes not yet committed are freed: a deliberate bug that tests inject.
     frees_early: bool,
 }
@@ -80,6 +82,7 @@ impl MaintenanceState {
                 queue,
                 is_widening_stopped,
                 inconsistent: Default::default(),
+                suspects: Default::default(),
                 frees_early,
             },
             receiver,

@@ -128,15 +128,15 @@ impl Worker {
         }
     }
 
-    /// Frees the old places whose time has come, or waits for `all`. The usage audit finds what this cannot free.
+    /// Frees the old places whose time has come, or waits for `all`.
     pub(super) async fn free(&self, superseded: &mut Superseded, all: bool) {
         if let Some((last, _)) = superseded.back().filter(|_| all) {
             sleep_until(*last).await;
         }
         let due = superseded.partition_point(|(at, _)| *at <= Instant::now());
-        let places: Vec<StripePlace> = superseded.drain(..due).map(|(_, place)| place).collect();
+        let places: Vec<PlacedStripe> = superseded.drain(..due).map(|(_, place)| placed(place)).collect();
         if !places.is_empty() {
-            self.keeper.store().free_all(&places).await;
+            self.files.maintenance().free_unneeded(&places).await;
         }
     }
 
@@ -199,7 +199,10 @@ async fn rewrite(
     };
     match files.restripe(fs, old.group, placed(new)).await {
         Ok(()) => Ok(Some(old)),
-        Err(FsError::NotFound | FsError::Stale) => Ok(dispatcher.store().free(&new).await.map(|()| None)?),
+        Err(FsError::NotFound | FsError::Stale) => {
+            files.maintenance().free_unneeded(&[placed(new)]).await;
+            Ok(None)
+        }
         Err(error) => Err(error.into()),
     }
 }

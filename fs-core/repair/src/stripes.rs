@@ -122,6 +122,10 @@ pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataErro
     let result = run(at).await;
     let fate = shares::fate(files, fs, stripe).await;
     let known = fate != Ok(Fate::Freed);
+    if !known {
+        // A chunk can land after its write has timed out.
+        files.maintenance().suspect(&[stripe]);
+    }
     match result {
         Ok(report) if known || report.repaired.is_empty() => {
             Repaired { written: report.repaired.len() as u64, away: report.away, is_lost: false }

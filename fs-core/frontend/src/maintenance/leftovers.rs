@@ -13,9 +13,11 @@ use types::FsError;
 
 /// Stripes per step.
 const PAGE: usize = 4096;
-/// How long to retry the scan for leftovers while a drive does not respond, and the pause between tries.
+/// How long to keep the first view while a drive does not respond, since a view pins the records it sees.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to retry the scan for leftovers while a drive does not respond, and the shortest pause between tries.
 /// After that, the usage audit finds them when it compares the drives with the metadata store.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const AGAIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn take_over(frontend: &Frontend) -> Result<(), FsError> {
@@ -42,17 +44,18 @@ pub(super) async fn take_over(frontend: &Frontend) -> Result<(), FsError> {
 async fn uncommitted(frontend: Frontend, born: View) {
     let weak = std::sync::Arc::downgrade(&frontend.0);
     drop(frontend);
-    let (mut from, begun) = (None, Instant::now());
+    let (mut from, mut born, begun) = (None, Some(born), Instant::now());
     loop {
         let Some(core) = weak.upgrade() else { return };
         // Drop the frontend before the pause, as destaging does.
-        let freed = free_uncommitted(&Frontend(core), &born, from).await;
+        let freed = free_uncommitted(&Frontend(core), born.as_ref(), from).await;
         match freed {
             Ok(Some(next)) => from = Some(next),
             Ok(None) => break,
             Err(error) if begun.elapsed() < TIMEOUT => {
                 tracing::debug!(%error, "scan for uncommitted stripes failed; will retry");
-                tokio::time::sleep(AGAIN).await;
+                born.take_if(|_| begun.elapsed() >= VIEW_TIMEOUT);
+                tokio::time::sleep(AGAIN.max(begun.elapsed() / 16)).await;
             }
             Err(error) => {
                 tracing::warn!(%error, "stripes that were never committed stay until all drives answer");
@@ -61,7 +64,7 @@ async fn uncommitted(frontend: Frontend, born: View) {
         }
         tokio::task::yield_now().await;
     }
-    let Some(core) = weak.upgrade() else { return };
+    let (Some(core), Some(born)) = (weak.upgrade(), born) else { return };
     let this = Frontend(core);
     let buried = this.peers().read_owned(&born, pending::buried).await;
     drop(born);
@@ -71,10 +74,11 @@ async fn uncommitted(frontend: Frontend, born: View) {
     }
 }
 
-/// Processes one page of the drives' listing. Returns the position to resume from.
+/// Processes one page of the drives' listing. Returns the position to resume from. Without `born`, the
+/// leftovers are only suspects.
 async fn free_uncommitted(
     frontend: &Frontend,
-    born: &View,
+    born: Option<&View>,
     from: Option<ListFrom>,
 ) -> Result<Option<ListFrom>, String> {
     // A transaction that the predecessor has prepared here may still commit.
@@ -88,26 +92,31 @@ async fn free_uncommitted(
         // Taken after the listing, so that it includes the listed stripes that are committed.
         let view = frontend.stale_view();
         for ListedStripe { place, .. } in &page.stripes {
-            let old = read(born, |map| pending::was_granted(map, place.stripe)).await;
-            let old = old.map_err(|error| error.to_string())?;
             let known = read(&view, |map| accounts::find_stripe(map, place.stripe)).await;
             let known = known.map_err(|error| error.to_string())?;
-            // A write that ended up elsewhere may have left chunks where it was first tried. Within one
-            // group, chunks have the same names wherever they are, so those are kept.
-            let is_elsewhere = |recorded: crate::PlacedStripe| {
-                recorded.group != place.group
-                    && !frontend.stripes.is_reencoding(recorded.group)
-                    && frontend.stripes.widening_group(recorded) != Some(place.group)
+            let recorded = known.map(|known| crate::PlacedStripe::of(place.stripe, &known.record));
+            if recorded.is_some_and(|recorded| recorded.group == place.group) {
+                // Within one group, chunks have the same names wherever they are.
+                continue;
+            }
+            // A write that ended up elsewhere may have left chunks where it was first tried, but so does a re-encoding.
+            let may_move_here = recorded.is_some_and(|recorded| {
+                frontend.stripes.is_reencoding(recorded.group)
+                    || frontend.stripes.widening_group(recorded) == Some(place.group)
+            });
+            let Some(born) = born.filter(|_| !may_move_here) else {
+                frontend.maintenance().suspect(&[*place]);
+                continue;
             };
-            if (old || frontend.maintenance().frees_early)
-                && known
-                    .is_none_or(|known| is_elsewhere(crate::PlacedStripe::of(place.stripe, &known.record)))
-            {
+            let old = read(born, |map| pending::was_granted(map, place.stripe)).await;
+            if old.map_err(|error| error.to_string())? || frontend.maintenance().frees_early {
                 unknown.push(*place);
             }
         }
     }
-    born.forget();
+    if let Some(born) = born {
+        born.forget();
+    }
     if !unknown.is_empty() {
         tracing::info!(stripes = unknown.len(), "freeing stripes that were never committed");
         let freed: Result<(), _> = frontend.stripes.free(&unknown).await.into_iter().collect();

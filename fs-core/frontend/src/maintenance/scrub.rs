@@ -262,15 +262,6 @@ impl Maintenance<'_> {
             && self.core.removals().of(fs).is_none())
     }
 
-    /// Frees the chunks of unreferenced stripes. The orphan scan finds any that cannot be freed now.
-    pub(crate) async fn free_unneeded(self, places: &[PlacedStripe]) {
-        for result in self.core.stripes.free(places).await {
-            if let Err(error) = result {
-                tracing::warn!(%error, "cannot free unused stripe; left to the orphan scan");
-            }
-        }
-    }
-
     async fn note_slot(self, at: &mut Reading, every: Duration) -> Result<(), FsError> {
         let now = self.core.clock.monotonic();
         let Some(last) = at.after.filter(|_| now.saturating_sub(at.noted) >= every) else { return Ok(()) };

@@ -172,8 +172,10 @@ async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
     };
     match (&whole, result) {
         (Some(whole), Ok(())) => fe.write_back().whole_file_committed(whole),
-        // The command may have taken effect, or may yet. Otherwise the usage audit frees the stripes.
-        (None, _) | (_, Err(FsError::Delay | FsError::Uncertain | FsError::Io)) => {}
+        (None, _) => {}
+        (Some(whole), Err(FsError::Delay | FsError::Uncertain | FsError::Io)) => {
+            fe.write_back().whole_file_in_doubt(whole)
+        }
         (Some(whole), Err(_)) => fe.write_back().free_whole_file(whole).await,
     }
     result

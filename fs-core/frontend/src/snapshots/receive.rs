@@ -181,9 +181,12 @@ impl Writer<'_> {
             match written {
                 Ok(stripe) => {
                     let committed = self.commit(&stripe, &pieces).await;
-                    // After these errors the command may still take effect.
-                    if !matches!(committed, Ok(()) | Err(FsError::Delay | FsError::Uncertain)) {
-                        core.maintenance().free_unneeded(&[PlacedStripe::of_new(&stripe)]).await;
+                    let places = [PlacedStripe::of_new(&stripe)];
+                    match committed {
+                        Ok(()) => {}
+                        // The command may still take effect.
+                        Err(FsError::Delay | FsError::Uncertain) => core.maintenance().suspect(&places),
+                        Err(_) => core.maintenance().free_unneeded(&places).await,
                     }
                     committed?;
                     data.advance(length);

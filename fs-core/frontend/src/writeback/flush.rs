@@ -450,7 +450,10 @@ impl WriteBack<'_> {
                 }
                 Ok(Committed::SplitAt(_)) => (FsError::Delay, Some(batch)),
                 // The command may still take effect, so its stripes must stay.
-                Err(error @ (FsError::Delay | FsError::Uncertain)) => (error, None),
+                Err(error @ (FsError::Delay | FsError::Uncertain)) => {
+                    self.core.maintenance().suspect(&places_of([&batch]));
+                    (error, None)
+                }
                 Err(error) => (error, Some(batch)),
             };
             batches.extend(refused);
@@ -462,9 +465,7 @@ impl WriteBack<'_> {
 
     /// Frees the stripes of batches that were never proposed, or were refused.
     async fn give_up(self, batches: &VecDeque<Batch>) {
-        let new = batches.iter().flat_map(|batch| &batch.stripes);
-        let places: Vec<PlacedStripe> = new.map(PlacedStripe::of_new).collect();
-        self.core.maintenance().free_unneeded(&places).await;
+        self.core.maintenance().free_unneeded(&places_of(batches)).await;
     }
 
     async fn commit_action(
@@ -531,3 +532,8 @@ fn as_inline(inode: &Inode, dirty: &Dirty) -> Option<Bytes> {
 
 /// An inode number that no file has, for commands that must find nothing.
 pub(crate) const NO_INODE: InodeId = InodeId(0);
+
+/// The places of the stripes that these batches add.
+fn places_of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Vec<PlacedStripe> {
+    batches.into_iter().flat_map(|batch| &batch.stripes).map(PlacedStripe::of_new).collect()
+}

@@ -14,15 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use types::{ByteRange, FileId};
 use vfs::{ClientId, WriteDirect};
 
 /// Covers the rounding of a grant's expiry, and the difference between the nodes' clocks. Together with the
 /// lifetime it must stay below the 15 s after which `fsck` reports a chunk without a stripe.
 const CLOCK_MARGIN: Duration = Duration::from_secs(3);
-const FREE_RETRIES: u32 = 24;
-const FREE_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Limits on uncommitted grants, which no quota counts: those of one client, and all.
 const CLIENT_BYTES_MAX: u64 = 256 << 20;
 const BYTES_MAX: u64 = 2 << 30;
@@ -139,25 +137,15 @@ impl<'a> WriteBack<'a> {
             this.write_back().reserved_bytes.fetch_sub(stored, Ordering::Relaxed);
             this.write_back().grants.remove(id);
             // This ends their flight: no rebuild need wait for drives that are slow to free them.
-            let places = unused.map(|unused| unused.stripes.iter().map(|it| placed(it.place)).collect());
+            let places: Option<Vec<PlacedStripe>> =
+                unused.map(|unused| unused.stripes.iter().map(|it| placed(it.place)).collect());
             if let Some(places) = places {
                 metrics::ABANDONED.add(1);
-                this.write_back().free_abandoned(places).await;
+                this.maintenance().free_unneeded(&places).await;
+                // A node that was suspended after it had checked the grant can store a chunk later.
+                this.maintenance().suspect(&places);
             }
         });
         Some(id)
-    }
-
-    /// A write is usually abandoned because a node is away, so this waits a while for it.
-    async fn free_abandoned(self, mut places: Vec<PlacedStripe>) {
-        for _ in 0..FREE_RETRIES {
-            let mut results = self.core.stripes.free(&places).await.into_iter();
-            places.retain(|_| results.next().is_some_and(|result| result.is_err()));
-            if places.is_empty() {
-                return;
-            }
-            sleep(FREE_RETRY_PAUSE).await;
-        }
-        self.core.maintenance().free_unneeded(&places).await;
     }
 }

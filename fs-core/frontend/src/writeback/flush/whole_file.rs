@@ -56,6 +56,11 @@ impl<'a> WriteBack<'a> {
         self.give_up(&whole.batches).await;
     }
 
+    /// Has the stripes freed later, unless they are committed by then. Call when the command's outcome is unknown.
+    pub(crate) fn whole_file_in_doubt(self, whole: &Whole) {
+        self.core.maintenance().suspect(&super::places_of(&whole.batches));
+    }
+
     /// Reserves drive space for a new file of `bytes`. Drop the guard once the file is written.
     async fn reserve_for_new(self, bytes: u64) -> Result<CounterGuard<'a>, FsError> {
         let room = || self.try_reserve(&State::default(), bytes, false);

@@ -126,10 +126,34 @@ async fn what_drives_have_too_much_is_counted_and_goes() {
     rig.must_be_empty().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn failed_commits_and_frees_leave_no_chunks_for_the_audit() {
+    for mishap in [Mishap::Command, Mishap::Reply, Mishap::Write] {
+        let weather = Weather::delaying(1, 0);
+        let mut rig = Rig::in_weather(STRIPE, &weather);
+        let (real, top) = rig.start().await;
+        let one = file(&real, top, "one").await;
+        write(&real, one, 0, &[1; 20_000]).await.unwrap();
+        commit(&real, one).await.unwrap();
+        // The next audit is an hour away.
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        write(&real, one, 20_000, &[1; 20_000]).await.unwrap();
+        weather.set(mishap, if mishap == Mishap::Write { 20 } else { 100 });
+        weather.set(Mishap::Free, 100);
+        assert!(commit(&real, one).await.is_err() && rig.stripes.count() > 20, "{mishap:?}");
+        weather.set(mishap, 0);
+        weather.set(Mishap::Free, 0);
+        commit(&real, one).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(rig.stripes.count(), 40, "{mishap:?}");
+        assert_eq!(read(&real, one, 0, 1 << 20).await, vec![1; 40_000]);
+    }
+}
+
 /// A write that a crash has cut, and a drive that is away when the next life begins.
 #[tokio::test(start_paused = true)]
 async fn what_a_crash_has_left_goes_as_soon_as_all_drives_are_there() {
-    for (away, then) in [(5, 2), (600, 100)] {
+    for (away, then) in [(5, 2), (70, 10), (700, 100)] {
         let weather = Weather::delaying(1, 0);
         let mut rig = Rig::in_weather(STRIPE, &weather);
         let (real, top) = rig.start().await;

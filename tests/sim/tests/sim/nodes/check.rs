@@ -2,7 +2,7 @@
 
 use super::site::Site;
 use drive::{ChunkKey, DriveReply, DriveRequest};
-use fsck::{Chunks, Kind, Shards};
+use fsck::{Chunks, Damage, Kind, Shards};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use map::{MemoryMap, OrderedMap, OrderedMapMut};
@@ -12,19 +12,26 @@ use std::time::Duration;
 use types::ShardId;
 
 const ATTEMPTS: usize = 20;
+/// After a long outage, the usage audit frees orphan chunks: it tries once a minute, and confirms after 30 s.
+const ORPHAN_ATTEMPTS: usize = 60;
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Background work is not stopped, so damage counts only if it stays.
 #[track_caller]
 pub(crate) fn assert_clean(site: &mut Site) {
     let mut found = None;
-    for _ in 0..ATTEMPTS {
+    for attempt in 1..=ORPHAN_ATTEMPTS {
         let task = site.owner(0).map(|(ownership, runtime)| runtime.spawn(damage(ownership)));
         site.wait(PAUSE);
         site.until(10 * PAUSE, |_| task.as_ref().is_none_or(|task| task.is_finished()));
         found = task.and_then(|task| task.now_or_never()?.ok()?);
         if found.as_ref().is_some_and(Vec::is_empty) {
             return;
+        }
+        let has_only_orphans =
+            found.as_ref().is_some_and(|all| all.iter().all(|it| it.kind == Kind::OrphanChunk));
+        if attempt >= ATTEMPTS && !has_only_orphans {
+            break;
         }
     }
     panic!("fsck: {found:#?}");
@@ -45,7 +52,7 @@ async fn copy_of(ownership: &Ownership, shard: ShardId) -> Option<MemoryMap> {
 }
 
 /// `None` if a drive or a replica does not answer.
-async fn damage(ownership: Arc<Ownership>) -> Option<Vec<String>> {
+async fn damage(ownership: Arc<Ownership>) -> Option<Vec<Damage>> {
     let mut chunks = Chunks::new(ownership.node().topology().layout.as_ref()?.map.clone());
     for (drive, peer) in ownership.peers() {
         let mut next = Some(ChunkKey::FIRST);
@@ -66,8 +73,5 @@ async fn damage(ownership: Arc<Ownership>) -> Option<Vec<String>> {
     let shards = Shards::new(ownership.slots().clone(), stores).unwrap();
     let mut checked = fsck::check(&shards, chunks).unwrap();
     checked.look_at_shards(&shards).unwrap();
-    // A chunk that a deposed owner wrote to a drive that was away is freed by the hourly audit.
-    let damage =
-        checked.finish(&shards).unwrap().damage.into_iter().filter(|it| it.kind != Kind::OrphanChunk);
-    Some(damage.map(|it| format!("{it:?}")).collect())
+    Some(checked.finish(&shards).unwrap().damage)
 }
