@@ -40,7 +40,6 @@ use smb_wire::negotiate::Dialect;
 use smb_wire::request::{HandleId, HandleRequest};
 use smb_wire::{Header, Request, SmbResult, Status, reply};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -98,9 +97,6 @@ async fn on_connection(scope: &Scope<'_>, head: &Header, request: &Request) -> S
         }
         Request::Acknowledge(request) => {
             return acknowledge::acknowledge(server, (connection, session), head, *request).await;
-        }
-        Request::Create(_) | Request::TreeConnect { .. } if session.is_anonymous.load(Ordering::Relaxed) => {
-            return Err(Status::ACCESS_DENIED);
         }
         Request::TreeConnect { path } => {
             return tree_connect::tree_connect(scope, session, &cred, path).await;

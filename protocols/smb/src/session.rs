@@ -28,8 +28,6 @@ pub(crate) struct Session {
     pub(crate) suite: Suite,
     pub(crate) since: tokio::time::Instant,
     pub(crate) keys: Arc<Keys>,
-    /// The client has authenticated again without a user: it can use its opens, and nothing else.
-    pub(crate) is_anonymous: AtomicBool,
     /// A guest has logged on without a name. The client has no key, so nothing is signed (MS-SMB2 3.3.5.5.3).
     pub(crate) is_nameless: bool,
     pub(crate) signing_required: bool,

@@ -14,7 +14,6 @@ use smb_wire::request::SessionSetup;
 use smb_wire::{FileTime, SmbResult, Status, reply};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionSetup) -> SmbResult<Reply> {
     let Scope { server, connection, session, .. } = *scope;
@@ -58,10 +57,7 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
             Logon::nameless(config, &request.token).ok_or_else(anonymous)
         }
         Err(Failure::Anonymous) if is_own => {
-            session.iter().for_each(|session| session.is_anonymous.store(true, Ordering::Relaxed));
-            let body =
-                reply::session_setup(config.require_encryption.is_on(), &mechs::spnego::accepted_token());
-            return Ok(Reply::ok(body).creating(Created::Session(id)));
+            Err((Status::ACCESS_DENIED, "a session cannot become anonymous".to_owned()))
         }
         Ok(Progress::Done(_)) => Err((Status::LOGON_FAILURE, "a session cannot change its user".to_owned())),
         Err(Failure::Anonymous) => Err(anonymous()),
@@ -96,7 +92,6 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
         connection.channel_keys.lock().insert(id, keys);
     } else if let Some(session) = session {
         // Re-authentication keeps the session's keys.
-        session.is_anonymous.store(false, Ordering::Relaxed);
         *session.proof.lock() = proof;
     } else {
         let keys = keys()?;
@@ -111,7 +106,6 @@ pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionS
             suite,
             since: tokio::time::Instant::now(),
             keys,
-            is_anonymous: false.into(),
             is_nameless,
             signing_required: config.require_signing.is_on()
                 || request.security_mode & security_mode::SIGNING_REQUIRED != 0,

@@ -78,7 +78,19 @@ fn durable_handles_and_replay() {
 
 #[test]
 fn channels_and_reauthentication() {
-    run("session", &["reauth2", "bind1", "bind_invalid_auth", "bind_negative_smb3to3s"]);
+    run("session", &["reauth1", "bind1", "bind_invalid_auth", "bind_negative_smb3to3s"]);
+}
+
+#[test]
+fn a_session_cannot_become_anonymous() {
+    let fixture = Fixture::start("");
+    let mut command = fixture.samba("smbtorture");
+    let output = text(&command.args(["//127.0.0.1/default", "smb2.session.reauth2"]).output().unwrap());
+    // Before its fix of CVE-2026-120972, smbtorture expects success.
+    let refusals =
+        ["success: reauth2", "status was NT_STATUS_ACCESS_DENIED, expected NT_STATUS_OK: smb2_session_setup"];
+    assert!(refusals.iter().any(|refusal| output.contains(refusal)), "{output}");
+    assert!(fixture.daemon.log().contains("a session cannot become anonymous"), "{output}");
 }
 
 /// Runs one test on a new share. Returns its outcome and its output.
