@@ -5,7 +5,7 @@ use crate::connection::Connection;
 use crate::crypto::Suite;
 use crate::server::Server;
 use crate::session::Session;
-use smb_wire::negotiate::{Dialect, SigningAlgorithm};
+use smb_wire::negotiate::Dialect;
 use smb_wire::request::HandleId;
 use smb_wire::{SmbResult, Status, continuity};
 use std::sync::{Arc, Weak};
@@ -46,12 +46,8 @@ impl Server {
 
 /// Checks that a connection with `suite` may become a channel of `session`.
 pub(crate) fn check_binding(server: &Server, session: &Session, suite: Suite) -> SmbResult<()> {
-    let (own, gmac) = (session.suite, SigningAlgorithm::AesGmac);
-    if own.signing == gmac && suite.signing != gmac {
-        Err(Status::REQUEST_OUT_OF_SEQUENCE)
-    } else if own.signing != gmac && suite.signing == gmac {
-        Err(Status::NOT_SUPPORTED)
-    } else if suite.dialect < Dialect::Smb300 {
+    let own = session.suite;
+    if suite.dialect < Dialect::Smb300 {
         Err(Status::REQUEST_NOT_ACCEPTED)
     } else if (own.dialect, own.cipher) != (suite.dialect, suite.cipher) {
         Err(Status::INVALID_PARAMETER)

@@ -41,7 +41,11 @@ pub(super) fn negotiate(scope: &Scope<'_>, request: &Negotiate) -> SmbResult<Rep
                 contexts.push(ReplyContext::Encryption(suite.cipher));
             }
             if let Some(offered) = &request.signing_algorithms {
-                suite.signing = SigningAlgorithm::best(offered).unwrap_or(suite.signing);
+                // GMAC's nonce is the message ID. A binding is signed with the session's key on a connection whose IDs
+                // start anew, and a repeated nonce lets an eavesdropper forge signatures.
+                let mut offered = offered.clone();
+                offered.retain(|id| *id != SigningAlgorithm::AesGmac as u16);
+                suite.signing = SigningAlgorithm::best(&offered).unwrap_or(suite.signing);
                 contexts.push(ReplyContext::Signing(suite.signing));
             }
         }

@@ -116,7 +116,8 @@ def every_dialect_signature_and_cipher_carries_data():
     trees += [connect(negotiate(dialect), encrypt=True) for dialect in older]
     for signature in signatures:
         trees.append(connect(negotiate(preferred_signing_algos=[signature])))
-        assert trees[-1].session.connection.signing_algorithm_id == signature
+        chosen = SigningAlgorithms.AES_CMAC if signature == SigningAlgorithms.AES_GMAC else signature
+        assert trees[-1].session.connection.signing_algorithm_id == chosen
     for cipher in ciphers:
         trees.append(connect(negotiate(preferred_encryption_algos=[cipher]), encrypt=True))
         assert trees[-1].session.connection.cipher_id == cipher
