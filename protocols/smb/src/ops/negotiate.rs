@@ -42,7 +42,7 @@ pub(super) fn negotiate(scope: &Scope<'_>, request: &Negotiate) -> SmbResult<Rep
             }
             if let Some(offered) = &request.signing_algorithms {
                 // GMAC's nonce is the message ID. A binding is signed with the session's key on a connection whose IDs
-                // start anew, and a repeated nonce lets an eavesdropper forge signatures.
+                // start again, and a repeated nonce lets an eavesdropper forge signatures.
                 let mut offered = offered.clone();
                 offered.retain(|id| *id != SigningAlgorithm::AesGmac as u16);
                 suite.signing = SigningAlgorithm::best(&offered).unwrap_or(suite.signing);

@@ -153,7 +153,7 @@ async fn failed_commits_and_frees_leave_no_chunks_for_the_audit() {
 /// A write that a crash has cut, and a drive that is away when the next life begins.
 #[tokio::test(start_paused = true)]
 async fn what_a_crash_has_left_goes_as_soon_as_all_drives_are_there() {
-    for (away, then) in [(5, 2), (70, 10), (700, 100)] {
+    for (away, then) in [(5, 2), (70, 10), (600, 100), (700, 100)] {
         let weather = Weather::delaying(1, 0);
         let mut rig = Rig::in_weather(STRIPE, &weather);
         let (real, top) = rig.start().await;
