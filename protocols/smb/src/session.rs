@@ -17,6 +17,8 @@ use types::Cred;
 pub(crate) struct PendingLogon {
     pub(crate) exchange: Exchange,
     pub(crate) preauth: PreauthHash,
+    /// False for a binding or a re-authentication.
+    pub(crate) creates_session: bool,
 }
 
 pub(crate) struct Session {

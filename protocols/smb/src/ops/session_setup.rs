@@ -136,6 +136,10 @@ fn pending_logon(scope: &Scope<'_>, id: u64) -> SmbResult<(u64, PendingLogon)> {
     let Scope { server, connection, session, .. } = *scope;
     let mut logons = connection.logons.lock();
     if let Some(logon) = logons.remove(&id) {
+        // Otherwise a binding could end as another user's new session with the same id.
+        if logon.creates_session != session.is_none() {
+            return Err(Status::USER_SESSION_DELETED);
+        }
         return Ok((id, logon));
     }
     if id != 0 && session.is_none_or(|session| session.is_ended()) {
@@ -153,5 +157,6 @@ fn pending_logon(scope: &Scope<'_>, id: u64) -> SmbResult<(u64, PendingLogon)> {
     let now = FileTime::from(server.clock.now());
     let acceptor = server.config.ntlm_acceptor(server.random.next().to_le_bytes(), now.0);
     let id = if id == 0 { server.next_session_id() } else { id };
-    Ok((id, PendingLogon { exchange: Exchange::new(acceptor), preauth: *connection.preauth.lock() }))
+    let preauth = *connection.preauth.lock();
+    Ok((id, PendingLogon { exchange: Exchange::new(acceptor), preauth, creates_session: session.is_none() }))
 }

@@ -12,8 +12,9 @@ import time
 import uuid
 from pathlib import Path
 
+import spnego
 from smbprotocol.connection import Ciphers, Connection, Dialects, SigningAlgorithms
-from smbprotocol.exceptions import SMBException, SMBResponseException
+from smbprotocol.exceptions import MoreProcessingRequired, SMBException, SMBResponseException
 from smbprotocol.file_info import FileInformationClass
 from smbprotocol.header import NtStatus
 from smbprotocol.open import (
@@ -24,7 +25,7 @@ from smbprotocol.open import (
     SMB2LockElement,
     SMB2SetInfoRequest,
 )
-from smbprotocol.session import Session
+from smbprotocol.session import Session, SMB2SessionSetupRequest
 from smbprotocol.tree import TreeConnect
 
 CASE, PORT, PASSWORD, MOUNT, PLEXUS = sys.argv[1:]
@@ -128,7 +129,24 @@ def every_dialect_signature_and_cipher_carries_data():
         handle.close()
 
 
+def finish_binding_as_new_logon(session, user):
+    """Only the first of the two requests has the binding flag and the session's signature."""
+    connection, context = negotiate(), spnego.client(user, PASSWORD, protocol="ntlm")
+    connection.session_table[session.session_id] = session
+    request = SMB2SessionSetupRequest()
+    request["security_mode"], request["flags"], request["buffer"] = 1, 1, context.step()
+    try:
+        connection.receive(connection.send(request, sid=session.session_id))
+    except MoreProcessingRequired as challenge:
+        request["flags"], request["buffer"] = 0, context.step(challenge.header["data"].get_value()[8:])
+    connection.session_table.clear()
+    with refused(NtStatus.STATUS_USER_SESSION_DELETED):
+        connection.receive(connection.send(request, sid=session.session_id))
+
+
 def tampered_unsigned_and_replayed_requests_are_refused():
+    finish_binding_as_new_logon(connect().session, "bob")
+
     for dialect in [Dialects.SMB_2_1_0, Dialects.SMB_3_0_2, Dialects.SMB_3_1_1]:
         handle = create(connect(negotiate(dialect)), "file")
         handle.write(b"kept")
