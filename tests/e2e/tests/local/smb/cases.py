@@ -14,7 +14,11 @@ from pathlib import Path
 
 import spnego
 from smbprotocol.connection import Ciphers, Connection, Dialects, SigningAlgorithms
-from smbprotocol.exceptions import MoreProcessingRequired, SMBException, SMBResponseException
+from smbprotocol.exceptions import (
+    MoreProcessingRequired,
+    SMBException,
+    SMBResponseException,
+)
 from smbprotocol.file_info import FileInformationClass
 from smbprotocol.header import NtStatus
 from smbprotocol.open import (
