@@ -41,6 +41,10 @@ fn killed_under(scene: &mut Scene, pause: Duration, step: impl Fn(u64) -> Option
                 }
             }
         });
+        // On a busy machine, the first step can take longer than the pause.
+        while acknowledged.load(Ordering::SeqCst) == 0 && !doing.is_finished() {
+            thread::sleep(Duration::from_millis(5));
+        }
         thread::sleep(pause);
         scene.daemon.kill().unwrap();
         doing.join().unwrap();
