@@ -231,11 +231,11 @@ impl Ownership {
         runs.filter(|(node, run)| checked.get(node) != Some(run)).collect()
     }
 
-    /// Records that the drives of `node` had all their chunks in this run. One task calls this.
+    /// Records that the drives of these nodes had all their chunks in these runs. One task calls this.
     #[env::boxed]
-    pub async fn record_checked_run(&self, node: u32, run: u64) -> Result<(), DocumentError> {
+    pub async fn record_checked_runs(&self, runs: &BTreeMap<u32, u64>) -> Result<(), DocumentError> {
         let mut checked = self.checked_runs();
-        checked.insert(node, run);
+        checked.extend(runs);
         self.write_document(CHECKED_DOCUMENT, snapshot::encode(&checked)).await
     }
 

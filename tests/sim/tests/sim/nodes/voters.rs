@@ -69,12 +69,14 @@ fn settle(site: &mut Site, groups: usize) {
         );
         site.wait(Duration::from_secs(1));
     }
+    note(format_args!("{groups} groups have settled"));
 }
 
-/// Runs long work on the client's machine.
+/// Runs long work on the client's machine. A fast network saves the heartbeats of the time that it would take.
 fn run<T: Send + 'static>(site: &mut Site, work: impl Future<Output = T> + Send + 'static) -> T {
-    let task = site.client.spawn(work);
+    let (task, step) = (site.client.spawn(work), std::mem::replace(&mut site.step, Duration::from_millis(2)));
     site.until(GROWTH_LIMIT, |_| task.is_finished());
+    site.step = step;
     site.finish(task)
 }
 
@@ -134,13 +136,15 @@ fn lose_one_of_three_domains(seed: u64) {
     });
 }
 
-fn lose_a_rack_of_256_nodes(seed: u64) {
+/// So many nodes in 16 racks lose the rack of node 1 for good.
+fn lose_a_rack(nodes: u64) {
     let founding = Founding { slots: None, domains: Some(|node| format!("rack{}", node % 16)) };
-    let mut site = start(256, OwnerCount::All, founding, Duration::from_secs(60), seed);
-    under_load(&mut site, seed, (4096, 16), |site| {
+    let mut site = start(nodes as u32, OwnerCount::All, founding, Duration::from_secs(60), 0);
+    assert!(replay::now() < LIMIT, "the cluster takes too long to form");
+    under_load(&mut site, 0, (4096, 16), |site| {
         lose_domain(site, 16, 1);
         assert!(site.until(LIMIT, |site| !is_protected(site)));
-        settle(site, OWNERS_MAX.into());
+        settle(site, nodes.min(OWNERS_MAX.into()) as usize);
     });
 }
 
@@ -319,7 +323,7 @@ fn the_loss_of_one_of_three_domains_loses_no_write() {
 #[test]
 #[ignore = "run by the long run large-clusters"]
 fn large_cluster_loses_a_rack_and_heals() {
-    replay::check(0..1, lose_a_rack_of_256_nodes);
+    replay::check(256..257, lose_a_rack);
 }
 
 #[test]
