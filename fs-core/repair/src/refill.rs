@@ -20,6 +20,8 @@ use types::{DriveId, FsId, StripeId};
 
 /// Stripes handed to the dispatcher at a time, for each node: enough that none is idle because of their order.
 const QUEUED_PER_NODE: usize = 32;
+/// Drives that list their chunks at a time. No rebuild begins until all have done so.
+const LISTINGS_MAX: usize = 16;
 
 /// Row and position.
 pub(super) type Cells = BTreeSet<(usize, usize)>;
@@ -224,9 +226,17 @@ impl Worker {
 
     /// Compares the sizes of the filling cells with the contents of the drives.
     async fn targets(&self, pass: &Pass, tally: &Tally) -> Targets {
-        let mut drives = BTreeMap::new();
-        for drive in in_service(&pass.map).filter(|drive| pass.serving.contains(drive)).collect::<Vec<_>>() {
-            drives.extend(self.keeper.store().contents(drive).await.ok().map(|contents| (drive, contents)));
+        let mut unlisted = Vec::from_iter(in_service(&pass.map).filter(|drive| pass.serving.contains(drive)));
+        let (mut drives, mut listings) = (BTreeMap::new(), JoinSet::new());
+        loop {
+            while listings.len() < LISTINGS_MAX
+                && let Some(drive) = unlisted.pop()
+            {
+                let store = self.keeper.store().clone();
+                listings.spawn_boxed(async move { Some((drive, store.contents(drive).await.ok()?)) });
+            }
+            let Some(listed) = listings.join_next().await else { break };
+            drives.extend(listed.ok().flatten());
         }
         targets::choose(&pass.map, &tally.sizes, drives, self.files.cluster_version() >= namespace::VERSION_2)
     }
