@@ -1,9 +1,12 @@
-"""O_TMPFILE, birth times and access times through FUSE."""
+"""O_TMPFILE, moved directories, birth times and access times through FUSE."""
 
 import errno
 import os
+import re
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import Case
 from test_quotas import quotas
@@ -54,6 +57,43 @@ class Mounts(Case):
         os.close(os.open(top, os.O_TMPFILE | os.O_RDWR, 0o600))
         self.assertEqual(os.listdir(other), ["team"])
         daemon.plexus("fsck")
+
+    def test_a_directory_that_another_mount_has_moved_is_found_during_renames(self):
+        daemon = self.daemon()
+        ours, theirs = self.fuse(daemon), self.fuse(daemon)
+        for name in ["old", "new", "x", "y", "old/made", "renamed", "old/kept/below"]:
+            (ours / name).mkdir(parents=True)
+        (ours / "renamed").rename(ours / "old/renamed")
+        for name in ["listed", "found"]:
+            (theirs / "old" / name).mkdir()
+        (ours / "old/found").stat()
+        self.assertIn("listed", os.listdir(ours / "old"))
+
+        # Without other work, the kernel moves its entry, and a descriptor follows it.
+        below = os.open(ours / "old/kept/below", os.O_RDONLY)
+        self.addCleanup(os.close, below)
+        (theirs / "old/kept").rename(theirs / "new/kept")
+        (ours / "new/kept").stat()
+        self.assertEqual(os.readlink(f"/proc/self/fd/{below}"), str(ours / "new/kept/below"))
+        if tuple(int(part) for part in re.findall(r"\d+", os.uname().release)[:2]) < (6, 2):
+            self.skipTest("the rest needs Linux 6.2")
+
+        done = threading.Event()
+
+        def rename_back_and_forth():
+            while not done.is_set():
+                (ours / "x/file").rename(ours / "y/file").rename(ours / "x/file")
+
+        (ours / "x/file").touch()
+        with ThreadPoolExecutor(1) as pool:
+            renaming = pool.submit(rename_back_and_forth)
+            try:
+                for name in ["made", "renamed", "listed", "found"]:
+                    moved = (theirs / "old" / name).rename(theirs / "new" / name)
+                    self.assertEqual((ours / "new" / name).stat().st_ino, moved.stat().st_ino)
+            finally:
+                done.set()
+            renaming.result()
 
     def test_a_filesystem_can_be_deleted_right_after_umount(self):
         daemon = self.daemon()

@@ -5,6 +5,7 @@ use crate::caller::Callers;
 use crate::gone::Gone;
 use crate::interrupts::Interrupts;
 use crate::lockers::Lockers;
+use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
 use crate::owners::Owners;
 use crate::pages::{Orders, Pages};
@@ -14,7 +15,7 @@ use crate::rights::Rights;
 use crate::status;
 use crate::translate::Numbers;
 use crate::trusted::{Trusted, Trusts};
-use crate::wire::{Features, NodeId, Reply, Request};
+use crate::wire::{Device, Features, NodeId, Reply, Request};
 use std::future::Future;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -34,6 +35,7 @@ pub(crate) struct Head {
     pub(crate) interrupts: Arc<Interrupts>,
     pub(crate) owners: Arc<Owners>,
     pub(crate) gone: Arc<Gone>,
+    pub(crate) moved: Arc<MovedDirectories>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) trusted: Arc<Trusted>,
     /// `None` unless reads set access times.
@@ -51,6 +53,7 @@ impl Head {
         root: FileId,
         options: MountOptions,
         features: Features,
+        device: &Arc<Device>,
         runtime: Handle,
     ) -> (Head, Orders) {
         let (pages, orders) = Pages::new();
@@ -68,6 +71,7 @@ impl Head {
             lockers: Arc::default(),
             interrupts: Arc::default(),
             gone: Arc::default(),
+            moved: Arc::new(MovedDirectories::new(features.names_expire.then(|| device.clone()), numbers)),
             pages: Arc::new(pages),
             trusted,
             features,
@@ -104,7 +108,9 @@ impl Head {
         if file.fs != self.numbers.root.fs {
             crate::snapshot_nodes::forget(node, lookups);
         }
-        self.owners.forget(file, lookups);
+        if self.owners.forget(file, lookups) {
+            self.moved.forget(file);
+        }
         // Inode numbers are the file system's own; the kernel forgets one with all its look-ups.
         self.gone.forget(file);
     }

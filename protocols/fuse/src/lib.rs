@@ -26,6 +26,7 @@ mod kernel;
 mod listings;
 mod lockers;
 mod mount;
+mod moved;
 mod options;
 mod owners;
 mod pages;

@@ -84,7 +84,8 @@ impl Mount {
     fn serve(self, device: Arc<Device>, path: &Path) -> io::Result<Session> {
         let Mount { vfs, root, options, runtime } = self;
         let (features, transport) = negotiate(&device, &options)?;
-        let (head, orders) = Head::new(vfs.clone(), root, options.clone(), features, runtime.clone());
+        let (head, orders) =
+            Head::new(vfs.clone(), root, options.clone(), features, &device, runtime.clone());
         let (numbers, trusted) = (head.numbers, head.trusted.clone());
         let threads = transport.start(&device, &(Arc::new(head) as Arc<dyn Handler>))?;
         {

@@ -123,13 +123,16 @@ impl Owners {
         }
     }
 
-    pub(crate) fn forget(&self, file: FileId, lookups: u64) {
+    /// Returns whether these were the inode's last lookups.
+    pub(crate) fn forget(&self, file: FileId, lookups: u64) -> bool {
         let mut inodes = self.inodes();
-        let Some(cached) = inodes.get_mut(&file) else { return };
+        let Some(cached) = inodes.get_mut(&file) else { return true };
         cached.lookups = cached.lookups.saturating_sub(lookups);
-        if cached.lookups == 0 && file != self.root {
+        let is_forgotten = cached.lookups == 0 && file != self.root;
+        if is_forgotten {
             inodes.remove(&file);
         }
+        is_forgotten
     }
 
     /// Whether the kernel checks requests against the owner, group and mode in `current`.

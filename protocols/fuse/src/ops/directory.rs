@@ -1,6 +1,7 @@
 //! Requests that list directories.
 
 use crate::head::Head;
+use crate::moved::MovedDirectories;
 use crate::owners::Owners;
 use crate::pages::Pages;
 use crate::prefetch::{ATTRS_MAX, Prefetch};
@@ -14,7 +15,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
-use types::{Attr, Cookie, FileId, FileKind};
+use types::{Attr, Cookie, FileId, FileKind, Name};
 use vfs::{DirEntry, FsResult, GetAttr, GetAttrReply, LookupParent, OpenId, ReadDir, ReadDirReply};
 
 /// Cookies of "." and "..", below those of entries.
@@ -30,7 +31,7 @@ struct Page {
     timeout: Duration,
     trusts: Trusts,
     /// The inodes whose lookup count the reply raises.
-    looked_up: Vec<Attr>,
+    looked_up: Vec<(Name, Attr)>,
 }
 
 impl Page {
@@ -51,7 +52,7 @@ impl Page {
         }
         let attributes = entry.attr.as_ref().filter(|_| self.dirents.is_plus()).map(|attr| {
             self.pages.told(attr);
-            self.looked_up.push(attr.clone());
+            self.looked_up.push((entry.name.clone(), attr.clone()));
             let trust = self.trusts.entry(OsStr::from_bytes(name), attr, trust);
             (self.numbers.entry(attr, Some(self.dir)), self.timeout.max(trust))
         });
@@ -64,10 +65,12 @@ impl Page {
         true
     }
 
-    fn send(self, owners: &Owners, reply: Reply) {
-        for attr in &self.looked_up {
+    fn send(self, owners: &Owners, moved: &MovedDirectories, reply: Reply) {
+        let dir = self.numbers.file(self.dir);
+        for (name, attr) in &self.looked_up {
             self.numbers.looked_up(attr, Some(self.dir));
             owners.looked_up(attr);
+            moved.refresh((dir, OsStr::from_bytes(name.as_bytes())), Some(attr));
         }
         reply.dirents(&self.dirents);
     }
@@ -198,7 +201,7 @@ pub(crate) fn readdir(
     dirents: Dirents,
     reply: Reply,
 ) {
-    let (dir, owners) = (head.numbers.file(ino), head.owners.clone());
+    let (dir, owners, moved) = (head.numbers.file(ino), head.owners.clone(), head.moved.clone());
     let (trusted, prefetch, remainders) =
         (head.trusted.clone(), head.prefetch.clone(), head.remainders.clone());
     let folder = Folder { rights: head.rights(request), dir, open, trusted, prefetch, remainders };
@@ -206,7 +209,7 @@ pub(crate) fn readdir(
     let (numbers, pages, trusts) = (head.numbers, head.pages.clone(), head.trusts(dir));
     let mut page = Page { dirents, dir: ino, numbers, pages, timeout, trusts, looked_up: Vec::new() };
     let work = async move { folder.fill(offset, &mut page).await.map(|()| page) };
-    head.desk.answer(request.pid, reply, work, move |reply, page| page.send(&owners, reply));
+    head.desk.answer(request.pid, reply, work, move |reply, page| page.send(&owners, &moved, reply));
 }
 
 /// Names are durable when they are acknowledged, unless the mount buffers them.

@@ -33,16 +33,21 @@ impl Head {
         name: &OsStr,
     ) -> impl FnOnce(Reply, (Name, FindReply)) + Send + 'static {
         let (entry, trusts, text) = (self.timed_entry(Some(parent)), self.trusts(dir), name.to_owned());
+        let moved = self.moved.clone();
         move |reply, (name, found)| match found {
             FindReply::Entry(LookupReply { attr, trust, name_trust }) => {
+                moved.looked_up((dir, &text), &attr);
                 let (trust, name_trust) =
                     (trusts.attributes(&attr, trust), trusts.name(&text, &attr, name_trust));
                 entry(reply, attr, trust, name_trust);
             }
-            FindReply::Missing { trust } => match trusts.missing(&name, trust) {
-                Duration::ZERO => reply.error(Errno::NOENT),
-                trust => reply.missing(trust),
-            },
+            FindReply::Missing { trust } => {
+                moved.refresh((dir, &text), None);
+                match trusts.missing(&name, trust) {
+                    Duration::ZERO => reply.error(Errno::NOENT),
+                    trust => reply.missing(trust),
+                }
+            }
         }
     }
 
@@ -76,7 +81,8 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
         }
         _ => {}
     }
-    let (server_decides, prefetch) = (head.owners.server_decides(dir), head.prefetch.clone());
+    let (server_decides, prefetch, moved) =
+        (head.owners.server_decides(dir), head.prefetch.clone(), head.moved.clone());
     head.serve(
         request.pid,
         reply,
@@ -89,10 +95,14 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                     if rights.vfs.access(&rights.ctx, search).await?.granted.is_empty() {
                         return Err(FsError::AccessDenied);
                     }
-                } else if let Some(listed) = prefetch.lookup(&rights, dir, &name).await {
+                } else if let Some(mut listed) = prefetch.lookup(&rights, dir, &name).await {
+                    moved.drop_former_name(dir, &mut listed).await;
                     return Ok((name, FindReply::Entry(listed)));
                 }
-                let found = rights.find(Find { dir, name: name.clone() }).await?;
+                let mut found = rights.find(Find { dir, name: name.clone() }).await?;
+                if let FindReply::Entry(entry) = &mut found {
+                    moved.drop_former_name(dir, entry).await;
+                }
                 Ok((name, found))
             })
         },
@@ -158,6 +168,7 @@ pub(crate) fn mkdir(
     reply: Reply,
 ) {
     let (rights, dir) = (head.rights(request), head.numbers.file(parent));
+    let (entry, moved, new_name) = (head.entry(), head.moved.clone(), text.to_owned());
     head.serve(
         request.pid,
         reply,
@@ -166,7 +177,10 @@ pub(crate) fn mkdir(
             let request = Mkdir { dir, name: name(text)?, mode, set };
             Ok(async move { Ok(rights.mkdir(request).await?.attr) })
         },
-        head.entry(),
+        move |reply, attr| {
+            moved.refresh((dir, &new_name), Some(&attr));
+            entry(reply, attr);
+        },
     );
 }
 
@@ -249,7 +263,7 @@ pub(crate) fn rename(
 ) {
     let rights = head.rights(request);
     let (from_dir, to_dir) = (head.numbers.file(from_dir), head.numbers.file(to_dir));
-    let (gone, trusted) = (head.gone.clone(), head.trusted.clone());
+    let (gone, trusted, moved) = (head.gone.clone(), head.trusted.clone(), head.moved.clone());
     head.serve(
         request.pid,
         reply,
@@ -275,6 +289,7 @@ pub(crate) fn rename(
                 // Cluster version 1 has no whiteouts, and overlayfs expects EINVAL then.
                 let refusal = |error| if error == FsError::NotSupported { NONSENSE } else { error };
                 let renamed = rights.rename(request).await.map_err(refusal)?;
+                moved.renamed(&from, &to, exchange);
                 trusted.renamed(from, to, exchange);
                 renamed.gone.into_iter().for_each(|attr| gone.note(attr));
                 Ok(())

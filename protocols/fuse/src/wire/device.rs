@@ -97,8 +97,17 @@ impl Device {
     /// Makes the kernel look `name` up again, and keeps the mounts below it. Before Linux 6.2 the kernel drops the
     /// entry. Waits for the directory's lock.
     pub(crate) fn expire(&self, dir: NodeId, name: &OsStr) -> io::Result<()> {
+        self.notify_entry(dir, name, EXPIRE_ONLY)
+    }
+
+    /// Drops `name`, with the entries and mounts below it. Waits for the directory's lock.
+    pub(crate) fn invalidate_entry(&self, dir: NodeId, name: &OsStr) -> io::Result<()> {
+        self.notify_entry(dir, name, 0)
+    }
+
+    fn notify_entry(&self, dir: NodeId, name: &OsStr, flags: u32) -> io::Result<()> {
         let mut message = Message::new();
-        message.u64s([dir.0]).u32s([name.len() as u32, EXPIRE_ONLY]).bytes(name.as_bytes()).bytes(&[0]);
+        message.u64s([dir.0]).u32s([name.len() as u32, flags]).bytes(name.as_bytes()).bytes(&[0]);
         Ok(self.send(0, INVAL_ENTRY, &message.0)?)
     }
 
