@@ -71,8 +71,8 @@ class OneNode(Repair):
         daemon.plexus("drive", "remove", 4)
         self.check()
 
-    def test_a_lost_stripe_is_recorded_and_named_and_holds_up_nothing(self):
-        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+    def lose_a_stripe(self, daemon):
+        """Returns the places of its chunks."""
         self.put(daemon, 6)
         places = daemon.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"]
         with open(places[0]["file"], "r+b") as file:
@@ -81,6 +81,28 @@ class OneNode(Repair):
         daemon.plexus("drive", "fail", places[2]["drive"])
         daemon.plexus("drive", "replace", places[2]["drive"])
         wait_for("the rebuild", lambda: set(drives(daemon).values()) == {"serving"})
+        return places
+
+    def test_all_that_keeps_a_lost_stripe_is_named(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        daemon.plexus("snapshot", "create", "default", "before")
+        self.lose_a_stripe(daemon)
+        top = self.fuse(daemon)
+        (top / "link").hardlink_to(top / "buckets/bucket/file-000")
+        names = "".join(losses(daemon)).partition("it has data of ")[2]
+        self.assertCountEqual(names.split(", "), ["default/link", "default/buckets/bucket/file-000"])
+        for name in ["first", "second"]:
+            daemon.plexus("snapshot", "create", "default", name)
+        (top / "link").write_bytes(b"")
+        daemon.plexus("snapshot", "create", "default", "after")
+        self.assertRegex("".join(losses(daemon)), "; kept by default@first, default@second$")
+        daemon.plexus("filesystem", "clone", "default@first", "copy")
+        daemon.plexus("snapshot", "delete", "default", "first")
+        self.assertRegex("".join(losses(daemon)), "; kept by default@second, clone copy$")
+
+    def test_a_lost_stripe_is_recorded_and_named_and_holds_up_nothing(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        places = self.lose_a_stripe(daemon)
         self.restart(daemon)
         self.assertIn("1 stripe is damaged beyond repair", daemon.plexus("status"))
         until(daemon, "the census", lambda now: now["layout"]["unreadable_bytes"] == SIZE)

@@ -140,13 +140,13 @@ impl Checked {
         let Findings { mut found, omitted, lost } = std::mem::take(&mut self.findings);
         let files = found.iter().filter_map(|(_, file, _)| *file);
         let users = losses::users(view, &lost.keys().copied().collect())?;
-        let files = files.chain(users.values().flatten().map(|(file, _)| *file));
+        let files = files.chain(users.values().flat_map(|it| &it.files).map(|(file, _)| *file));
         let paths = paths::paths(view, files, &self.filesystems)?;
         for (stripe, users) in &users {
-            found[lost[stripe]].2 += &losses::describe(users, &paths);
+            found[lost[stripe]].2 += &users.describe(view, &paths, &self.filesystems)?;
         }
         let named = |(kind, file, what): (Kind, Option<_>, String)| {
-            let path = file.and_then(|file| paths.get(&file));
+            let path = file.and_then(|file| paths.get(&file)?.first());
             Damage { kind, what: path.map_or(what.clone(), |path| format!("{path}: {what}")) }
         };
         let mut damage: Vec<Damage> = found.into_iter().map(named).collect();

@@ -9,6 +9,8 @@ use types::{FileId, FsId, InodeId};
 
 /// Inodes whose path is looked for.
 const PATHS_MAX: usize = 10_000;
+/// Hard links that are named for one inode.
+const LINKS_MAX: usize = 10;
 /// Levels of a path; a loop has no end.
 const DEPTH_MAX: usize = 256;
 
@@ -20,42 +22,43 @@ pub(crate) fn paths(
     view: &dyn OrderedMap,
     files: impl Iterator<Item = FileId>,
     filesystems: &BTreeMap<FsId, String>,
-) -> Result<BTreeMap<FileId, String>, MapError> {
+) -> Result<BTreeMap<FileId, Vec<String>>, MapError> {
     let wanted: BTreeSet<FileId> = files.collect::<BTreeSet<_>>().into_iter().take(PATHS_MAX).collect();
     let mut places = BTreeMap::new();
     let unnamed: BTreeSet<FileId> = wanted.iter().filter(|file| file.ino != InodeId::ROOT).copied().collect();
     if !unnamed.is_empty() {
         scan_all(view, &unnamed, &mut places)?;
     }
-    let mut paths = BTreeMap::new();
+    let mut paths = BTreeMap::<_, Vec<_>>::new();
     for file in wanted {
-        let mut parts = Vec::new();
-        let mut at = file;
-        while at.ino != InodeId::ROOT && parts.len() < DEPTH_MAX {
-            let place = match places.get(&at) {
-                Some(place) => Some(place.clone()),
-                None => in_parent(view, at)?,
-            };
-            let Some((dir, name)) = place else { break };
-            places.insert(at, (dir, name.clone()));
-            parts.push(name);
-            at = dir;
-        }
-        if at.ino == InodeId::ROOT
-            && let Some(name) = filesystems.get(&at.fs)
-        {
-            parts.reverse();
-            paths.insert(file, format!("{name}/{}", parts.join("/")));
+        let Some(filesystem) = filesystems.get(&file.fs) else { continue };
+        let links = places.get(&file).cloned().unwrap_or_default();
+        let mut starts = Vec::from_iter(links.into_iter().map(|(dir, name)| (dir, vec![name])));
+        starts.extend((file.ino == InodeId::ROOT).then_some((file, Vec::new())));
+        for (mut at, mut parts) in starts {
+            while at.ino != InodeId::ROOT && parts.len() < DEPTH_MAX {
+                let known = places.entry(at).or_default();
+                if known.is_empty() {
+                    known.extend(in_parent(view, at)?);
+                }
+                let Some((dir, name)) = known.first().cloned() else { break };
+                parts.push(name);
+                at = dir;
+            }
+            if at.ino == InodeId::ROOT {
+                parts.reverse();
+                paths.entry(file).or_default().push(format!("{filesystem}/{}", parts.join("/")));
+            }
         }
     }
     Ok(paths)
 }
 
-/// One name of each of `wanted`, from a pass over all entries.
+/// Up to [`LINKS_MAX`] names of each of `wanted`, from a pass over all entries.
 fn scan_all(
     view: &dyn OrderedMap,
     wanted: &BTreeSet<FileId>,
-    places: &mut BTreeMap<FileId, Place>,
+    places: &mut BTreeMap<FileId, Vec<Place>>,
 ) -> Result<(), MapError> {
     view.scan(&[], &[0xff; 64], &mut |key, value| {
         let Some(key) = Key::parse(key).filter(|key| key.kind == keys::ENTRY) else { return true };
@@ -66,7 +69,10 @@ fn scan_all(
         let child = FileId { fs: key.fs, ino: InodeId(entry.ino) };
         if wanted.contains(&child) {
             let dir = split::directory_of(FileId { fs: key.fs, ino: dir });
-            places.entry(child).or_insert_with(|| (dir, entry.name.escape_ascii().to_string()));
+            let links = places.entry(child).or_default();
+            if links.len() < LINKS_MAX {
+                links.push((dir, entry.name.escape_ascii().to_string()));
+            }
         }
         true
     })

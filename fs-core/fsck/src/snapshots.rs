@@ -30,7 +30,7 @@ struct Numbers {
 
 #[derive(Deserialize)]
 pub(crate) struct Snapshot {
-    _name: String,
+    pub(crate) name: String,
     _created: Time,
     _locked_until: i64,
     _schedule: Option<String>,
