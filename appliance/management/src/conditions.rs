@@ -151,8 +151,18 @@ pub(super) fn owner(absence: Duration) -> Option<Alert> {
     (absence >= OUTAGE_MIN).then(|| alert("no_owner", "cluster", true, message))
 }
 
-pub(super) fn group(subject: &str, outage: GroupOutage) -> Option<Alert> {
-    let message = format!("{outage}, and its clients wait; check that node, its log and the network to it");
+/// `voters` has the node of each of the group's voters, and whether that is up.
+pub(super) fn group(subject: &str, outage: GroupOutage, voters: &[(u32, bool)]) -> Option<Alert> {
+    let down = Vec::from_iter(voters.iter().filter(|(_, is_up)| !is_up).map(|(id, _)| format!("node {id}")));
+    let advice = if !down.is_empty() && 2 * down.len() >= voters.len() {
+        format!(
+            "its voters have no majority without {}; if they cannot return, see `plexus cluster recover`",
+            down.join(" and ")
+        )
+    } else {
+        "check that node, its log and the network to it".to_owned()
+    };
+    let message = format!("{outage}, and its clients wait; {advice}");
     (outage.duration >= OUTAGE_MIN).then(|| alert("no_owner", subject, true, message))
 }
 
@@ -256,7 +266,12 @@ mod tests {
         let (long, short) = (Duration::from_secs(60), Duration::from_secs(4));
         assert_eq!([long, short].map(|it| kinds(node(2, it))), ["node_down", ""]);
         let outage = |duration| GroupOutage { group: 1, node: Some(2), duration };
-        assert_eq!([long, short].map(|it| kinds(group("shard group 1", outage(it)))), ["no_owner!", ""]);
+        assert_eq!([long, short].map(|it| kinds(group("shard group 1", outage(it), &[]))), ["no_owner!", ""]);
+        let names_the_nodes = |is_up| {
+            let alert = group("shard group 1", outage(long), &[(2, false), (4, true), (7, is_up)]);
+            alert.is_some_and(|it| it.message.contains("no majority without node 2 and node 7"))
+        };
+        assert_eq!([false, true].map(names_the_nodes), [true, false]);
         assert_eq!([long, short].map(|it| kinds(owner(it))), ["no_owner!", ""]);
         assert_eq!([long, short].map(|it| kinds(status(Some((it, "timeout"))))), ["not_responding!", ""]);
         assert_eq!([-600_000, 600_000, 30].map(|it| kinds(clock(2, it))), ["clock_skew", "clock_skew", ""]);

@@ -250,7 +250,13 @@ impl Monitor {
                 for mut outage in Availability(node).outages() {
                     let subject = format!("shard group {}", outage.group);
                     outage.duration = seen("no_owner", &subject, outage.duration);
-                    findings.availability.extend(conditions::group(&subject, outage));
+                    let topology = node.topology();
+                    let hosts = topology
+                        .voters_of_group(outage.group)
+                        .iter()
+                        .map(|it| control::topology::node_of_voter(it.id));
+                    let voters = Vec::from_iter(hosts.map(|id| (id, node.is_up(id))));
+                    findings.availability.extend(conditions::group(&subject, outage, &voters));
                 }
             } else {
                 findings.availability.extend(conditions::owner(seen(

@@ -75,6 +75,7 @@ impl OwnerAdmin {
         let own = self.ownership.node();
         let (topology, reports, maintenance) = (own.topology(), own.reports(), self.ownership.maintenance());
         let (observed, owner, mut conditions) = (self.ownership.observe(&reports), own.id(), Vec::new());
+        let lagging = topology.lagging_voters(&observed);
         for node in topology.members().map(|member| member.id) {
             let mut add =
                 |kind: &str, message| conditions.push(NodeCondition { node, kind: kind.to_owned(), message });
@@ -100,19 +101,16 @@ impl OwnerAdmin {
                 );
                 continue;
             };
-            let is_behind = topology.lagging_voters(&observed).iter().any(|voter| {
+            let is_behind = lagging.iter().any(|voter| {
                 report.drives.iter().any(|drive| drive.id == voter.drive && drive.can_vote)
                     && report.failed_voter != Some(voter.id)
             });
             if observed.unchecked.contains(&node) {
                 add("starting", "has started, and is being checked".to_owned());
             } else if is_behind {
-                add(
-                    "voter_behind",
-                    format!(
-                        "has a voter that is behind; if that lasts, check its disk, its link to node {owner} and the MTU"
-                    ),
-                );
+                let message = "has a voter that is behind, as is usual while metadata move; if that lasts, check \
+                               its disk, its links to the owners and the MTU";
+                add("voter_behind", message.to_owned());
             }
             if report.metadata_left == 0 {
                 add("metadata_full", "has no space left for metadata on its drives' file systems".to_owned());
