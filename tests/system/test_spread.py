@@ -58,6 +58,7 @@ class Sizes(Case):
         self.assertEqual(os.getxattr(top / "tree", "user.plexus.files"), b"stored")
         for path in ["default/missing", "default/tree/a/data"]:
             self.assertIn(path, daemon.plexus("du", path, status=1))
+        self.assertIn("FILESYSTEM/DIRECTORY", daemon.plexus("du", "default/tree/.", status=1))
         daemon.plexus("fsck")
 
 

@@ -59,6 +59,8 @@ class Zones(Files):
         settled(nodes[0], needs_no_zone)
         self.check_files(nodes[2], "before", "moving", "without")
         nodes[0].plexus("fsck")
+        command = [nodes[0].programs / "plexus", "--data", nodes[0].data, "node", "label", "1", ""]
+        self.assertIn(b"has no zone", subprocess.run(command, capture_output=True, check=True).stderr)
 
 
 @long_run("scaling")

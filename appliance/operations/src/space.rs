@@ -41,7 +41,8 @@ pub(crate) struct SpaceScans {
 
 async fn find(files: &Frontend, path: &str) -> Result<FileId, ControlError> {
     vfs::find_directory(files, path.trim_start_matches('/')).await.map_err(|error| match error {
-        FsError::NotFound | FsError::NotDirectory | FsError::Invalid => failed(path, error),
+        FsError::Invalid => invalid(format!("{path}: expected FILESYSTEM/DIRECTORY, without . or ..")),
+        FsError::NotFound | FsError::NotDirectory => failed(path, error),
         error => conflict(format!("{path}: {error}")),
     })
 }

@@ -162,7 +162,15 @@ pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output
         }
         NodeCommand::Label { id, label } => {
             let domain = Some(label).filter(|label| !label.is_empty());
+            let has_zone = |label: &Option<String>| label.as_ref().is_some_and(|it| it.contains('/'));
+            let loses_zone = !has_zone(&domain)
+                && client.nodes().await?.nodes.iter().any(|node| node.id == id && has_zone(&node.domain));
             client.node_label(id, &admin::LabelNode { domain }).await?;
+            if loses_zone {
+                eprintln!(
+                    "plexus: warning: data are not spread over zones while a node with drives has no zone"
+                );
+            }
             out.done(&format!("the label of node {id} is set; `plexus status` shows the data that move"))?;
         }
         NodeCommand::Locate { id, address } => {
