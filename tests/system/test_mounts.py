@@ -4,6 +4,7 @@ import errno
 import os
 import re
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -94,6 +95,23 @@ class Mounts(Case):
             finally:
                 done.set()
             renaming.result()
+
+    def test_a_slow_process_does_not_bring_back_the_old_attributes_of_a_directory(self):
+        directory = self.fuse(self.daemon()) / "directory"
+        directory.mkdir()
+        script = "import os, sys\nprint(flush=True)\nwhile True: os.stat(sys.argv[1])"
+        for _ in range(3):
+            command = [sys.executable, "-c", script, directory]
+            reader = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE))
+            self.addCleanup(reader.kill)
+            reader.stdout.readline()
+            # It often takes its reply after a later change has ended.
+            os.setpriority(os.PRIO_PROCESS, reader.pid, 19)
+        for count in range(1, 201):
+            for name in "ab":
+                (directory / f"{name}{count}").symlink_to("x")
+            time.sleep(0.005)
+            self.assertEqual(directory.stat().st_size, 2 * count)
 
     def test_a_filesystem_can_be_deleted_right_after_umount(self):
         daemon = self.daemon()

@@ -41,7 +41,13 @@ impl Handler for Head {
 impl Head {
     /// Marks a request as a change of these inodes and entries.
     pub(crate) fn changing<const N: usize>(&self, keys: [Key; N], mut reply: Reply) -> Reply {
-        reply.guard = Some(self.prefetch.change(keys));
+        reply.guard = Some(Box::new((self.prefetch.change(keys), reply.guard.take())));
+        reply
+    }
+
+    /// Marks a request as one that adds or removes a name in `dir`.
+    fn changing_names(&self, request: &Request, dir: NodeId, mut reply: Reply) -> Reply {
+        reply.guard = Some(Box::new((reply.guard.take(), self.late_replies.change(dir, request.pid))));
         reply
     }
 }
@@ -52,6 +58,15 @@ fn entry_key((dir, name): (NodeId, &OsStr)) -> Key {
 
 fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) -> Option<()> {
     let node = request.node;
+    if matches!(request.opcode, LOOKUP | GETATTR | STATX | READDIRPLUS) {
+        head.late_replies.note_reader(request.pid);
+    }
+    let reply = match request.opcode {
+        CREATE | MKNOD | MKDIR | SYMLINK | LINK | UNLINK | RMDIR | RENAME | RENAME2 => {
+            head.changing_names(request, node, reply)
+        }
+        _ => reply,
+    };
     // These change their inode, or an entry of it. Those that change more say so below.
     let reply = match request.opcode {
         SETATTR | SETXATTR | REMOVEXATTR | WRITE | FALLOCATE | IOCTL | MKNOD | MKDIR | SYMLINK => {
@@ -112,6 +127,7 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
             let (from, to) = ((node, args.name()?), (to_dir, args.name()?));
             let reply =
                 head.changing([Key::inode(node), Key::inode(to_dir), entry_key(from), entry_key(to)], reply);
+            let reply = if to_dir == node { reply } else { head.changing_names(request, to_dir, reply) };
             ops::names::rename(head, request, from, to, RenameFlags::from_bits_retain(flags), reply);
         }
         OPEN => {

@@ -4,6 +4,7 @@ use crate::answer::Desk;
 use crate::caller::Callers;
 use crate::gone::Gone;
 use crate::interrupts::Interrupts;
+use crate::late_replies::LateReplies;
 use crate::lockers::Lockers;
 use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
@@ -35,6 +36,7 @@ pub(crate) struct Head {
     pub(crate) interrupts: Arc<Interrupts>,
     pub(crate) owners: Arc<Owners>,
     pub(crate) gone: Arc<Gone>,
+    pub(crate) late_replies: Arc<LateReplies>,
     pub(crate) moved: Arc<MovedDirectories>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) trusted: Arc<Trusted>,
@@ -71,6 +73,7 @@ impl Head {
             lockers: Arc::default(),
             interrupts: Arc::default(),
             gone: Arc::default(),
+            late_replies: Arc::new(LateReplies::new(device.clone())),
             moved: Arc::new(MovedDirectories::new(features.names_expire.then(|| device.clone()), numbers)),
             pages: Arc::new(pages),
             trusted,

@@ -23,6 +23,7 @@ mod head;
 mod idmap;
 mod interrupts;
 mod kernel;
+mod late_replies;
 mod listings;
 mod lockers;
 mod mount;
