@@ -101,8 +101,8 @@ impl Prefetch {
     }
 
     /// Call before a request that changes these, and keep the result until its outcome is known.
-    pub(crate) fn change<const N: usize>(&self, keys: [Key; N]) -> Box<dyn Send> {
-        Box::new(self.changes.begin(keys))
+    pub(crate) fn change<const N: usize>(&self, keys: [Key; N]) -> changes::Change<N> {
+        self.changes.begin(keys)
     }
 
     /// Lists, and remembers the entries.
