@@ -5,6 +5,7 @@
 
 mod cell;
 mod cells;
+mod compaction;
 mod dead;
 mod fence;
 #[cfg(test)]

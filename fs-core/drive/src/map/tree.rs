@@ -3,6 +3,7 @@
 //! Each commit has a number. Who looks at one moment sees what has a lower one than the next commit had then.
 
 use super::cell;
+use super::compaction::{Levels, TABLE_BYTES};
 use super::dead::Dead;
 use super::recent::Recent;
 use super::sealing::Sealing;
@@ -11,7 +12,6 @@ use super::tables::{Common, Locks};
 use super::verify;
 use bytes::Bytes;
 use env::durable;
-use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{
     BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
     RestartIntervalPolicy,
@@ -39,9 +39,6 @@ const OVERLAPPING_MAX: usize = 20;
 
 /// A shorter value is copied: its block would stay in memory for it, which may have several times as many bytes.
 const SHARED_BYTES_MIN: usize = 4096;
-
-/// The size of the tables that [`Tree::merge_all`] writes, as in the engine's leveled compaction.
-const MERGED_TABLE_BYTES: u64 = 64 << 20;
 
 /// How long a commit waits for that before it looks whether the drive has failed.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -233,20 +230,22 @@ impl Tree {
         }
         let engine = self.engine()?;
         // Held meanwhile, so that the files of what was merged go here, and not on the thread of a reader.
-        let before = engine.current_version();
-        let merged = engine.compact(Arc::new(Leveled::default()), self.first_moment());
+        let _before = engine.current_version();
+        // If the file system does not answer, the merge reports the error.
+        let free = env::space::free(&self.path).unwrap_or(u64::MAX);
+        let merged = Levels::of(&engine, TABLE_BYTES).merge_next(free, self.first_moment());
         let merged = merged.map_err(|error| self.unreadable(&error));
-        merged.inspect_err(|error| self.common.fail(error))?;
+        let has_more = merged.inspect_err(|error| self.common.fail(error))?;
         self.forget();
         self.go_on();
-        Ok(engine.current_version().id() != before.id())
+        Ok(has_more)
     }
 
     /// Rewrites all tables, without the versions that no reader sees any more.
     pub(super) fn merge_all(&self) -> Result<(), MapError> {
         self.common.leave_space();
         self.forget();
-        let merged = self.engine()?.major_compact(MERGED_TABLE_BYTES, self.first_moment());
+        let merged = self.engine()?.major_compact(TABLE_BYTES, self.first_moment());
         merged.map_err(|error| self.unreadable(&error)).inspect_err(|error| self.common.fail(error))?;
         self.forget();
         self.go_on();
