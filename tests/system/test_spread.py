@@ -118,6 +118,8 @@ class ManyFiles(Case):
             self.assertGreater(first, 0)
             # The short last stage may miss the large compactions, so their growth is added.
             self.assertLessEqual(last + max(in_bulk) - in_bulk[0], 1.3 * first)
+            # The log's writes vary, and a costly first stage must not hide that growth.
+            self.assertLessEqual(max(in_bulk) - in_bulk[0], 0.3 * last)
         wait_for_files(nodes[0], "default/a", 3_000_000)
 
         for node in nodes:
