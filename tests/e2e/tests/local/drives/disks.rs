@@ -30,7 +30,13 @@ impl Loop {
 
 impl Drop for Loop {
     fn drop(&mut self) {
-        drop(Command::new("umount").args(["--lazy", &self.0]).output());
+        let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        let prefix = format!("{} ", self.0);
+        for point in mounts.lines().filter_map(|line| line.strip_prefix(&prefix)?.split(' ').next()) {
+            drop(Command::new("umount").args(["--lazy", point]).output());
+            // This also ends the copies of the mount in other tests' namespaces, which would keep the device.
+            drop(std::fs::remove_dir(point));
+        }
         drop(Command::new("/usr/sbin/losetup").args(["--detach", &self.0]).output());
     }
 }
@@ -62,6 +68,12 @@ fn until(what: &str, done: impl Fn() -> bool) {
 
 fn until_healthy(daemon: &Daemon) {
     until("health", || daemon.status().unwrap().health == Health::Healthy);
+}
+
+/// Waits until no image has a loop device. One remains while any process has it open, as a listing of disks does.
+fn until_detached(images: &[PathBuf]) {
+    let is_detached = |image: &PathBuf| system("losetup", &["-j", image.to_str().unwrap()]).is_empty();
+    until("detached disks", || images.iter().all(is_detached));
 }
 
 fn require_root() {
@@ -125,6 +137,7 @@ fn disks_are_found_under_other_names_replaced_added_and_recovered() {
 
     // The machine restarts with its disks in another order, and one is dead.
     drop(disks);
+    until_detached(&images);
     let mut disks = vec![Loop::attach(&images[2]), Loop::attach(&images[0])];
     let mut daemon = Daemon::unconfigured(&folder.path().join("first")).unwrap();
     assert_eq!([0, 1].map(|index| report(&daemon, &disks[index]).drive), [Some(2), Some(0)]);
@@ -142,6 +155,7 @@ fn disks_are_found_under_other_names_replaced_added_and_recovered() {
 
     // The system disk is lost. The dead disk returns with its old copy of the state, at first alone.
     drop(disks);
+    until_detached(&images);
     let _stale = Loop::attach(&images[1]);
     let daemon = Daemon::unconfigured(&folder.path().join("second")).unwrap();
     refused(&daemon, &["setup", "--recover", &set], "more than half");
