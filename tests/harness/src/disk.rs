@@ -84,6 +84,9 @@ impl Disk {
             std::thread::sleep(LOOK);
         }
         // While another mount namespace has a copy of the mount, a new mount would get the dead file system again.
+        // Removing the mount point ends those copies.
+        std::fs::remove_dir(&self.at)?;
+        std::fs::create_dir(&self.at)?;
         while !Command::new("losetup").arg("-j").arg(&self.image).output()?.stdout.is_empty() {
             if begun.elapsed() > LEAVE_LIMIT {
                 return Err(io::Error::other("the file system is still in use"));
