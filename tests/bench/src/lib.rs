@@ -17,6 +17,7 @@ mod many;
 pub mod names;
 pub mod network;
 pub mod processes;
+pub mod programs;
 pub mod results;
 pub mod rows;
 pub mod s3_client;

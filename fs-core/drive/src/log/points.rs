@@ -287,8 +287,9 @@ async fn every_short_history(start: Start) {
 }
 
 macro_rules! every_short_history {
-    ($($name:ident: $start:expr,)*) => {$(
+    ($($(#[$mark:meta])* $name:ident: $start:expr,)*) => {$(
         #[tokio::test]
+        $(#[$mark])*
         async fn $name() {
             every_short_history($start).await;
         }
@@ -297,8 +298,11 @@ macro_rules! every_short_history {
 
 every_short_history! {
     every_point_of_short_histories_of_an_empty_log: Start::Empty,
+    #[ignore = "run by the long run slow"]
     every_point_of_short_histories_of_a_log_of_two_shards: Start::Holding,
+    #[ignore = "run by the long run slow"]
     every_point_of_short_histories_after_a_cut_of_entries: Start::Cut,
+    #[ignore = "run by the long run slow"]
     every_point_of_short_histories_while_files_are_freed: Start::Freeing,
     every_point_of_short_histories_after_a_power_cut: Start::Torn,
 }

@@ -504,6 +504,7 @@ fn one_transaction_over_three_shards_in_every_order() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn one_transaction_over_two_shards_with_recovery_and_a_second_try_in_every_order() {
     let budget = Budget { doubles: 1, recoveries: 1, tries: 2 };
     let worlds = explore(World::new(&[&[A, B]], budget), true).unwrap();
@@ -522,6 +523,7 @@ fn one_transaction_that_has_to_look_again_in_every_order() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn two_transactions_that_meet_in_every_order() {
     let budget = Budget { doubles: 0, recoveries: 1, tries: 1 };
     let worlds = explore(World::new(&[&[A, B], &[B, A]], budget), true).unwrap();

@@ -1,6 +1,6 @@
 //! `plexus demo`. Its addresses are fixed, so each test has a network namespace of its own, which needs root.
 
-use crate::fixture::Objects;
+use crate::cluster::fixture::Objects;
 use admin::{Health, NodeState, Nodes, Status};
 use harness::program;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
@@ -121,6 +121,7 @@ fn refused(directory: &Path, flags: &[&str], reason: &str) {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn the_demo_survives_a_killed_node_stops_all_and_resumes() {
     enter_own_network();
     let scratch = TempDir::new().unwrap();

@@ -1,6 +1,6 @@
 //! The drives of cluster nodes: replacing them, foreign ones, and recovering a node from them.
 
-use crate::fixture::{Fixture, options, refused};
+use crate::cluster::fixture::{Fixture, options, refused};
 use admin::{DriveFault, DriveState, Health};
 use harness::{Cluster, ClusterOptions};
 use std::fs;
@@ -28,6 +28,7 @@ fn a_failed_drive_is_replaced_and_rebuilt() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_node_with_two_drives_rebuilds_one_on_the_other() {
     let mut fixture = Fixture::start("drives = 2");
     fixture.healthy(1);
@@ -39,6 +40,7 @@ fn a_node_with_two_drives_rebuilds_one_on_the_other() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_node_starts_without_a_drive_that_it_cannot_format() {
     let mut fixture = Fixture::start("drives = 2");
     fixture.healthy(1);
@@ -100,6 +102,7 @@ fn all_nodes_restart_after_a_shutdown_after_a_crash_and_from_their_drives_alone(
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_node_that_is_restored_from_an_older_copy_gets_its_chunks_and_log_back() {
     let mut fixture = Fixture::start("");
     fixture.healthy(1);

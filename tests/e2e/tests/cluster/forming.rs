@@ -1,6 +1,6 @@
 //! `cluster create`, `cluster token` and `cluster join`, and what they refuse.
 
-use crate::fixture::{Objects, options, refused};
+use crate::cluster::fixture::{Objects, options, refused};
 use admin::{Health, JoinTokenReport, NodeReport, NodeState, S3KeyReport};
 use control::node_directory::NodeDirectory;
 use control::snapshot;

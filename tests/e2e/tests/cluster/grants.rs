@@ -1,6 +1,6 @@
 //! The limits of direct I/O's grants, as a mount with a token meets them on a cluster of real daemons.
 
-use crate::fixture::options;
+use crate::cluster::fixture::options;
 use admin::{FsckReport, Health};
 use bytes::Bytes;
 use client::{Address, ClientOptions, TokenAccess, VfsClient};

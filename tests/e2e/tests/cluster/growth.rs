@@ -1,7 +1,7 @@
 //! Drives and nodes come and go, and the protection changes, under a verifying writer and with kills in between.
 
-use crate::fixture::{options, refused};
-use crate::writer::Writer;
+use crate::cluster::fixture::{options, refused};
+use crate::cluster::writer::Writer;
 use admin::{Drive, Drives, FsckReport, Health, Status, WorkKind};
 use harness::{Cluster, ClusterOptions};
 use std::ops::{Deref, DerefMut};
@@ -142,6 +142,7 @@ fn a_single_node_adds_drives_drains_its_first_and_gains_parity() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_mirror_of_two_drives_works_on_either() {
     let mut site = Site::start(1, "");
     site.run(&["drive", "add", &site.disk("second")]);

@@ -1,6 +1,6 @@
 //! The keys on a drive are worthless once the drive has left the cluster.
 
-use crate::fixture::Fixture;
+use crate::cluster::fixture::Fixture;
 use control::authority::Authority;
 use control::node_directory::NodeDirectory;
 use direct::wire::{self, ChunkCall, ChunkReply};

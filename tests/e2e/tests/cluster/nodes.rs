@@ -1,6 +1,6 @@
 //! Nodes that stop, fail, return and are replaced.
 
-use crate::fixture::{Fixture, options, refused};
+use crate::cluster::fixture::{Fixture, options, refused};
 use admin::{DriveState, Health, NodeState};
 use harness::ClusterOptions;
 use harness::s3_request::{S3Request, now};
@@ -43,6 +43,7 @@ fn a_minority_serves_nothing_until_a_majority_is_back() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_node_that_stays_away_is_rebuilt_on_a_spare_and_returns_as_one() {
     let mut fixture = Fixture::start("cluster.replace_after = 5");
     // Without the limit, the spare would vote from the start.
@@ -73,6 +74,7 @@ fn a_node_that_stays_away_is_rebuilt_on_a_spare_and_returns_as_one() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_removed_node_is_replaced_by_a_new_one_and_cannot_return() {
     let mut fixture = Fixture::start("");
     refused(&fixture, 1, &["node", "remove", "3"], "node 3 is up");
@@ -99,6 +101,7 @@ fn a_removed_node_is_replaced_by_a_new_one_and_cannot_return() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_whole_failure_domain_may_fail() {
     let domains = ["a", "a", "b", "c"].map(str::to_owned).to_vec();
     let mut fixture = Fixture::of(&ClusterOptions { nodes: 4, domains, ..options("") });

@@ -1,7 +1,7 @@
 //! Exports, S3 keys, users and shares are the same on all nodes, as their clients see them.
 
-use crate::fixture::{Fixture, refused};
-use crate::nfs_client::{Client, lookup};
+use crate::cluster::fixture::{Fixture, refused};
+use crate::local::nfs::client::{Client, lookup};
 use admin::{S3KeyReport, S3Keys};
 use harness::s3_request::{S3Request, exchange, now};
 use harness::{isolate, program};

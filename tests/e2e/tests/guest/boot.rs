@@ -28,6 +28,7 @@ fn uml_reaches_this_machine() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn qemu_reaches_this_machine() {
     reaches_this_machine(&Guest::qemu(), "6.12.");
 }

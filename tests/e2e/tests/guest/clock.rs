@@ -4,6 +4,7 @@ use harness::{Guest, program};
 use std::fs::File;
 use std::time::Duration;
 
+/// Its argument is the number of jumps.
 const SCRIPT: &str = r#"#!/bin/bash
 set -e
 mkfs.ext4 -q /dev/ubda
@@ -35,7 +36,8 @@ except OSError:
 sys.exit("nobody has the lock any more")'
 }
 taken
-for jump in "+400 days" "-800 days" "+3000 days"; do
+jumps=("+400 days" "-800 days" "+3000 days")
+for jump in "${jumps[@]:0:${1:?}}"; do
   date -s "$(date -d "$jump")"
   year=$(date +%Y)
   for one in fuse/nfs nfs/fuse; do
@@ -62,13 +64,23 @@ kill $daemon
 wait $daemon
 "#;
 
-#[test]
-fn a_clock_that_jumps_disturbs_no_client() {
+fn survive_jumps(jumps: u32) {
     let folder = tempfile::tempdir().unwrap();
     let disk = folder.path().join("disk");
     File::create(&disk).unwrap().set_len(2 << 30).unwrap();
     let programs = program("plexusd").unwrap();
     let guest = Guest::uml().alone().disk(&disk).host(programs.parent().unwrap());
-    let done = guest.limit(Duration::from_secs(180)).run(SCRIPT, &[]).unwrap();
+    let done = guest.limit(Duration::from_secs(180)).run(SCRIPT, &[&jumps.to_string()]).unwrap();
     assert_eq!(done.status, 0, "{}", done.output);
+}
+
+#[test]
+fn a_clock_that_jumps_disturbs_no_client() {
+    survive_jumps(2);
+}
+
+#[test]
+#[ignore = "run by the long run slow"]
+fn a_clock_that_jumps_three_times_disturbs_no_client() {
+    survive_jumps(3);
 }

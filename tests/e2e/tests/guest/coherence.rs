@@ -4,6 +4,7 @@ use harness::{ClusterPlan, Coherence, CoherenceReport};
 use std::time::Duration;
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn all_doors_see_one_truth() {
     let report = Coherence::plexus(1, 4000).run().unwrap_or_else(|error| panic!("{error}"));
     let least = report.operations.values().copied().min().unwrap_or_default();

@@ -3,6 +3,7 @@
 use harness::Doors;
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn both_doors_answer_as_a_local_folder_does() {
     let report = Doors::plexus(1, 3000).run().unwrap_or_else(|error| panic!("{error}"));
     let (done, refused) = report.total();
@@ -14,6 +15,7 @@ fn both_doors_answer_as_a_local_folder_does() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn also_where_directories_are_split() {
     let mut doors = Doors::plexus(2, 1000);
     doors.options.configuration += "\ndirectory.split = 2";

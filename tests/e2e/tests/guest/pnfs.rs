@@ -1,6 +1,6 @@
 //! The kernel's client does verified I/O through layouts on three nodes, while data servers fail or are out of reach.
 
-use crate::floating::site::{Site, TAP, fixed_address, ip};
+use crate::guest::floating::site::{Site, TAP, fixed_address, ip};
 use harness::{Guest, Known, Pynfs, RunningGuest};
 use std::process::Command;
 use std::time::Duration;

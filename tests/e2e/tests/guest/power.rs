@@ -22,6 +22,7 @@ fn ext4(options: &str, rounds: u32) -> PowerCut {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn ext4_keeps_what_it_acknowledged() {
     let report = ext4("defaults", 4).run().unwrap_or_else(|err| panic!("{err}"));
     assert_eq!(report.rounds, 4);
@@ -49,6 +50,7 @@ fn plexus_keeps_what_it_acknowledged_at_both_doors() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn plexus_keeps_what_it_acknowledged_while_drives_are_exchanged() {
     let flags = "--drives 6 --protection 4+2 --drive-size 128M";
     let report = PowerCut::plexus(flags, &[Door::Fuse, Door::Nfs], 2, 12).run();

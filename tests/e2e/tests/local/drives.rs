@@ -206,6 +206,7 @@ fn two_and_two_others(first: [u16; 2], then: [u16; 2]) {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn two_drives_are_lost_and_replaced_and_then_two_others_are_lost() {
     two_and_two_others([1, 4], [2, 3]);
 }
@@ -216,6 +217,7 @@ fn the_first_drive_is_lost_with_another_and_then_two_others_are_lost() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn two_drives_with_the_map_are_lost_and_then_those_that_took_their_place() {
     two_and_two_others([0, 2], [3, 4]);
 }

@@ -91,6 +91,7 @@ fn the_only_map_goes_on_after_it_could_not_write_a_table() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn three_maps_go_on_after_none_of_them_could_write_a_table() {
     must_go_on(3);
 }

@@ -22,6 +22,7 @@ fn run(script: &[&str], name: &str) {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_1_one_drive_stopped() {
     check("format-1/one-drive-stopped");
 }
@@ -32,16 +33,19 @@ fn format_1_one_drive_killed() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_1_protected_stopped() {
     check("format-1/4+2-stopped");
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_1_protected_killed() {
     check("format-1/4+2-killed");
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn earlier_formats_take_quotas() {
     for name in ["format-1/one-drive-killed", "format-3/grown-killed"] {
         run(&["quotas.py"], name);
@@ -49,6 +53,7 @@ fn earlier_formats_take_quotas() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_2_cluster_stopped() {
     check("format-2/cluster-stopped");
 }
@@ -59,6 +64,7 @@ fn format_2_cluster_killed() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_3_grown_stopped() {
     check("format-3/grown-stopped");
 }
@@ -69,16 +75,19 @@ fn format_3_grown_killed() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_3_cluster_stopped() {
     check("format-3/cluster-stopped");
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_3_cluster_killed() {
     check("format-3/cluster-killed");
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_4_grown_stopped() {
     check("format-4/grown-stopped");
 }
@@ -89,11 +98,13 @@ fn format_4_grown_killed() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_4_cluster_stopped() {
     check("format-4/cluster-stopped");
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn format_4_cluster_killed() {
     check("format-4/cluster-killed");
 }

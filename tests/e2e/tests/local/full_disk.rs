@@ -75,7 +75,11 @@ fn a_full_disk_refuses_what_is_new_and_lets_remove() {
         let passed = scratch.path().join("passed");
         let mut inside = Command::new("unshare");
         inside.args(["--user", "--map-root-user", "--mount", "--"]).arg(this).env(INSIDE, &passed);
-        inside.args(["--exact", "--nocapture", "full_disk::a_full_disk_refuses_what_is_new_and_lets_remove"]);
+        inside.args([
+            "--exact",
+            "--nocapture",
+            "local::full_disk::a_full_disk_refuses_what_is_new_and_lets_remove",
+        ]);
         assert!(inside.status().unwrap().success(), "see above");
         assert!(passed.exists(), "no test ran in the namespace: was this one renamed?");
         return;

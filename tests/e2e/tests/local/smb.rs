@@ -4,7 +4,7 @@ mod administration;
 mod cifs;
 mod cluster;
 mod continuity;
-mod copying;
+pub(crate) mod copying;
 mod driver;
 mod files;
 mod fixture;

@@ -261,6 +261,7 @@ fn a_full_drive_tells_who_writes_and_has_space_again_when_files_are_removed() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn the_parts_are_the_whole_while_drives_are_away_and_after_crashes() {
     const FILES: usize = 60;
     let folder = tempfile::tempdir().unwrap();

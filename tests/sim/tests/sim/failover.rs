@@ -1,10 +1,10 @@
 //! The real shard set and frontend on replicated shards, while owners crash, pause and are cut off. Clients
 //! repeat each request with its identity until an owner answers: it must take effect exactly once.
 #[allow(dead_code, reason = "shared with the tests of the metadata crate")]
-#[path = "../../../../fs-core/metadata/tests/replicas/network.rs"]
+#[path = "../../../../fs-core/metadata/tests/metadata/replicas/network.rs"]
 pub(crate) mod network;
 #[allow(dead_code, reason = "shared with the tests of the metadata crate")]
-#[path = "../../../../fs-core/metadata/tests/replicas/cluster.rs"]
+#[path = "../../../../fs-core/metadata/tests/metadata/replicas/cluster.rs"]
 mod nodes;
 mod owner;
 mod script;

@@ -366,8 +366,9 @@ async fn every_short_history(start: Start) {
 }
 
 macro_rules! every_short_history {
-    ($($name:ident: $start:expr,)*) => {$(
+    ($($(#[$mark:meta])* $name:ident: $start:expr,)*) => {$(
         #[tokio::test(start_paused = true)]
+        $(#[$mark])*
         async fn $name() {
             every_short_history($start).await;
         }
@@ -379,6 +380,7 @@ every_short_history! {
     every_point_of_short_histories_of_a_drive_that_holds_chunks: Start::Holding,
     every_point_of_short_histories_after_closing: Start::Closed,
     every_point_of_short_histories_after_a_power_cut: Start::Torn,
+    #[ignore = "run by the long run slow"]
     every_point_of_short_histories_of_a_full_drive: Start::Full,
     every_point_of_short_histories_before_a_checkpoint: Start::Filling,
     every_point_of_short_histories_during_a_checkpoint: Start::Copying,

@@ -26,6 +26,7 @@ fn an_administrator_sets_up_a_node_shares_files_and_replaces_a_drive() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn an_administrator_forms_a_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::unformed(directory.path(), &ClusterOptions::default()).unwrap();

@@ -1,6 +1,6 @@
 //! git, tar and fio through NFS, SMB, FUSE and S3, each on its own node. The others read the result at once.
 
-use crate::main_job::s3_key;
+use crate::cluster::main_job::s3_key;
 use admin::S3KeyReport;
 use harness::{Cluster, ClusterOptions, Guest, program};
 use std::io::{BufRead, BufReader, Write};

@@ -1,6 +1,6 @@
 //! S3 uploads through a kill of the owner, and through a pause of their own node.
 
-use crate::main_job::{ask, s3_key};
+use crate::cluster::main_job::{ask, s3_key};
 use admin::S3KeyReport;
 use harness::s3_request::{S3Answer, S3Request, answer, exchange, now};
 use harness::{Cluster, ClusterOptions};

@@ -1,6 +1,6 @@
 //! Adding and removing addresses, and their moves when a node's network fails or its daemon stops.
 
-use crate::floating::site::{Site, ip};
+use crate::guest::floating::site::{Site, ip};
 use admin::AddressReport;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,6 +1,6 @@
 //! A kernel NFS client holds a lock through each of three floating addresses, and writes while nodes fail.
 
-use crate::floating::site::{Site, TAP, fixed_address, ip};
+use crate::guest::floating::site::{Site, TAP, fixed_address, ip};
 use harness::{Guest, RunningGuest};
 use std::time::Duration;
 
@@ -59,6 +59,7 @@ fn is_even(nodes: &[usize]) -> bool {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn locks_survive_the_death_of_the_owner_and_of_another_node() {
     let Some(mut site) = Site::enter() else { return };
     let mut client = Client::start(&site);
@@ -81,6 +82,7 @@ fn locks_survive_the_death_of_the_owner_and_of_another_node() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_holder_that_wakes_from_a_pause_disturbs_no_client() {
     let Some(mut site) = Site::enter() else { return };
     let mut client = Client::start(&site);

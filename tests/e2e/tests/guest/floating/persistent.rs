@@ -1,7 +1,7 @@
 //! A kernel cifs client copies through a floating address, with a persistent handle, while nodes die.
 
-use crate::floating::copying::{Copying, add_share};
-use crate::floating::site::{Site, TAP, ip};
+use crate::guest::floating::site::{Site, TAP, ip};
+use crate::local::smb::copying::{Copying, add_share};
 use harness::{Guest, program};
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,6 +1,6 @@
 //! Programs that people run.
 
-use crate::fuse_mount::mounted::Mounted;
+use crate::local::fuse_mount::mounted::Mounted;
 
 #[test]
 fn git_clones_and_finds_everything_whole() {

@@ -1,6 +1,6 @@
 //! A call has the rights that the kernel gives its caller, and no more.
 
-use crate::fuse_mount::mounted::Mounted;
+use crate::local::fuse_mount::mounted::Mounted;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 use types::{Cred, Name, SetAttr};

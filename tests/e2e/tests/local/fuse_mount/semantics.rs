@@ -1,6 +1,6 @@
 //! What POSIX promises, seen from system calls.
 
-use crate::fuse_mount::mounted::Mounted;
+use crate::local::fuse_mount::mounted::Mounted;
 use fuse::MountOptions;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};

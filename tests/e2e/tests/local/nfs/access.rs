@@ -1,6 +1,6 @@
 //! Who may come, and as whom.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use harness::{Daemon, DaemonOptions};
 use model::Model;
 use nfs::ExportTable;

@@ -1,6 +1,6 @@
 //! Many clients, many connections: everybody is served, and what there is too much of is refused.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const CLIENTS: usize = 10_000;
 
 #[tokio::test]
+#[ignore = "run by the long run slow"]
 async fn ten_thousand_clients_have_a_session_each_and_an_open_file() {
     // The clients renew no lease, and a busy machine takes minutes for them all.
     let config = nfs::NfsConfig { lease: Duration::from_secs(3600), ..config(1) };

@@ -4,7 +4,7 @@ mod directories;
 mod fencing;
 mod names;
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs::NfsConfig;
 use nfs_wire::*;

@@ -1,6 +1,6 @@
 //! Exports that change while the daemon runs, as clients see them.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Requests whose reply went down with the server: what took effect is answered as it would have been, nothing is
 //! done twice, and nothing new is done in a session of a former life.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs_wire::*;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Broken and hostile input ends in an error or a closed connection; the next client is served.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use nfs_wire::*;
 use xdr::{Encode, Encoder, Opaque};
 

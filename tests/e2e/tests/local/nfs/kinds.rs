@@ -1,6 +1,6 @@
 //! OPEN of what is not a regular file: each answer is one that kernels know what to make of.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs_wire::*;
 use std::sync::Arc;

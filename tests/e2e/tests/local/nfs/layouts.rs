@@ -3,8 +3,8 @@
 mod guards;
 mod planted;
 
-use crate::nfs::client::*;
-use crate::nfs::delegations::callable;
+use crate::local::nfs::client::*;
+use crate::local::nfs::delegations::callable;
 use bytes::Bytes;
 use env::{SeededRandom, SystemClock};
 use frontend::{Frontend, Options};

@@ -1,6 +1,6 @@
 //! A client that falls silent keeps what it has until somebody else wants it.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs_wire::*;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Directories in small pages, and the pseudo directories above them.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs::ExportTable;
 use nfs_wire::*;

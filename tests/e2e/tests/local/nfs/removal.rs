@@ -1,7 +1,7 @@
 //! A filesystem that is deleted while both doors are in use.
 
-use crate::nfs::client::*;
-use crate::nfs::exports::plexus;
+use crate::local::nfs::client::*;
+use crate::local::nfs::exports::plexus;
 use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use std::fs::File;

@@ -1,6 +1,6 @@
 //! A client finds its way back after the server has gone down and come up.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs_wire::*;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Several NFS servers on one real frontend, which restart with it and without it.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use env::{SeededRandom, SystemClock};
 use frontend::{Frontend, Options};
 use nfs::NfsConfig;

@@ -1,6 +1,6 @@
 //! Every request happens once, whatever is sent twice.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs_wire::*;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Holes, copies and extended attributes of NFSv4.2.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use nfs_wire::*;
 use xdr::{List, Opaque};
 

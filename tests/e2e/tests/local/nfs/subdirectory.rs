@@ -1,6 +1,6 @@
 //! The export of a subdirectory serves nothing outside it.
 
-use crate::nfs::client::*;
+use crate::local::nfs::client::*;
 use model::Model;
 use nfs::{ExportTable, NfsConfig};
 use nfs_wire::*;

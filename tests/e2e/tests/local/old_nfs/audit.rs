@@ -1,7 +1,7 @@
 //! Audit records of all protocols, in each kind of sink.
 
-use crate::old_nfs::client::{Client, TIMEOUT, at};
-use crate::old_nfs::site::{Site, VERSION3, enter, shell};
+use crate::local::old_nfs::client::{Client, TIMEOUT, at};
+use crate::local::old_nfs::site::{Site, VERSION3, enter, shell};
 use harness::{Cluster, ClusterOptions, Mount};
 use nfs_wire::v3::Args;
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! The Linux client with `vers=3` and `vers=4.0`, in a guest on a tap device, so that the server can call it.
 
-use crate::old_nfs::site::{Site, VERSION3, enter, shell};
+use crate::local::old_nfs::site::{Site, VERSION3, enter, shell};
 use harness::{Cluster, ClusterOptions, DaemonOptions, Guest, Mount, Network, repository};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;

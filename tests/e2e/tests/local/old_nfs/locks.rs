@@ -1,7 +1,7 @@
 //! NLM as macOS uses it: messages over UDP, whose results come as calls. The test is the client's rpcbind, too.
 
-use crate::old_nfs::client::{Client, TIMEOUT, message, opaque};
-use crate::old_nfs::site::{Site, VERSION3, enter};
+use crate::local::old_nfs::client::{Client, TIMEOUT, message, opaque};
+use crate::local::old_nfs::site::{Site, VERSION3, enter};
 use nfs_wire::nlm::{self, Args, CancelArgs, Lock, LockArgs, Notify, Res, Stat, TestArgs, UnlockArgs};
 use nfs_wire::{nsm, rpcbind};
 use std::net::UdpSocket;

@@ -1,7 +1,7 @@
 //! Export rules, permissions, share modes and retransmissions in NFSv3.
 
-use crate::old_nfs::client::{Client, TIMEOUT, at, message, mode, opaque};
-use crate::old_nfs::site::{Site, VERSION3, enter};
+use crate::local::old_nfs::client::{Client, TIMEOUT, at, message, mode, opaque};
+use crate::local::old_nfs::site::{Site, VERSION3, enter};
 use nfs_wire::v3::{Args, LookupOk, SetattrArgs};
 use nfs_wire::{self as v4, rpcbind};
 use std::net::UdpSocket;

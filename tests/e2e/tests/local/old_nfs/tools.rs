@@ -1,6 +1,6 @@
 //! libnfs, `showmount` and `rpcinfo`.
 
-use crate::old_nfs::site::{Site, VERSION3, command, enter, shell};
+use crate::local::old_nfs::site::{Site, VERSION3, command, enter, shell};
 
 #[test]
 fn libnfs_and_showmount_find_the_server_through_its_own_rpcbind() {

@@ -1,8 +1,8 @@
 //! Runs the boto3 programs in `behaviour/`, each against a daemon of its own.
 
-use crate::s3::Scene;
-use crate::s3::one_data_set::Mounted;
-use crate::s3::programs::{client, script};
+use crate::local::s3::Scene;
+use crate::local::s3::one_data_set::Mounted;
+use crate::local::s3::programs::{client, script};
 use std::process::Command;
 
 /// Runs a program with two accounts of the user `nobody`, and with a mount if it `needs_mount`.

@@ -1,6 +1,6 @@
 //! SIGKILL in the middle of what takes several steps: the old or the new, never less.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use harness::s3_request::{S3Request, exchange, now};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;

@@ -1,6 +1,6 @@
 //! Requests of strangers and of broken clients: AWS's own codes, bounded memory, nobody held up.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use harness::s3_request::{S3Request, answer, at, exchange, now, scope, signature};
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,7 +1,7 @@
 //! What the head does by itself: lifecycle rules, and what removed buckets have left.
 
-use crate::s3::Scene;
-use crate::s3::one_data_set::Mounted;
+use crate::local::s3::Scene;
+use crate::local::s3::one_data_set::Mounted;
 use harness::s3_request::S3Request;
 use std::fs;
 use std::time::{Duration, Instant};

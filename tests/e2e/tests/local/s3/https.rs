@@ -1,7 +1,7 @@
 //! HTTPS: the cluster's own certificate, one that was given, and another one while running.
 
-use crate::s3::Scene;
-use crate::s3::programs::client;
+use crate::local::s3::Scene;
+use crate::local::s3::programs::client;
 use harness::{free_port, isolate};
 use std::path::Path;
 use std::process::{Command, Output};

@@ -1,8 +1,8 @@
 //! Objects of many parts, up to the largest: put together, also over a crash, read at both doors, and gone without a trace.
 
-use crate::s3::Scene;
-use crate::s3::one_data_set::Mounted;
-use crate::s3::programs::{client, script};
+use crate::local::s3::Scene;
+use crate::local::s3::one_data_set::Mounted;
+use crate::local::s3::programs::{client, script};
 use admin::Capacity;
 use harness::s3_request::S3Request;
 use std::path::PathBuf;
@@ -31,6 +31,7 @@ struct Size {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn an_object_of_many_parts_is_put_together_and_leaves_nothing() {
     put_together(&Size {
         source: 12 << 20,

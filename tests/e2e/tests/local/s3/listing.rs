@@ -1,6 +1,6 @@
 //! Listings while others write: no key missed, none twice.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use harness::s3_listing::{Tally, list_all};
 use harness::s3_request::S3Request;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +13,7 @@ fn key(number: u64, each: u64) -> String {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn listings_have_each_key_once_while_others_come_and_go() {
     let scene = Scene::new();
     for (bucket, each) in [("one", KEYS), ("many", 10)] {

@@ -1,7 +1,7 @@
 //! What S3 has locked no other head changes, moves or removes.
 
-use crate::s3::Scene;
-use crate::s3::one_data_set::Mounted;
+use crate::local::s3::Scene;
+use crate::local::s3::one_data_set::Mounted;
 use harness::Guest;
 use harness::s3_request::{S3Answer, S3Request};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Notifications: who asked hears of changes, by HTTP and HTTPS, also after restarts of either side, and not of what it did
 //! not ask for.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use harness::s3_request::S3Request;
 use rcgen::CertifiedKey;
 use rustls::crypto::aws_lc_rs::default_provider;

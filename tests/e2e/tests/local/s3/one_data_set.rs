@@ -1,6 +1,6 @@
 //! What one door writes, the other reads: identical bytes, sizes and names; and whole objects across crashes.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use harness::s3_request::{S3Request, exchange, now};
 use std::fs;
 use std::io::Write;

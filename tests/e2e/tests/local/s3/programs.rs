@@ -1,6 +1,6 @@
 //! Real clients, with their default settings.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use std::path::Path;
 use std::process::Command;
 
@@ -59,6 +59,7 @@ fn client_of_the_distribution(program: &str) {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn the_aws_cli_does_what_people_do() {
     client_of_the_distribution("aws");
 }

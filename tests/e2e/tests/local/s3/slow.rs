@@ -1,6 +1,6 @@
 //! Clients that take their time, by the thousand: bounded memory, and everybody else goes on being served.
 
-use crate::s3::Scene;
+use crate::local::s3::Scene;
 use harness::s3_request::{S3Request, answer, now};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

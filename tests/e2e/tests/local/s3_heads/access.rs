@@ -1,6 +1,6 @@
 //! A change of access on one head holds on the other at once, and grants go no further than on AWS.
 
-use crate::s3_heads::fixture::{FAST, Heads, SLOW, delete, elements, get, put, race, version};
+use crate::local::s3_heads::fixture::{FAST, Heads, SLOW, delete, elements, get, put, race, version};
 use types::{Cred, Name};
 use vfs::{Ctx, Rename, RenameHow, Vfs};
 

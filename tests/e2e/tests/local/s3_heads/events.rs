@@ -1,6 +1,6 @@
 //! Events that one head queues and another delivers.
 
-use crate::s3_heads::fixture::{FAST, Heads, SLOW, delete, put, until};
+use crate::local::s3_heads::fixture::{FAST, Heads, SLOW, delete, put, until};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

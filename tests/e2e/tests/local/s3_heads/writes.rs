@@ -1,6 +1,6 @@
 //! Racing, conditional, versioned, multipart and cancelled writes.
 
-use crate::s3_heads::fixture::{FAST, Heads, SLOW, delete, elements, get, put, race, until, version};
+use crate::local::s3_heads::fixture::{FAST, Heads, SLOW, delete, elements, get, put, race, until, version};
 use harness::s3_request::{S3Request, answer};
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,6 +1,6 @@
 //! `plexus user` and `plexus share`, and what SMB clients see of them.
 
-use crate::smb::fixture::{Fixture, USER, text};
+use crate::local::smb::fixture::{Fixture, USER, text};
 use harness::program;
 use serde_json::{Value, json};
 use std::fs::{self, File};

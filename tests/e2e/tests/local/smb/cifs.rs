@@ -1,6 +1,6 @@
 //! The Linux kernel's cifs client, in a guest.
 
-use crate::smb::fixture::{Fixture, PASSWORD, USER};
+use crate::local::smb::fixture::{Fixture, PASSWORD, USER};
 use harness::Guest;
 
 fn run(guest: &Guest, configuration: &str, options: &str) {
@@ -15,6 +15,7 @@ fn run_script(guest: &Guest, script: &str, configuration: &str, options: &str) {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn files_and_locks_work_over_signed_smb_2_1() {
     run(&Guest::uml(), "", "vers=2.1,sec=ntlmsspi");
 }
@@ -30,6 +31,7 @@ fn files_and_locks_work_over_sealed_smb_3_1_1() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_full_drive_is_reported_and_the_connection_stays() {
     run_script(&Guest::uml(), include_str!("cifs_full.sh"), "", "vers=3.1.1,sec=ntlmsspi");
 }

@@ -1,8 +1,8 @@
 //! Locks and deny modes across protocols and nodes, on a cluster of three daemons.
 
-use crate::nfs::client::{self as nfs_client, Client, Outcome};
-use crate::smb::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
-use crate::smb::fixture::create_users;
+use crate::local::nfs::client::{self as nfs_client, Client, Outcome};
+use crate::local::smb::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
+use crate::local::smb::fixture::create_users;
 use harness::{Cluster, ClusterOptions};
 use nfs_wire::{Args, CloseArgs, FileHandle, LockOutcome, LockType, LockuArgs, Reply, Stateid};
 use nix::errno::Errno;

@@ -1,9 +1,9 @@
 //! Leases and persistent handles with the kernel's clients, and the commands that show and close clients.
 
-use crate::smb::copying::{Copying, add_share};
-use crate::smb::driver::{READ_WRITE, Smb};
-use crate::smb::fixture::{Fixture, PASSWORD, USER, create_users, small_drive};
-use crate::smb::protocols::{OverFuse, OverNfs, OverS3, Protocol, smb_path};
+use crate::local::smb::copying::{Copying, add_share};
+use crate::local::smb::driver::{READ_WRITE, Smb};
+use crate::local::smb::fixture::{Fixture, PASSWORD, USER, create_users, small_drive};
+use crate::local::smb::protocols::{OverFuse, OverNfs, OverS3, Protocol, smb_path};
 use admin::{Clients, FileLocks};
 use harness::{Daemon, DaemonOptions, Guest, Mount, free_port};
 use smb_wire::flags::lock::{EXCLUSIVE, FAIL_IMMEDIATELY};
@@ -134,7 +134,7 @@ fn clients_are_listed_and_closed_on_one_node() {
 #[test]
 fn clients_are_listed_and_closed_through_another_node() {
     let scratch = TempDir::new().unwrap();
-    let cluster = crate::smb::cluster::start(&scratch);
+    let cluster = crate::local::smb::cluster::start(&scratch);
     let mount = cluster.mount(2, &scratch.path().join("mount")).unwrap();
     list_and_close(cluster.node(3), cluster.smb(1), cluster.node(2), &mount);
 }

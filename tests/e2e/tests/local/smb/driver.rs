@@ -1,6 +1,6 @@
 //! An SMB connection whose requests a test chooses one by one; `driver.py` sends them with smbprotocol.
 
-use crate::smb::fixture::{PASSWORD, USER};
+use crate::local::smb::fixture::{PASSWORD, USER};
 use harness::repository;
 use serde_json::{Value, json};
 use smb_wire::flags::{access, sharing};

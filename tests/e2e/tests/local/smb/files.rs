@@ -1,9 +1,9 @@
 //! Streams, copies, links, notification, share options and published buckets: the cases of `files.py`, smbtorture's
 //! suites, and a cluster that loses its owner.
 
-use crate::smb::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
-use crate::smb::fixture::{Fixture, PASSWORD, text};
-use crate::smb::{cluster, torture};
+use crate::local::smb::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
+use crate::local::smb::fixture::{Fixture, PASSWORD, text};
+use crate::local::smb::{cluster, torture};
 use harness::{Mount, program, repository};
 use serde_json::json;
 use smb_wire::Status;

@@ -1,6 +1,6 @@
 //! The option `smb.listen`.
 
-use crate::smb::fixture::small_drive;
+use crate::local::smb::fixture::small_drive;
 use harness::{Daemon, DaemonOptions};
 use std::net::TcpListener;
 use tempfile::TempDir;

@@ -1,8 +1,8 @@
 //! The table "Between protocols" of docs/reference/protocols.md, on one node and across the nodes of a cluster.
 
-use crate::smb::driver::{READ, READ_WRITE, Smb};
-use crate::smb::fixture::Fixture;
-use crate::smb::protocols::{Done, OverFuse, OverNfs, OverS3, OverSmb, Protocol, smb_path};
+use crate::local::smb::driver::{READ, READ_WRITE, Smb};
+use crate::local::smb::fixture::Fixture;
+use crate::local::smb::protocols::{Done, OverFuse, OverNfs, OverS3, OverSmb, Protocol, smb_path};
 use harness::{Daemon, Mount};
 use smb_wire::Status;
 use smb_wire::flags::sharing;
@@ -172,7 +172,7 @@ fn every_cell_holds_on_one_node() {
 #[test]
 fn every_cell_holds_across_nodes() {
     let scratch = TempDir::new().unwrap();
-    let cluster = crate::smb::cluster::start(&scratch);
+    let cluster = crate::local::smb::cluster::start(&scratch);
     let owner = cluster.owner().unwrap();
     let (near, far) = (owner % 3 + 1, (owner + 1) % 3 + 1);
     let mount = cluster.mount(far, &scratch.path().join("mount")).unwrap();
@@ -182,7 +182,7 @@ fn every_cell_holds_across_nodes() {
 #[test]
 fn a_lease_is_given_up_before_others_go_on_under_a_new_owner() {
     let scratch = TempDir::new().unwrap();
-    let mut cluster = crate::smb::cluster::start(&scratch);
+    let mut cluster = crate::local::smb::cluster::start(&scratch);
     let owner = cluster.owner().unwrap();
     let [mut holder, mut other] = [owner, owner + 1].map(|node| Smb::connect(cluster.smb(node % 3 + 1)));
     let (handle, caching) = holder.lease("file", READ_WRITE, sharing::ALL);

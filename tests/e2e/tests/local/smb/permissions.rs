@@ -1,7 +1,7 @@
 //! One ACL through FUSE, NFS, SMB and S3: each sets it, and all four obey it at the next operation.
 
-use crate::nfs::client::{self as nfs_client, Client, Outcome};
-use crate::smb::fixture::{Fixture, PASSWORD, text};
+use crate::local::nfs::client::{self as nfs_client, Client, Outcome};
+use crate::local::smb::fixture::{Fixture, PASSWORD, text};
 use harness::Mount;
 use harness::s3_request::{S3Request, exchange, now};
 use nfs_wire::{Ace, Args, Attributes, SetattrArgs, Stateid, Status, attr};
@@ -296,6 +296,6 @@ fn smbtorture_checks_descriptors_and_attributes() {
     ] {
         let mut command = site.fixture.samba("smbtorture");
         command.args(["-U", &format!("bob%{PASSWORD}")]);
-        crate::smb::torture::check(command, suite, tests, || site.fixture.daemon.log());
+        crate::local::smb::torture::check(command, suite, tests, || site.fixture.daemon.log());
     }
 }

@@ -1,7 +1,7 @@
 //! A client of each protocol behind one interface. All work in the directory of one bucket.
 
-use crate::nfs::client::{self as nfs_client, Outcome};
-use crate::smb::driver::{OPEN, OPEN_IF, READ, READ_WRITE, Smb};
+use crate::local::nfs::client::{self as nfs_client, Outcome};
+use crate::local::smb::driver::{OPEN, OPEN_IF, READ, READ_WRITE, Smb};
 use admin::S3KeyReport;
 use harness::Daemon;
 use harness::s3_request::{S3Answer, S3Request, exchange, now};

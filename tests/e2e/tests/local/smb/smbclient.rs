@@ -1,6 +1,6 @@
 //! Samba's smbclient.
 
-use crate::smb::fixture::{Fixture, USER, text};
+use crate::local::smb::fixture::{Fixture, USER, text};
 use std::fs;
 use std::process::Command;
 

@@ -1,6 +1,6 @@
 //! Runs the cases of `cases.py`, which use the Python client smbprotocol beside a FUSE mount.
 
-use crate::smb::fixture::{Fixture, PASSWORD};
+use crate::local::smb::fixture::{Fixture, PASSWORD};
 use harness::{Mount, program, repository};
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 //! Snapshots through FUSE, the kernel's NFS client and the command line, with kills in between.
 
-use crate::nfs::client::{Client, getattr, lookup};
-use crate::smb::fixture::{Fixture, text};
+use crate::local::nfs::client::{Client, getattr, lookup};
+use crate::local::smb::fixture::{Fixture, text};
 use admin::{DiffChange, DiffKind, SnapshotDiff, SnapshotList};
 use harness::{Cluster, ClusterOptions, Guest, Mount};
 use nfs_wire::{Args, FileHandle, Reply, Status, attr};
@@ -96,6 +96,7 @@ fn snapshots_are_readable_through_fuse_survive_kills_and_give_their_space_back()
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn snapshots_are_readable_through_the_kernels_nfs_client() {
     let fixture = Fixture::start("");
     let _mount = with_snapshots(&fixture);
@@ -273,6 +274,7 @@ fn an_exported_snapshot_has_the_live_inode_numbers() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
 fn a_cluster_keeps_its_snapshots_when_the_owner_dies() {
     let scratch = tempfile::TempDir::new().unwrap();
     let mut cluster = Cluster::start(scratch.path(), &ClusterOptions::default()).unwrap();

@@ -1,6 +1,6 @@
 //! Samba's smbtorture. Exactly the tests in `known-failures/smbtorture` fail.
 
-use crate::smb::fixture::{Fixture, PASSWORD, create_users, samba, text};
+use crate::local::smb::fixture::{Fixture, PASSWORD, create_users, samba, text};
 use harness::{Cluster, ClusterOptions, Daemon, Mount};
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;

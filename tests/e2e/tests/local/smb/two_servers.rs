@@ -1,7 +1,7 @@
 //! Two SMB servers in this process, over one frontend: clients of both see one set of opens, locks and names.
 
-use crate::smb::driver::{CREATE, OPEN, OPEN_IF, OVERWRITE, READ, READ_WRITE, Smb};
-use crate::smb::fixture::{PASSWORD, USER};
+use crate::local::smb::driver::{CREATE, OPEN, OPEN_IF, OVERWRITE, READ, READ_WRITE, Smb};
+use crate::local::smb::fixture::{PASSWORD, USER};
 use env::{SystemClock, SystemRandom};
 use frontend::{Frontend, Options};
 use identity::{LocalUser, LocalUsers};

@@ -202,6 +202,7 @@ async fn also_when_shards_do_not_answer_and_requests_are_sent_again() {
 
 /// The frontend has no shard in its own process: what it reads of them it fetches, message by message.
 #[tokio::test(start_paused = true)]
+#[ignore = "run by the long run slow"]
 async fn also_when_shards_are_far_away() {
     for seed in 2000..2120 {
         let (weather, mishaps) = (Weather::delaying(seed, 40), if seed % 3 == 0 { 8 } else { 0 });

@@ -121,6 +121,7 @@ async fn it_is_gone_at_once_and_what_it_took_comes_back() {
 
 /// Clients work on it all the while, replies get lost, and it crashes at any moment.
 #[tokio::test(start_paused = true)]
+#[ignore = "run by the long run slow"]
 async fn a_crash_at_any_step_changes_nothing_of_that() {
     let (mut undone, mut halfway) = (0, 0);
     for seed in 0..16 {

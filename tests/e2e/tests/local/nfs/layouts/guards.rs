@@ -1,7 +1,7 @@
 //! A write that a client repeats after the failure of a server must not erase what another client has written.
 
 use super::*;
-use crate::nfs::delegations::{Lives, complete, introduced, reclaim};
+use crate::local::nfs::delegations::{Lives, complete, introduced, reclaim};
 
 async fn overwrite(other: &mut Client) -> Result<(), Status> {
     on_file(other, write(Stateid::ANONYMOUS, 0, b"next")).await.map(drop)

@@ -69,6 +69,7 @@ async fn against_the_model(seed: u64, splits: bool) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "run by the long run slow"]
 async fn every_verdict_and_usage_equals_the_model() {
     let mut refusals = 0;
     for seed in [4, 6] {
