@@ -11,3 +11,4 @@ pub mod packages;
 pub mod repository;
 pub mod rings;
 pub mod sources;
+pub mod testing;

@@ -1,7 +1,7 @@
 //! Runs every rule over the repository.
 
 use std::path::PathBuf;
-use tidy::{docs, methods, packages, repository, rings, sources};
+use tidy::{docs, methods, packages, repository, rings, sources, testing};
 
 fn files() -> (PathBuf, Vec<(String, String)>) {
     let root = repository::root();
@@ -9,6 +9,10 @@ fn files() -> (PathBuf, Vec<(String, String)>) {
     let texts: Vec<_> = files.into_iter().filter_map(|(path, text)| text.map(|text| (path, text))).collect();
     assert!(texts.len() > 50, "only {} files under {}", texts.len(), root.display());
     (root, texts)
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(repository::root().join(path)).unwrap_or_else(|err| panic!("{path}: {err}"))
 }
 
 fn none(complaints: Vec<String>) {
@@ -64,6 +68,33 @@ fn no_type_has_too_many_methods() {
     let (_, files) = files();
     let sources = files.iter().filter(|(path, _)| path.ends_with(".rs"));
     none(methods::complaints(sources.map(|(path, text)| (path.as_str(), text.as_str()))));
+}
+
+#[test]
+fn no_needless_test_program_is_linked() {
+    let metadata = repository::metadata(&repository::root(), &["--no-deps"]).expect("cargo metadata");
+    let packages = metadata["packages"].as_array().expect("packages");
+    let rules = |package| testing::target_complaints(package, &|path| std::fs::read_to_string(path).ok());
+    none(packages.iter().flat_map(rules).collect());
+}
+
+#[test]
+fn every_format_has_a_killed_fixture_in_make_test() {
+    let newest = testing::newest_format(&read("fs-core/namespace/src/version.rs")).expect("NEWEST_VERSION");
+    none(testing::fixture_complaints(newest, &read("tests/e2e/tests/local/fixtures.rs")));
+}
+
+#[test]
+fn no_filter_leaves_tests_out() {
+    none(testing::filter_complaints(&read(".config/nextest.toml")));
+}
+
+#[test]
+fn ignored_tests_name_long_runs_that_exist() {
+    let (_, files) = files();
+    let runs: Vec<_> = files.iter().filter_map(|(path, _)| path.strip_prefix("tests/long/")).collect();
+    let sources = files.iter().filter(|(path, _)| path.ends_with(".rs"));
+    none(sources.flat_map(|(path, text)| testing::mark_complaints(path, text, &runs)).collect());
 }
 
 #[test]
