@@ -244,17 +244,12 @@ fn parse_traffic(line: &str) -> Option<Traffic> {
 /// # Errors
 /// When it does not.
 pub fn unmount(folder: &Path) -> Result<(), BenchError> {
-    let start = std::time::Instant::now();
-    loop {
-        let done = processes::run_words(&["umount", &folder.to_string_lossy()]);
-        if done.is_ok() || !is_mounted(folder) {
-            return Ok(());
-        }
-        if start.elapsed() > UNMOUNT_LIMIT {
-            return done.map(|_| ());
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let mut last = Ok(());
+    let unmounted = harness::holds_within(UNMOUNT_LIMIT, Duration::from_millis(100), || {
+        last = processes::run_words(&["umount", &folder.to_string_lossy()]).map(drop);
+        last.is_ok() || !is_mounted(folder)
+    });
+    if unmounted { Ok(()) } else { last }
 }
 
 /// Takes away what is still mounted there, though its server is gone.

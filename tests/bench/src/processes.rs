@@ -88,14 +88,10 @@ impl Program {
         if let Some(pid) = raw(self.child.id()) {
             let _ = kill_process(pid, signal);
         }
-        let start = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) {
-            if start.elapsed() > END_LIMIT {
-                let _ = self.child.kill();
-                let _ = self.child.wait();
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(5));
+        let has_ended = || !matches!(self.child.try_wait(), Ok(None));
+        if !harness::holds_within(END_LIMIT, Duration::from_millis(5), has_ended) {
+            let _ = self.child.kill();
+            let _ = self.child.wait();
         }
     }
 

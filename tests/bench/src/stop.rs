@@ -3,7 +3,7 @@
 use crate::BenchError;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 static ASKED: AtomicBool = AtomicBool::new(false);
@@ -50,15 +50,6 @@ pub fn wait_for<T>(
     limit: Duration,
     mut ready: impl FnMut() -> Result<Option<T>, BenchError>,
 ) -> Result<T, BenchError> {
-    let start = Instant::now();
-    loop {
-        check()?;
-        if let Some(value) = ready()? {
-            return Ok(value);
-        }
-        if start.elapsed() > limit {
-            return Err(BenchError::Late { what: what.to_owned(), seconds: limit.as_secs() });
-        }
-        std::thread::sleep(LOOK);
-    }
+    harness::poll(limit, LOOK, || check().and_then(|()| ready()).transpose())
+        .unwrap_or_else(|| Err(BenchError::Late { what: what.to_owned(), seconds: limit.as_secs() }))
 }

@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const SHARDS: u64 = 16;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,6 +35,8 @@ pub struct ClusterOptions {
     pub domains: Vec<String>,
     /// The namespace and address of each node; nodes beyond the list use loopback.
     pub networks: Vec<Network>,
+    /// The data directory of each node; nodes beyond the list have it beside their log.
+    pub data: Vec<PathBuf>,
 }
 
 impl Default for ClusterOptions {
@@ -45,6 +47,7 @@ impl Default for ClusterOptions {
             daemon: DaemonOptions::default(),
             domains: Vec::new(),
             networks: Vec::new(),
+            data: Vec::new(),
         }
     }
 }
@@ -137,6 +140,7 @@ impl Cluster {
         let held = free_listener("127.0.0.1")?;
         let smb = SocketAddr::new(network.address, held.local_addr()?.port());
         let mut options = self.options.daemon.clone();
+        options.data = self.options.data.get(number - 1).cloned();
         let (smb_text, cluster_text) = (smb.to_string(), cluster.to_string());
         for (key, value) in
             DEFAULTS.into_iter().chain([("smb.listen", &*smb_text), ("cluster.listen", &cluster_text)])
@@ -265,15 +269,10 @@ impl Cluster {
     ///
     /// # Errors
     /// If it does not within two minutes.
-    pub fn wait_for<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> io::Result<T> {
-        let start = Instant::now();
-        while start.elapsed() < WAIT_TIMEOUT {
-            if let Some(value) = found() {
-                return Ok(value);
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Err(io::Error::other(format!("timed out waiting for {what} in {}", self.directory.display())))
+    pub fn wait_for<T>(&self, what: &str, found: impl FnMut() -> Option<T>) -> io::Result<T> {
+        crate::poll(WAIT_TIMEOUT, POLL_INTERVAL, found).ok_or_else(|| {
+            io::Error::other(format!("timed out waiting for {what} in {}", self.directory.display()))
+        })
     }
 
     /// Mounts the filesystem `default` through a node with FUSE.
@@ -329,6 +328,21 @@ impl Cluster {
     pub fn restart(&mut self, node: usize) -> io::Result<()> {
         self.respawn(node)?;
         self.wait_ready(node)
+    }
+
+    /// Sends SIGTERM to all nodes at once, starts them again and waits until they serve.
+    ///
+    /// # Errors
+    /// If a node does not serve in time.
+    pub fn restart_all(&mut self) -> io::Result<()> {
+        std::thread::scope(|scope| {
+            for node in self.nodes.iter_mut().filter(|node| node.running) {
+                // A node that does not drain in time is killed.
+                scope.spawn(move || drop(node.daemon.stop()));
+            }
+        });
+        (1..=self.nodes.len()).try_for_each(|node| self.respawn(node))?;
+        (1..=self.nodes.len()).try_for_each(|node| self.wait_ready(node))
     }
 
     /// As [`Cluster::restart`], from now on with another `plexusd`, or with this build's.

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, PoisonError, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Where a drive has the tables of its map of names, in its folder `map` (docs/formats/log.md).
 pub const TABLES: &str = "shards.4";
@@ -62,6 +62,14 @@ pub struct DaemonOptions {
     pub log: Option<String>,
     /// Another program in the place of `plexusd`.
     pub program: Option<PathBuf>,
+    /// Its data directory, if that is not beside its configuration and log.
+    pub data: Option<PathBuf>,
+}
+
+impl DaemonOptions {
+    fn data_directory(&self, directory: &Path) -> PathBuf {
+        self.data.clone().unwrap_or_else(|| directory.join("data"))
+    }
 }
 
 /// Where a cluster node listens.
@@ -112,13 +120,10 @@ impl Daemon {
     pub fn unconfigured(folder: &Path) -> Result<Daemon, DaemonError> {
         let options = DaemonOptions { configuration: "wait_for_setup = true".into(), ..Default::default() };
         let daemon = Daemon::spawn(folder, &options, None, Daemon::free_ports(Ipv4Addr::LOCALHOST.into())?)?;
-        let deadline = Instant::now() + READY_LIMIT;
-        while !daemon.plexus(&["setup", "--status"])?.status.success() {
-            if Instant::now() > deadline {
-                return Err(DaemonError::Late { log: daemon.log() });
-            }
-            std::thread::sleep(10 * LOOK);
-        }
+        let answer =
+            || daemon.plexus(&["setup", "--status"]).map(|it| it.status.success().then_some(())).transpose();
+        crate::poll(READY_LIMIT, 10 * LOOK, answer)
+            .ok_or_else(|| DaemonError::Late { log: daemon.log() })??;
         Ok(daemon)
     }
 
@@ -159,7 +164,7 @@ impl Daemon {
         let mut command = command_in(namespace.as_deref(), &program);
         command
             .arg("--data")
-            .arg(folder.join("data"))
+            .arg(options.data_directory(folder))
             .arg("--config")
             .arg(&configuration)
             .args(&options.flags)
@@ -292,7 +297,7 @@ impl Daemon {
     /// Its data folder.
     #[must_use]
     pub fn data(&self) -> PathBuf {
-        self.folder.join("data")
+        self.options.data_directory(&self.folder)
     }
 
     /// Runs the command line against it.
@@ -347,17 +352,11 @@ impl Daemon {
     /// When it does not end in time.
     pub fn stop(&mut self) -> Result<ExitStatus, DaemonError> {
         self.signal(Signal::TERM)?;
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
-            }
-            if start.elapsed() > DRAIN_LIMIT {
-                self.kill()?;
-                return Err(DaemonError::Stuck { log: self.log() });
-            }
-            std::thread::sleep(LOOK);
+        if let Some(status) = crate::poll(DRAIN_LIMIT, LOOK, || self.child.try_wait().transpose()) {
+            return Ok(status?);
         }
+        self.kill()?;
+        Err(DaemonError::Stuck { log: self.log() })
     }
 
     /// The end of what it logged.

@@ -22,6 +22,7 @@ mod kills;
 mod lan;
 mod moments;
 mod mount;
+mod polling;
 mod power;
 mod programs;
 mod pynfs;
@@ -46,6 +47,7 @@ pub use guest::{Guest, GuestDone, GuestError, RunningGuest};
 pub use kills::{KillError, KillReport, Kills};
 pub use lan::{Lan, Partition};
 pub use mount::Mount;
+pub use polling::{holds_within, poll};
 pub use power::{Door, PowerCut, PowerCutError, PowerCutReport};
 pub use programs::{
     build_folder, free_listener, free_port, guest_cache, program, raise_descriptors, repository, tool,

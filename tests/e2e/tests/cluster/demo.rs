@@ -13,7 +13,7 @@ use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// Moves this thread, and so the processes that it starts, into a new network namespace with loopback only.
@@ -103,11 +103,7 @@ fn s3(node: u8) -> SocketAddr {
 
 #[track_caller]
 fn eventually(holds: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(120));
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    assert!(harness::holds_within(Duration::from_secs(120), Duration::from_millis(200), holds));
 }
 
 #[track_caller]

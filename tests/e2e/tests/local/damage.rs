@@ -5,7 +5,7 @@ use harness::{Daemon, DaemonOptions, TABLES, attach, make, run};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use types::{Cred, Name, XattrName};
 use vfs::*;
 
@@ -103,11 +103,10 @@ fn with_parity_the_replica_is_refilled_and_its_drive_is_named() {
         flip(&file, at);
         daemon.revive().unwrap();
         must_have_files(&daemon);
-        let begun = Instant::now();
-        while daemon.status().unwrap().health != Health::Healthy {
-            assert!(begun.elapsed() < Duration::from_secs(60), "{file:?}: {}", daemon.log());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let in_time = harness::holds_within(Duration::from_secs(60), Duration::from_millis(50), || {
+            daemon.status().unwrap().health == Health::Healthy
+        });
+        assert!(in_time, "{file:?}: {}", daemon.log());
         let status = daemon.status().unwrap();
         assert_eq!((status.integrity.found, status.integrity.repaired), (1, 1), "{file:?}");
         let [fault] = &status.drive_faults[..] else { panic!("{status:?}") };
@@ -121,15 +120,15 @@ fn with_parity_the_replica_is_refilled_and_its_drive_is_named() {
 }
 
 fn wait_until_repaired(daemon: &Daemon) -> admin::Status {
-    let begun = Instant::now();
-    loop {
+    let is_repaired = |status: &admin::Status| {
+        status.health == Health::Healthy && status.integrity.repaired >= status.integrity.found.max(1)
+    };
+    let repaired = || {
         let status = daemon.status().unwrap();
-        if status.health == Health::Healthy && status.integrity.repaired >= status.integrity.found.max(1) {
-            return status;
-        }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{status:?}: {}", daemon.log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        is_repaired(&status).then_some(status)
+    };
+    harness::poll(Duration::from_secs(60), Duration::from_millis(50), repaired)
+        .unwrap_or_else(|| panic!("{:?}: {}", daemon.status(), daemon.log()))
 }
 
 /// The tree of drive 0 with the largest table, and that table.

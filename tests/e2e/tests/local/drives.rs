@@ -88,15 +88,12 @@ fn states(daemon: &Daemon) -> Vec<DriveState> {
 }
 
 fn when_healthy(daemon: &Daemon) -> Status {
-    let start = Instant::now();
-    loop {
+    let healthy = || {
         let status = daemon.status().unwrap();
-        if status.health == Health::Healthy {
-            return status;
-        }
-        assert!(start.elapsed() < PATIENCE, "not healthy: {status:?}\n{}", daemon.log());
-        std::thread::sleep(LOOK);
-    }
+        (status.health == Health::Healthy).then_some(status)
+    };
+    harness::poll(PATIENCE, LOOK, healthy)
+        .unwrap_or_else(|| panic!("not healthy: {:?}\n{}", daemon.status(), daemon.log()))
 }
 
 fn lose(folder: &Path, drives: [u16; 2]) {
@@ -135,11 +132,9 @@ fn map_seats(folder: &Path) -> Vec<u64> {
 
 /// Waits until so many more losses of drives are survived by names and attributes.
 fn when_metadata_left(daemon: &Daemon, left: u8) {
-    let start = Instant::now();
-    while daemon.status().unwrap().failures_left.metadata != left {
-        assert!(start.elapsed() < PATIENCE, "{:?}\n{}", daemon.status(), daemon.log());
-        std::thread::sleep(LOOK);
-    }
+    let in_time =
+        harness::holds_within(PATIENCE, LOOK, || daemon.status().unwrap().failures_left.metadata == left);
+    assert!(in_time, "{:?}\n{}", daemon.status(), daemon.log());
 }
 
 /// Two drives are not there, and nothing else is wrong. What a write that was `cut` has left stays as long as they are away:
@@ -244,11 +239,10 @@ fn a_drive_that_was_away_comes_back_to_others_in_its_seats() {
     must_read(&daemon, 0..6);
     assert!(!map_seats(folder.path()).contains(&0));
     // Its copy of the map is of no use any more and takes no room.
-    let start = Instant::now();
-    while std::fs::read_dir(bay.join("map").join(TABLES)).unwrap().count() > 0 {
-        assert!(start.elapsed() < PATIENCE, "{}", daemon.log());
-        std::thread::sleep(LOOK);
-    }
+    let in_time = harness::holds_within(PATIENCE, LOOK, || {
+        std::fs::read_dir(bay.join("map").join(TABLES)).unwrap().count() == 0
+    });
+    assert!(in_time, "{}", daemon.log());
 }
 
 /// All 15; in `make test-full PART=drive-pairs`.

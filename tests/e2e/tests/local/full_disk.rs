@@ -60,12 +60,8 @@ fn fill(path: &Path) -> u64 {
     file.metadata().unwrap().len()
 }
 
-fn when(what: &str, daemon: &Daemon, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < PATIENCE, "{what}\n{}", daemon.log());
-        std::thread::sleep(LOOK);
-    }
+fn when(what: &str, daemon: &Daemon, holds: impl FnMut() -> bool) {
+    assert!(harness::holds_within(PATIENCE, LOOK, holds), "{what}\n{}", daemon.log());
 }
 
 #[test]

@@ -119,15 +119,8 @@ fn orphaned(scene: &mut Scene, synced: bool) -> Child {
     mount
 }
 
-fn within<T>(time: Duration, mut told: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + time;
-    loop {
-        let now = told();
-        if now.is_some() || Instant::now() > deadline {
-            return now;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn within<T>(time: Duration, told: impl FnMut() -> Option<T>) -> Option<T> {
+    harness::poll(time, Duration::from_millis(10), told)
 }
 
 /// How the mount ended, and what it said; it does not outlive the test.

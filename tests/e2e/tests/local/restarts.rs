@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -50,11 +50,9 @@ fn writer(at: PathBuf, stop: Arc<AtomicBool>, done: Arc<AtomicUsize>) {
 
 /// Waits for so many files more.
 fn wait_for(done: &AtomicUsize, more: usize) {
-    let (start, goal) = (Instant::now(), done.load(Ordering::Relaxed) + more);
-    while done.load(Ordering::Relaxed) < goal {
-        assert!(start.elapsed() < PATIENCE, "{} of {goal} files", done.load(Ordering::Relaxed));
-        std::thread::sleep(LOOK);
-    }
+    let goal = done.load(Ordering::Relaxed) + more;
+    let reached = harness::holds_within(PATIENCE, LOOK, || done.load(Ordering::Relaxed) >= goal);
+    assert!(reached, "{} of {goal} files", done.load(Ordering::Relaxed));
 }
 
 fn must_hold(at: &Path, files: usize) {
@@ -131,11 +129,9 @@ fn restarts_kills_and_a_lost_drive_are_survived() {
     daemon.revive().unwrap();
     wait_for(&done, 3);
     plexus(&daemon, &["drive", "replace", "1"]);
-    let start = Instant::now();
-    while daemon.status().unwrap().health != admin::Health::Healthy {
-        assert!(start.elapsed() < PATIENCE, "{:?}\n{}", daemon.status(), daemon.log());
-        std::thread::sleep(LOOK);
-    }
+    let in_time =
+        harness::holds_within(PATIENCE, LOOK, || daemon.status().unwrap().health == admin::Health::Healthy);
+    assert!(in_time, "{:?}\n{}", daemon.status(), daemon.log());
     wait_for(&done, 3);
     stop.store(true, Ordering::Relaxed);
     working.join().unwrap();

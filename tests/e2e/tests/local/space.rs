@@ -4,7 +4,7 @@ use admin::{Capacity, ChunkPlace, Filesystems, Status};
 use harness::{Daemon, DaemonOptions, attach, run};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use types::{ByteRange, Cred, FsError, Mode, Name, SetAttr};
 use vfs::*;
 
@@ -67,15 +67,12 @@ fn status(daemon: &Daemon) -> Status {
 }
 
 fn when(daemon: &Daemon, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
-    let start = Instant::now();
-    loop {
+    let found = || {
         let status = status(daemon);
-        if holds(&status) {
-            return status;
-        }
-        assert!(start.elapsed() < PATIENCE, "{what}: {status:#?}\n{}", daemon.log());
-        std::thread::sleep(LOOK);
-    }
+        holds(&status).then_some(status)
+    };
+    harness::poll(PATIENCE, LOOK, found)
+        .unwrap_or_else(|| panic!("{what}: {:#?}\n{}", status(daemon), daemon.log()))
 }
 
 /// Nothing is on its way and nothing waits.

@@ -6,7 +6,7 @@ use harness::Daemon;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn system(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).env("PATH", "/usr/sbin:/usr/bin").output().unwrap();
@@ -59,11 +59,10 @@ fn report(daemon: &Daemon, disk: &Loop) -> DiskReport {
 }
 
 fn until(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !done() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    assert!(
+        harness::holds_within(Duration::from_secs(120), Duration::from_millis(100), done),
+        "timed out: {what}"
+    );
 }
 
 fn until_healthy(daemon: &Daemon) {

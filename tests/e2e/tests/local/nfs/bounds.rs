@@ -54,7 +54,8 @@ async fn who_announces_records_and_sends_none_keeps_nobody_waiting() {
 fn daemon(folder: &std::path::Path, configuration: &str, program: Option<std::path::PathBuf>) -> Daemon {
     let flags = ["--drive-size", "128M"].map(str::to_owned).to_vec();
     let configuration = configuration.to_owned();
-    Daemon::start(folder, &DaemonOptions { flags, configuration, program, log: None }).unwrap()
+    Daemon::start(folder, &DaemonOptions { flags, configuration, program, ..DaemonOptions::default() })
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use crate::local::nfs::client::*;
 use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) fn plexus(daemon: &Daemon, arguments: &[&str]) -> Result<String, String> {
     let output = daemon.plexus(arguments).unwrap();
@@ -100,11 +100,10 @@ async fn what_is_set_is_served_at_once_and_kept() {
 
 /// Until the daemon has read its configuration again.
 fn until(what: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !what() {
-        assert!(start.elapsed() < Duration::from_secs(20), "it never happened");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    assert!(
+        harness::holds_within(Duration::from_secs(20), Duration::from_millis(5), what),
+        "it never happened"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,18 +4,14 @@ use crate::local::s3::Scene;
 use crate::local::s3::one_data_set::Mounted;
 use harness::s3_request::S3Request;
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Days of a second, and a pass each.
 const QUICK: &str = "s3.lifecycle_period = 1\ns3.lifecycle_day = 1";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+fn until(what: &str, holds: impl FnMut() -> bool) {
+    assert!(harness::holds_within(PATIENCE, Duration::from_millis(50), holds), "{what}");
 }
 
 fn count(scene: &Scene, target: &str, tag: &str) -> usize {

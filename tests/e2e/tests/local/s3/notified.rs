@@ -236,11 +236,10 @@ fn changes_are_told_by_https_to_who_is_vouched_for() {
     let scene = Scene::with(&hook.configuration_with(&others));
     scene.put("/bucket", "");
     scene.must(asks(&["s3:ObjectCreated:*"], ""));
-    let deadline = Instant::now() + PATIENCE;
-    while scene.daemon.status().unwrap().webhooks[0].failed == 0 {
-        assert!(Instant::now() < deadline);
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let in_time = harness::holds_within(PATIENCE, Duration::from_millis(10), || {
+        scene.daemon.status().unwrap().webhooks[0].failed != 0
+    });
+    assert!(in_time);
     let webhook = &scene.daemon.status().unwrap().webhooks[0];
     assert_eq!((webhook.delivered, webhook.waiting), (0, 1), "nobody vouches for it");
     assert!(hook.heard.try_recv().is_err());

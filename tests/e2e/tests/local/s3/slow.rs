@@ -98,11 +98,10 @@ fn who_takes_too_long_is_told_so_or_cut_off() {
     let mut reader = TcpStream::connect(host).unwrap();
     reader.set_read_timeout(Some(PATIENCE)).unwrap();
     reader.write_all(&S3Request::new("GET", "/bucket/large").signed(host, &scene.key, &now())).unwrap();
-    let begin = Instant::now();
-    while is_connected(host, reader.local_addr().unwrap()) {
-        assert!(begin.elapsed() < PATIENCE, "it is still waited for");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let in_time = harness::holds_within(PATIENCE, Duration::from_millis(50), || {
+        !is_connected(host, reader.local_addr().unwrap())
+    });
+    assert!(in_time, "it is still waited for");
     let mut taken = Vec::new();
     let _ = reader.read_to_end(&mut taken);
     assert!(taken.len() < 32 << 20, "all {} bytes came", taken.len());

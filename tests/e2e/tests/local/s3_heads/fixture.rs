@@ -9,7 +9,7 @@ use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::net::SocketAddr;
 use std::sync::{Arc, Barrier};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 use types::{Cred, FileId, Name, Time};
 use vfs::{ClientId, Ctx, Lookup, Vfs};
@@ -182,10 +182,6 @@ pub(crate) fn race<T: Send>(count: usize, client: impl Fn(usize) -> T + Sync) ->
 }
 
 #[track_caller]
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(30), "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) {
+    assert!(harness::holds_within(Duration::from_secs(30), Duration::from_millis(20), holds), "{what}");
 }

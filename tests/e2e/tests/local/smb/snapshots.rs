@@ -10,7 +10,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const SCRIPT: &str = include_str!("snapshots.sh");
 
@@ -38,11 +38,10 @@ fn list(fixture: &Fixture) -> SnapshotList {
 }
 
 fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(120);
-    while !holds() {
-        assert!(Instant::now() < end, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    assert!(
+        harness::holds_within(Duration::from_secs(120), Duration::from_millis(200), holds),
+        "not in time: {what}"
+    );
 }
 
 pub(crate) fn mounted(fixture: &Fixture) -> (Mount, PathBuf) {
