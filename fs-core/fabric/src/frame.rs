@@ -71,7 +71,17 @@ impl Frame {
         payload: Bytes,
         limits: &Limits,
     ) -> Result<Frame, FabricError> {
-        let meta = Bytes::from(postcard::to_stdvec(meta)?);
+        Frame::encoded(kind, id, postcard::to_stdvec(meta)?, payload, limits)
+    }
+
+    pub(crate) fn encoded(
+        kind: Kind,
+        id: u64,
+        meta: Vec<u8>,
+        payload: Bytes,
+        limits: &Limits,
+    ) -> Result<Frame, FabricError> {
+        let meta = Bytes::from(meta);
         check(meta.len(), limits.meta_bytes)?;
         check(payload.len(), limits.payload_bytes)?;
         Ok(Frame { kind, id, meta, payload })

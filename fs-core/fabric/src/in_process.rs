@@ -1,30 +1,34 @@
 //! A connection to a handler in this process. Values move without being encoded, and payloads are not copied.
 //!
 //! It behaves like a connection over a wire: requests run on the handler's runtime, only those that
-//! [wait](Query::waits) are cancelled with their caller, and no reply is released after a disconnect.
+//! [wait](crate::Query::waits) are cancelled with their caller, and no reply is released after a disconnect.
 
 use crate::client::Answer;
-use crate::{FabricError, Limits, Message, Peer, Query, frame};
+use crate::dispatch::{Dispatch, Value};
+use crate::{FabricError, Limits, Peer, Who, frame};
 use bytes::Bytes;
 use env::SpawnOn;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 
-/// A handler's work on one request. It yields `None` if the handler no longer exists.
-pub(crate) type Work<A> = Pin<Box<dyn Future<Output = Option<(A, Bytes)>> + Send>>;
-/// Passes a request to a handler.
-pub(crate) type Dispatch<Q, A> = Arc<dyn Fn(Peer, Q, Bytes) -> Work<A> + Send + Sync>;
+pub(crate) const OTHER_TYPES: FabricError = FabricError::Protocol("the service has other message types");
+
+/// A reply and its payload, or `None` if the handler no longer exists.
+type Reply = Option<(Value, Bytes)>;
 
 /// The calling end. Dropping it ends the connection.
-pub(crate) struct InProcess<Q, A> {
+pub(crate) struct InProcess {
     pub(crate) peer: Peer,
-    dispatch: Dispatch<Q, A>,
+    /// A client that outlives a port's service must not keep the handler's state alive.
+    handler: Weak<dyn Dispatch>,
+    /// Keeps a handler that belongs to no port.
+    owned: Option<Arc<dyn Dispatch>>,
     /// The handler's runtime; `None` for that of each caller.
     runtime: Option<Handle>,
     in_flight: Arc<Semaphore>,
@@ -32,7 +36,7 @@ pub(crate) struct InProcess<Q, A> {
     payload_bytes: u32,
 }
 
-impl<Q, A> Drop for InProcess<Q, A> {
+impl Drop for InProcess {
     fn drop(&mut self) {
         self.peer.disconnect();
     }
@@ -47,14 +51,14 @@ impl Drop for AbortOnDrop {
 }
 
 /// Work that its caller polls and drops. Its tasks and timers still belong to the handler's runtime.
-struct InCaller<'a, A> {
+struct InCaller<'a> {
     runtime: &'a Handle,
-    work: Option<Work<A>>,
+    work: Option<Pin<Box<dyn Future<Output = Reply> + Send>>>,
 }
 
-impl<A> Future for InCaller<'_, A> {
+impl Future for InCaller<'_> {
     /// `None` after a panic.
-    type Output = Option<Option<(A, Bytes)>>;
+    type Output = Option<Reply>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let InCaller { runtime, work: Some(work) } = self.get_mut() else { return Poll::Ready(None) };
@@ -66,23 +70,39 @@ impl<A> Future for InCaller<'_, A> {
     }
 }
 
-impl<A> Drop for InCaller<'_, A> {
+impl Drop for InCaller<'_> {
     fn drop(&mut self) {
         let _entered = self.runtime.enter();
         self.work = None;
     }
 }
 
-impl<Q: Query, A: Message> InProcess<Q, A> {
+impl InProcess {
+    /// A connection to a handler that runs on the runtime of each caller, and lives as long as the connection.
+    pub(crate) fn owning(handler: Arc<dyn Dispatch>, limits: &Limits) -> InProcess {
+        let mut connection = InProcess::new(Peer::new(Who::InProcess), &handler, None, limits);
+        connection.owned = Some(handler);
+        connection
+    }
+
     pub(crate) fn new(
         peer: Peer,
-        dispatch: Dispatch<Q, A>,
+        handler: &Arc<dyn Dispatch>,
         runtime: Option<Handle>,
         limits: &Limits,
-    ) -> Self {
+    ) -> InProcess {
+        let handler = Arc::downgrade(handler);
         let in_flight = Arc::new(Semaphore::new(limits.in_flight));
         let waiting = Arc::new(Semaphore::new(limits.waiting));
-        InProcess { peer, dispatch, runtime, in_flight, waiting, payload_bytes: limits.payload_bytes }
+        InProcess {
+            peer,
+            handler,
+            owned: None,
+            runtime,
+            in_flight,
+            waiting,
+            payload_bytes: limits.payload_bytes,
+        }
     }
 
     /// Counts a request against its limit. Handlers may keep their slots for long after a disconnect.
@@ -100,14 +120,25 @@ impl<Q: Query, A: Message> InProcess<Q, A> {
         }
     }
 
-    pub(crate) async fn call(&self, query: Q, waits: bool, payload: Bytes) -> Answer<A> {
+    #[env::boxed]
+    pub(crate) async fn call(
+        &self,
+        query: Value,
+        waits: bool,
+        runs_in_caller: bool,
+        payload: Bytes,
+    ) -> Answer<Value> {
         frame::check(payload.len(), self.payload_bytes)?;
         let slot = self.slot(waits).await?;
-        let runs_in_caller = waits && query.runs_in_caller();
-        let (peer, work) = (self.peer.clone(), (self.dispatch)(self.peer.clone(), query, payload));
+        let (peer, caller) = (self.peer.clone(), self.peer.clone());
+        let (handler, owned) = (self.handler.clone(), self.owned.clone());
+        let work = async move {
+            let work = owned.or_else(|| handler.upgrade())?.value(caller, query, payload)?;
+            Some(work.await)
+        };
         let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
         let outcome = if runs_in_caller {
-            let work = InCaller { runtime: &runtime, work: Some(work) };
+            let work = InCaller { runtime: &runtime, work: Some(Box::pin(work)) };
             tokio::select! {
                 biased;
                 () = peer.disconnected() => Ok(None),

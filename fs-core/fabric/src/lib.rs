@@ -6,11 +6,16 @@
 //!
 //! Between machines, a node's [`Port`] carries all its services over TLS 1.3, on TCP or, after [`enable_rdma`], on
 //! RDMA. The node itself reaches them in process, and its mounts through a Unix socket.
+//!
+//! Only encoding and decoding are generic over the message types. Below them are frames of bytes and boxed futures,
+//! which are compiled once, in this crate, however many services there are.
 
 #![forbid(unsafe_code)]
 
 mod channel;
 mod client;
+mod connection;
+mod dispatch;
 pub mod endorsement;
 mod frame;
 #[cfg(feature = "fuzz")]
@@ -28,6 +33,7 @@ mod sender;
 mod server;
 pub mod supplied;
 mod tls;
+mod wire;
 
 pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_name};

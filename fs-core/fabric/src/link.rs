@@ -1,10 +1,13 @@
 //! A way to a peer: connected when it is needed, and again after it has ended or has been idle.
 
 use crate::client::Answer;
+use crate::connection::{Connection, Target};
 use crate::identity::pinned_config;
+use crate::wire::Wire;
 use crate::{Client, FabricError, Identity, Limits, Message, Query, node_name, supplied, tls};
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,52 +58,52 @@ impl Address {
         service: &str,
         limits: Limits,
     ) -> Result<Client<Q, A>, FabricError> {
-        match self {
-            Address::Unix(path) => Client::connect_unix(path, service, limits).await,
+        self.open(Target::new::<Q, A>(service, limits)).await.map(Client::over)
+    }
+
+    #[env::boxed]
+    pub(crate) async fn open(&self, target: Target) -> Result<Connection, FabricError> {
+        let wire = match self {
+            Address::Unix(path) => Wire::connect_unix(path, target).await,
             Address::Node { address, node, identity } => {
                 if let Some(local) = identity.local_route(*node)
-                    && let Some(client) = local.connect::<Q, A>(service, &limits).await?
+                    && let Some(connection) = local.connect(&target).await?
                 {
-                    return Ok(client);
+                    return Ok(connection);
                 }
                 let name = ServerName::try_from(node_name(*node))
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
                 let address = identity.route(*node).unwrap_or(*address);
                 let second = identity.neighbours().second_addresses.get(node).copied();
-                tls::connect(
-                    address,
-                    second,
-                    name,
-                    identity.configs().client,
-                    Some(identity.clone()),
-                    service,
-                    limits,
-                )
-                .await
+                tls::connect(address, second, name, identity.configs().client, Some(identity.clone()), target)
+                    .await
             }
             Address::Pinned { address, fingerprint } => {
                 let config = pinned_config(*fingerprint, None)
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
-                tls::connect(*address, None, address.ip().into(), config, None, service, limits).await
+                tls::connect(*address, None, address.ip().into(), config, None, target).await
             }
-            Address::Supplied { node, network } => {
-                supplied::connect(network.connect(*node), service, limits).await
-            }
-        }
+            Address::Supplied { node, network } => supplied::connect(network.connect(*node), target).await,
+        };
+        Ok(wire?.into())
     }
 }
 
 /// Calls one service of one peer, over one connection at a time.
 pub struct Link<Q, A> {
-    /// `None` where there is only one connection, and never another.
-    address: Option<Address>,
-    service: String,
-    limits: Limits,
-    state: Mutex<State<Q, A>>,
+    dialer: Dialer,
+    types: PhantomData<fn(Q) -> A>,
 }
 
-struct State<Q, A> {
-    client: Option<Client<Q, A>>,
+/// The part of a [`Link`] that does not depend on the message types.
+struct Dialer {
+    /// `None` where there is only one connection, and never another.
+    peer: Option<(Address, Target)>,
+    state: Mutex<State>,
+}
+
+struct State {
+    connection: Option<Connection>,
     /// When the last try to connect failed.
     failed: Option<Instant>,
 }
@@ -109,15 +112,16 @@ impl<Q: Query, A: Message> Link<Q, A> {
     /// To what listens at `address` for `service`; nothing is connected yet.
     #[must_use]
     pub fn new(address: Address, service: String, limits: Limits) -> Link<Q, A> {
-        let state = Mutex::new(State { client: None, failed: None });
-        Link { address: Some(address), service, limits, state }
+        let state = Mutex::new(State { connection: None, failed: None });
+        let peer = Some((address, Target::new::<Q, A>(&service, limits)));
+        Link { dialer: Dialer { peer, state }, types: PhantomData }
     }
 
     /// Over a connection that there is.
     #[must_use]
     pub fn over(client: Client<Q, A>) -> Link<Q, A> {
-        let state = Mutex::new(State { client: Some(client), failed: None });
-        Link { address: None, service: String::new(), limits: Limits::default(), state }
+        let state = Mutex::new(State { connection: Some(client.connection), failed: None });
+        Link { dialer: Dialer { peer: None, state }, types: PhantomData }
     }
 
     /// As [`Client::call`], over the present connection or a new one.
@@ -133,32 +137,31 @@ impl<Q: Query, A: Message> Link<Q, A> {
     /// # Errors
     /// When nobody listens, or the peer refuses.
     pub async fn client(&self) -> Result<Client<Q, A>, FabricError> {
+        self.dialer.connection().await.map(Client::over)
+    }
+}
+
+impl Dialer {
+    #[env::boxed]
+    async fn connection(&self) -> Result<Connection, FabricError> {
         let called = Instant::now();
         let mut state = self.state.lock().await;
-        if let Some(client) = state.client.as_ref().filter(|client| client.renew()) {
-            return Ok(client.clone());
+        if let Some(connection) = state.connection.as_ref().filter(|connection| connection.renew()) {
+            return Ok(connection.clone());
         }
-        state.client = None;
-        let Some(address) = &self.address else { return Err(FabricError::Closed) };
-        // Whoever has waited for a try of another's has its outcome.
+        state.connection = None;
+        let Some((address, target)) = &self.peer else { return Err(FabricError::Closed) };
+        // A caller that has waited for another caller's attempt shares its failure.
         if state.failed.is_some_and(|failed| failed >= called) {
             return Err(FabricError::Closed);
         }
-        let connecting = address.connect::<Q, A>(&self.service, self.limits.clone());
-        let connected = timeout(CONNECT, connecting).await.unwrap_or(Err(FabricError::TimedOut));
-        match connected {
-            Ok(client) => {
-                // A Unix socket has no keep-alives.
-                if !matches!(address, Address::Unix(_)) {
-                    client.close_when_idle(|| false);
-                }
-                state.client = Some(client.clone());
-                Ok(client)
-            }
-            Err(error) => {
-                state.failed = Some(Instant::now());
-                Err(error)
-            }
+        let opened =
+            timeout(CONNECT, address.open(target.clone())).await.unwrap_or(Err(FabricError::TimedOut));
+        let connection = opened.inspect_err(|_| state.failed = Some(Instant::now()))?;
+        // A Unix socket has no keep-alives.
+        if !matches!(address, Address::Unix(_)) {
+            connection.close_when_idle(Box::new(|| false));
         }
+        Ok(state.connection.insert(connection).clone())
     }
 }

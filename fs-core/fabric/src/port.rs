@@ -8,6 +8,7 @@ mod local;
 pub(crate) use local::LocalRoute;
 
 use crate::channel::{Reader, Writer, channel, process_epoch};
+use crate::dispatch::{Dispatch, erase};
 use crate::endorsement::endorser;
 use crate::frame::{Frame, Kind};
 use crate::identity::{KeyCheck, key_fingerprint, node_of};
@@ -16,11 +17,10 @@ use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
 use bytes::Bytes;
 use env::SpawnOn;
-use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, pending};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
@@ -63,13 +63,12 @@ struct Inner {
 
 struct Service {
     access: Access,
-    max_connections: usize,
+    handler: Arc<dyn Dispatch>,
+    /// The runtime that registered the service, and runs its handler.
+    runtime: Handle,
+    limits: Limits,
     /// By connection number, so oldest first. `None` once the service is withdrawn.
     peers: Mutex<Option<BTreeMap<u64, Peer>>>,
-    /// Serves an admitted connection on the service's runtime.
-    start: Box<dyn Fn(Peer, Reader, Writer) + Send + Sync>,
-    /// Connects the node itself; see [`local::connector`].
-    connector: Box<dyn Any + Send + Sync>,
 }
 
 /// Keeps a service registered. Dropping it closes the service's connections.
@@ -135,20 +134,18 @@ impl Port {
         handler: Arc<H>,
         limits: Limits,
     ) -> Registration {
-        let (runtime, max_connections) = (Handle::current(), limits.connections.max(1));
-        let connector = local::connector::<Q, A, H>(handler.clone(), limits.clone());
-        let start = move |peer: Peer, from: Reader, to: Writer| {
-            let (handler, limits) = (handler.clone(), limits.clone());
-            runtime.spawn_boxed(async move {
-                let from = BufReader::new(from);
-                if let Err(error) = serve_connection::<Q, A, H>(&handler, &limits, &peer, from, to).await {
-                    tracing::debug!(%error, ?peer, "connection failed");
-                }
-            });
-        };
+        self.register_erased(service, access, erase(handler), limits)
+    }
+
+    fn register_erased(
+        &self,
+        service: &str,
+        access: Access,
+        handler: Arc<dyn Dispatch>,
+        limits: Limits,
+    ) -> Registration {
         let peers = Mutex::new(Some(BTreeMap::new()));
-        let registered =
-            Arc::new(Service { access, max_connections, peers, start: Box::new(start), connector });
+        let registered = Arc::new(Service { access, handler, runtime: Handle::current(), limits, peers });
         let withdrawal = || Withdrawal {
             port: Arc::downgrade(&self.0),
             name: service.to_owned(),
@@ -169,7 +166,11 @@ impl Port {
 
     /// Accepts connections until `shutdown`; then they end.
     pub async fn serve(&self, listener: TcpListener, shutdown: impl Future<Output = ()> + Send) {
-        let mut shutdown = pin!(shutdown);
+        self.accept(listener, pin!(shutdown)).await;
+    }
+
+    #[env::boxed]
+    async fn accept(&self, listener: TcpListener, mut shutdown: Pin<&mut (dyn Future<Output = ()> + Send)>) {
         let mut connections = JoinSet::new();
         let mut handshakes = Vec::new();
         let mut rdma = over_rdma::Listener::new(listener.local_addr().ok());
@@ -211,6 +212,7 @@ impl Port {
     }
 
     /// Serves a connection of `node` over a [supplied network](crate::supplied), until it ends.
+    #[env::boxed]
     pub async fn serve_supplied(&self, stream: Box<dyn crate::supplied::Stream>, node: u32) {
         self.0
             .serve_stream(stream, Peer::new(Who::Node(node)), None, Instant::now(), &AtomicBool::new(false))
@@ -323,7 +325,7 @@ impl Inner {
                 Ok(service) => {
                     admitted.store(true, Ordering::Relaxed);
                     membership.service = Arc::downgrade(&service);
-                    (service.start)(peer, from, to);
+                    service.start(peer, from, to);
                 }
                 Err(reason) => {
                     tracing::debug!(who = ?peer.who, reason, "connection refused");
@@ -376,16 +378,17 @@ impl Inner {
         let peers = guard.as_mut().ok_or_else(missing)?;
         // Guests and nodes are counted apart, so that guests cannot lock nodes out.
         let alike = peers.values().filter(|other| is_guest(other) == is_guest(peer)).count();
+        let is_full = alike >= service.limits.connections.max(1);
         let mut displaced = None;
         if is_guest(peer) {
             let unauthenticated =
                 || peers.values().filter(|other| is_guest(other) && !other.is_authenticated());
-            if alike >= service.max_connections || unauthenticated().count() >= MAX_UNAUTHENTICATED_GUESTS {
+            if is_full || unauthenticated().count() >= MAX_UNAUTHENTICATED_GUESTS {
                 let oldest = unauthenticated().next().map(|oldest| oldest.connection);
                 displaced = oldest.and_then(|oldest| peers.remove(&oldest));
             }
         }
-        if alike >= service.max_connections && displaced.is_none() {
+        if is_full && displaced.is_none() {
             return Err(format!("the service {name:?} is at its limit of {alike} connections"));
         }
         peers.insert(peer.connection, peer.clone());
@@ -415,6 +418,16 @@ fn is_guest(peer: &Peer) -> bool {
 }
 
 impl Service {
+    /// Serves an admitted connection on the service's runtime.
+    fn start(&self, peer: Peer, from: Reader, to: Writer) {
+        let (handler, limits) = (self.handler.clone(), self.limits.clone());
+        self.runtime.spawn_boxed(async move {
+            if let Err(error) = serve_connection(&*handler, &limits, &peer, BufReader::new(from), to).await {
+                tracing::debug!(%error, ?peer, "connection failed");
+            }
+        });
+    }
+
     /// Ends all connections; no reply is sent after this returns.
     fn close(&self) {
         let peers = lock(&self.peers).take();

@@ -3,6 +3,7 @@
 //! The receiving cluster's authority issues it. It names no node, and a port admits it only to services with
 //! [`Access::Senders`](crate::Access::Senders), whose handlers look its key up.
 
+use crate::connection::Target;
 use crate::identity::pinned_config;
 use crate::{Client, FabricError, Limits, Message, Query, key_fingerprint, tls};
 use rustls::pki_types::CertificateDer;
@@ -36,7 +37,9 @@ impl SenderCredentials {
     ) -> Result<Client<Q, A>, FabricError> {
         let config = pinned_config(self.fingerprint, Some(self))
             .map_err(|error| FabricError::Certificate(error.to_string()))?;
-        tls::connect(address, None, address.ip().into(), config, None, service, limits).await
+        let target = Target::new::<Q, A>(service, limits);
+        let wire = tls::connect(address, None, address.ip().into(), config, None, target).await?;
+        Ok(Client::over(wire.into()))
     }
 }
 

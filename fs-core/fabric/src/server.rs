@@ -1,5 +1,6 @@
 //! The answering end.
 
+use crate::dispatch::{Decoded, Dispatch, Gone, erase};
 use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
 use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
@@ -8,8 +9,7 @@ use env::start_here;
 use env::{SpawnIn, SpawnOn};
 use std::collections::HashMap;
 use std::future::Future;
-use std::marker::PhantomData;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, BufReader};
@@ -26,19 +26,6 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 /// Requests with a larger payload are not begun by the task that reads the next ones.
 const LIGHT_BYTES: usize = 64 << 10;
 
-/// Tells the handler when a connection has ended, however it has.
-pub(crate) struct Gone<'a, Q: Query, A: Message, H: Handler<Q, A>> {
-    pub(crate) handler: &'a H,
-    pub(crate) peer: &'a Peer,
-    pub(crate) form: PhantomData<(Q, A)>,
-}
-
-impl<Q: Query, A: Message, H: Handler<Q, A>> Drop for Gone<'_, Q, A, H> {
-    fn drop(&mut self) {
-        self.handler.gone(self.peer);
-    }
-}
-
 /// Serves `service` to processes of this user and of the superuser until `shutdown`; then connections end.
 pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
     listener: UnixListener,
@@ -47,12 +34,20 @@ pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) {
+    let service = Service { name: service.to_owned(), handler: erase(handler), limits };
+    accept_unix(listener, Arc::new(service), pin!(shutdown)).await;
+}
+
+#[env::boxed]
+async fn accept_unix(
+    listener: UnixListener,
+    service: Arc<Service>,
+    mut shutdown: Pin<&mut (dyn Future<Output = ()> + Send)>,
+) {
     let own = rustix::process::geteuid().as_raw();
-    let slots = Arc::new(Semaphore::new(limits.connections.max(1)));
-    let service = Arc::new(Service { name: service.to_owned(), handler, limits });
+    let slots = Arc::new(Semaphore::new(service.limits.connections.max(1)));
     // Dropped on return, which ends the connections.
     let mut connections = JoinSet::new();
-    let mut shutdown = pin!(shutdown);
     loop {
         while connections.try_join_next().is_some() {}
         let permit = slots.clone().acquire_owned().await;
@@ -85,23 +80,20 @@ pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
 }
 
 /// What the connections of a Unix socket share.
-struct Service<H> {
+struct Service {
     name: String,
-    handler: Arc<H>,
+    handler: Arc<dyn Dispatch>,
     limits: Limits,
 }
 
-impl<H> Service<H> {
-    async fn connection<Q: Query, A: Message>(
+impl Service {
+    async fn connection(
         &self,
         peer: &Peer,
         from: impl AsyncRead + Unpin,
         to: impl Sink,
         refusal: Option<String>,
-    ) -> Result<(), FabricError>
-    where
-        H: Handler<Q, A>,
-    {
+    ) -> Result<(), FabricError> {
         let mut from = BufReader::with_capacity(64 * 1024, from);
         let hello = timeout(HANDSHAKE, read_hello(&mut from)).await.map_err(|_| FabricError::TimedOut)?;
         let mismatch = match hello {
@@ -112,7 +104,7 @@ impl<H> Service<H> {
             greet(&to, Frame::new(Kind::Refuse, 0, &reason, Bytes::new(), &self.limits)?).await?;
             return Err(FabricError::Refused(reason));
         }
-        serve_connection::<Q, A, H>(&self.handler, &self.limits, peer, from, to).await
+        serve_connection(&*self.handler, &self.limits, peer, from, to).await
     }
 }
 
@@ -128,25 +120,25 @@ pub(crate) async fn read_hello(from: &mut (impl AsyncRead + Unpin)) -> Result<He
 }
 
 /// Welcomes an admitted client and handles its requests until the connection ends.
-pub(crate) async fn serve_connection<Q: Query, A: Message, H: Handler<Q, A>>(
-    handler: &Arc<H>,
+pub(crate) async fn serve_connection(
+    handler: &dyn Dispatch,
     limits: &Limits,
     peer: &Peer,
     from: BufReader<impl AsyncRead + Unpin>,
     to: impl Sink,
 ) -> Result<(), FabricError> {
-    let _gone = Gone { handler: &**handler, peer, form: PhantomData::<(Q, A)> };
+    let _gone = Gone { handler, peer };
     greet(&to, Frame::bare(Kind::Welcome, 0)).await?;
     // Closed and dropped with this function: the stream, its writer and handlers that wait end together.
     let replies = Closing(Outbox::new(to, limits.in_flight));
     peer.attach(&replies.0);
     let mut tasks = JoinSet::new();
     tasks.spawn_boxed(replies.0.clone().run());
-    requests::<Q, A, H>(handler, limits, peer, from, &replies.0, &mut tasks).await
+    requests(handler, limits, peer, from, &replies.0, &mut tasks).await
 }
 
-async fn requests<Q: Query, A: Message, H: Handler<Q, A>>(
-    handler: &Arc<H>,
+async fn requests(
+    handler: &dyn Dispatch,
     limits: &Limits,
     peer: &Peer,
     mut from: BufReader<impl AsyncRead + Unpin>,
@@ -176,11 +168,10 @@ async fn requests<Q: Query, A: Message, H: Handler<Q, A>>(
         }
         let id = frame.id;
         let is_light = from.buffer().is_empty() && frame.payload.len() <= LIGHT_BYTES;
-        let Ok(query) = postcard::from_bytes::<Q>(&frame.meta) else {
+        let Ok(Decoded { waits, work }) = handler.encoded(peer.clone(), &frame.meta, frame.payload) else {
             fail(replies, id, &Failure::Form, limits).await?;
             continue;
         };
-        let waits = query.waits();
         let permit = if waits {
             match waiting.clone().try_acquire_owned() {
                 Ok(permit) => permit,
@@ -197,13 +188,14 @@ async fn requests<Q: Query, A: Message, H: Handler<Q, A>>(
                 () = peer.disconnected() => return Ok(()),
             }
         };
-        let (handler, peer, replies, limits) =
-            (handler.clone(), peer.clone(), replies.clone(), limits.of_replies::<Q>());
+        let (replies, limits) = (replies.clone(), handler.reply_limits(limits));
         // Moved several times from here on.
         let work = Box::pin(async move {
             let mut lost = Lost { replies: Some((replies.clone(), limits.clone())), id };
-            let (answer, payload) = handler.handle(&peer, query, frame.payload).await;
-            let sent = match Frame::new(Kind::Reply, id, &answer, payload, &limits) {
+            let (reply, payload) = work.await;
+            let reply = reply.map_err(FabricError::from);
+            let sent = match reply.and_then(|reply| Frame::encoded(Kind::Reply, id, reply, payload, &limits))
+            {
                 Ok(frame) => replies.send(frame).await,
                 Err(error) => {
                     tracing::warn!(%error, "a reply cannot be sent");

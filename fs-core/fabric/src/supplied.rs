@@ -2,9 +2,10 @@
 //! They have the framing, flow control and keep-alives of a node's port, but no TLS, and run on the caller's
 //! runtime, whose clock may be paused.
 
+use crate::FabricError;
 use crate::channel::channel;
-use crate::frame::Hello;
-use crate::{Client, FabricError, Limits, Message, Query};
+use crate::connection::Target;
+use crate::wire::Wire;
 use std::fmt::Debug;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
@@ -19,12 +20,8 @@ pub trait Network: Debug + Send + Sync {
     fn connect(&self, node: u32) -> Box<dyn Stream>;
 }
 
-pub(crate) async fn connect<Q: Query, A: Message>(
-    stream: Box<dyn Stream>,
-    service: &str,
-    limits: Limits,
-) -> Result<Client<Q, A>, FabricError> {
+pub(crate) async fn connect(stream: Box<dyn Stream>, target: Target) -> Result<Wire, FabricError> {
     let (from, to, pump) = channel();
     env::spawn(pump.run(stream, Instant::now(), || true));
-    Client::greet(from, to, Hello { service: service.to_owned(), token: None }, limits).await
+    Wire::greet(from, to, target).await
 }

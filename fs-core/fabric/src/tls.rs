@@ -1,9 +1,10 @@
 //! The runtime that drives all connections of a process to and from ports, and the client's handshake.
 
 use crate::channel::{SILENCE, channel, process_epoch};
-use crate::frame::Hello;
+use crate::connection::Target;
 use crate::identity::{key_fingerprint, node_of};
-use crate::{Client, FabricError, Identity, Limits, Message, Query, over_rdma};
+use crate::wire::Wire;
+use crate::{FabricError, Identity, over_rdma};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use std::io;
@@ -43,18 +44,17 @@ pub fn stop_runtime() {
     }
 }
 
-/// Connects to `service` on the port at `address`, or else at `second`. Nothing is sent before `config`, and the
+/// Connects to a service on the port at `address`, or else at `second`. Nothing is sent before `config`, and the
 /// caller's `identity` if it has one, have accepted the server.
-pub(crate) async fn connect<Q: Query, A: Message>(
+#[env::boxed]
+pub(crate) async fn connect(
     address: SocketAddr,
     second: Option<SocketAddr>,
     name: ServerName<'static>,
     config: Arc<ClientConfig>,
     identity: Option<Identity>,
-    service: &str,
-    limits: Limits,
-) -> Result<Client<Q, A>, FabricError> {
-    let hello = Hello { service: service.to_owned(), token: None };
+    target: Target,
+) -> Result<Wire, FabricError> {
     let connecting = async move {
         let connector = TlsConnector::from(config);
         let handshake = async {
@@ -81,7 +81,7 @@ pub(crate) async fn connect<Q: Query, A: Message>(
             let is_open = track(identity.as_ref(), stream.get_ref().1);
             env::spawn(pump.run(stream, process_epoch(), is_open));
         }
-        Client::<Q, A>::greet(from, to, hello, limits).await
+        Wire::greet(from, to, target).await
     };
     // The set aborts the attempt if the caller gives up.
     let mut attempt = JoinSet::new();

@@ -5,23 +5,21 @@
 
 use super::{Inner, Membership, Port};
 use crate::channel::{channel, process_epoch};
-use crate::frame::Hello;
-use crate::in_process::{Dispatch, InProcess, Work};
+use crate::connection::{Connection, Target};
+use crate::dispatch::Gone;
+use crate::in_process::{InProcess, OTHER_TYPES};
 use crate::outbox::widen;
-use crate::server::{Gone, PAUSE};
-use crate::{Client, FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, tls};
-use bytes::Bytes;
+use crate::server::PAUSE;
+use crate::wire::Wire;
+use crate::{FabricError, Identity, Peer, Who, tls};
 use env::SpawnOn;
-use std::any::Any;
 use std::io;
-use std::marker::PhantomData;
 use std::os::unix::net::UnixStream as DetachedStream;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -43,27 +41,23 @@ impl LocalRoute {
     }
 
     /// Returns `None` if no daemon listens on the socket, which earlier releases lack.
-    pub(crate) async fn connect<Q: Query, A: Message>(
-        &self,
-        service: &str,
-        limits: &Limits,
-    ) -> Result<Option<Client<Q, A>>, FabricError> {
+    pub(crate) async fn connect(&self, target: &Target) -> Result<Option<Connection>, FabricError> {
         let path = match &self.0 {
             Transport::InProcess(port) => {
-                return port.upgrade().ok_or(FabricError::Closed)?.connect_in_process(service).map(Some);
+                return port.upgrade().ok_or(FabricError::Closed)?.connect_in_process(target).map(Some);
             }
             Transport::Socket(path) => path,
         };
         let Ok(stream) = UnixStream::connect(path).await else { return Ok(None) };
         let stream = stream.into_std()?;
-        let (hello, limits) = (Hello { service: service.to_owned(), token: None }, limits.clone());
+        let target = target.clone();
         let connecting = async move {
             let (from, to, pump) = channel();
             env::spawn(pump.run(attach(stream)?, process_epoch(), || true));
-            Client::<Q, A>::greet(from, to, hello, limits).await
+            Wire::greet(from, to, target).await
         };
         let connecting = tls::runtime()?.spawn_boxed(connecting);
-        connecting.await.map_err(|_| FabricError::Closed)?.map(Some)
+        connecting.await.map_err(|_| FabricError::Closed)?.map(|wire| Some(wire.into()))
     }
 }
 
@@ -74,44 +68,21 @@ fn attach(stream: DetachedStream) -> io::Result<BufReader<UnixStream>> {
     Ok(BufReader::with_capacity(READ_BYTES, stream))
 }
 
-/// Opens an in-process connection to one service for an admitted peer.
-struct Connector<Q, A>(Box<dyn Fn(Membership) -> Client<Q, A> + Send + Sync>);
-
-/// The [`Connector`] of a handler that runs on the current runtime.
-pub(super) fn connector<Q: Query, A: Message, H: Handler<Q, A>>(
-    handler: Arc<H>,
-    limits: Limits,
-) -> Box<dyn Any + Send + Sync> {
-    // A client that outlives the service must not keep the handler's state alive.
-    let (runtime, weak) = (Handle::current(), Arc::downgrade(&handler));
-    let dispatch: Dispatch<Q, A> = Arc::new(move |peer: Peer, query: Q, payload: Bytes| -> Work<A> {
-        let weak = weak.clone();
-        Box::pin(async move {
-            let handler = weak.upgrade()?;
-            let reply = handler.handle(&peer, query, payload).await;
-            Some(reply)
-        })
-    });
-    Box::new(Connector::<Q, A>(Box::new(move |membership: Membership| {
-        let (handler, peer) = (handler.clone(), membership.peer.clone());
-        runtime.spawn_boxed(async move {
+impl Inner {
+    fn connect_in_process(&self, target: &Target) -> Result<Connection, FabricError> {
+        let peer = Peer::new(Who::Node(self.identity.node()));
+        let service = self.admit(&peer, None, &target.service).map_err(FabricError::Refused)?;
+        let membership = Membership { peer, service: Arc::downgrade(&service), ended_in_order: false };
+        if service.handler.message_types() != target.message_types {
+            return Err(OTHER_TYPES);
+        }
+        let (handler, peer) = (service.handler.clone(), membership.peer.clone());
+        service.runtime.spawn_boxed(async move {
             let membership = membership;
-            let _gone = Gone { handler: &*handler, peer: &membership.peer, form: PhantomData::<(Q, A)> };
+            let _gone = Gone { handler: &*handler, peer: &membership.peer };
             membership.peer.disconnected().await;
         });
-        Client::over(InProcess::new(peer, dispatch.clone(), Some(runtime.clone()), &limits))
-    })))
-}
-
-impl Inner {
-    fn connect_in_process<Q: Query, A: Message>(&self, name: &str) -> Result<Client<Q, A>, FabricError> {
-        let peer = Peer::new(Who::Node(self.identity.node()));
-        let service = self.admit(&peer, None, name).map_err(FabricError::Refused)?;
-        let membership = Membership { peer, service: Arc::downgrade(&service), ended_in_order: false };
-        let Some(Connector(connect)) = service.connector.downcast_ref::<Connector<Q, A>>() else {
-            return Err(FabricError::Protocol("the service has other message types"));
-        };
-        Ok(connect(membership))
+        Ok(InProcess::new(peer, &service.handler, Some(service.runtime.clone()), &service.limits).into())
     }
 }
 
@@ -124,6 +95,7 @@ impl Port {
 
     /// Admits processes of this user and of the superuser as mounts on this node. Their connections end when the
     /// future is dropped. See [`Identity::with_socket`].
+    #[env::boxed]
     pub async fn serve_mounts(self, listener: UnixListener) {
         let mut connections = JoinSet::new();
         loop {
