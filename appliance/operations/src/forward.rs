@@ -102,7 +102,13 @@ pub(super) async fn to_owner<T: DeserializeOwned>(
     node: &ClusterNode,
     call: ControlCall,
 ) -> Result<T, ControlError> {
-    serde_json::from_str(&Box::pin(send(node, call)).await?).map_err(failed)
+    serde_json::from_value(reply_of_owner(node, call).await?).map_err(failed)
+}
+
+/// Parses to a `Value`, because a parser of text for each type of reply takes long to compile.
+#[env::boxed]
+async fn reply_of_owner(node: &ClusterNode, call: ControlCall) -> Result<serde_json::Value, ControlError> {
+    serde_json::from_str(&send(node, call).await?).map_err(failed)
 }
 
 async fn send(node: &ClusterNode, call: ControlCall) -> Reply {
@@ -158,7 +164,9 @@ async fn attempt(node: &ClusterNode, client: &Client<Call, Reply>, call: &Contro
 }
 
 fn parse(call: &str) -> Result<ControlCall, ControlError> {
-    serde_json::from_str(call).map_err(|error| failed(format!("the owner does not know this call: {error}")))
+    serde_json::from_str(call)
+        .and_then(serde_json::from_value)
+        .map_err(|error| failed(format!("the owner does not know this call: {error}")))
 }
 
 /// Passes on the calls of nodes that do not reach the first owner.

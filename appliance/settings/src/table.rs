@@ -41,6 +41,7 @@ enum Storage {
     Cluster(Arc<dyn Documents>),
 }
 
+type Change<R> = Box<dyn FnMut(&mut Vec<R>) -> Result<(), ControlError> + Send>;
 type Publish<R> = Box<dyn Fn(&[R]) + Send + Sync>;
 
 struct State<R> {
@@ -181,6 +182,16 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
         self: &Arc<Self>,
         mut change: impl FnMut(&mut Vec<R>) -> Result<T, ControlError> + Send + 'static,
     ) -> Result<T, ControlError> {
+        let result = Arc::new(Mutex::new(None));
+        let latest = result.clone();
+        self.apply(Box::new(move |rows| change(rows).map(|value| *latest.lock() = Some(value)))).await?;
+        let result = result.lock().take();
+        result.ok_or_else(|| self.write_failed(ErrorKind::Failed, &"the change did not run"))
+    }
+
+    /// The part of [`Table::update`] that is compiled once for each table, not for each change.
+    #[env::boxed]
+    async fn apply(self: &Arc<Self>, change: Change<R>) -> Result<(), ControlError> {
         let changing = self.changing.clone().lock_owned().await;
         let table = self.clone();
         let updated = match &self.storage {
@@ -188,7 +199,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
                 let path = path.clone();
                 tokio::task::spawn_blocking(move || {
                     let _changing = changing;
-                    table.update_file(&path, &mut change)
+                    table.update_file(&path, change)
                 })
             }
             Storage::Cluster(documents) => {
@@ -202,13 +213,9 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
         updated.await.map_err(|error| self.write_failed(ErrorKind::Failed, &error))?
     }
 
-    fn update_file<T>(
-        &self,
-        path: &Path,
-        change: impl FnOnce(&mut Vec<R>) -> Result<T, ControlError>,
-    ) -> Result<T, ControlError> {
+    fn update_file(&self, path: &Path, mut change: Change<R>) -> Result<(), ControlError> {
         let mut rows = self.rows();
-        let result = change(&mut rows)?;
+        change(&mut rows)?;
         if rows != self.state.lock().rows {
             let text = (self.format.encode)(self.format.name, &rows)?;
             (self.format.write)(path, text.as_bytes())
@@ -217,27 +224,27 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
             state.rows = rows;
             state.publish();
         }
-        Ok(result)
+        Ok(())
     }
 
-    async fn update_document<T>(
+    async fn update_document(
         &self,
         documents: &dyn Documents,
-        mut change: impl FnMut(&mut Vec<R>) -> Result<T, ControlError>,
-    ) -> Result<T, ControlError> {
+        mut change: Change<R>,
+    ) -> Result<(), ControlError> {
         for _ in 0..ATTEMPTS_MAX {
             let (version, mut rows) =
                 self.current().map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?;
-            let result = change(&mut rows)?;
+            change(&mut rows)?;
             // In a cluster, only the put shows that this node's copy was not stale.
             if !self.is_replicated() && rows == self.rows() {
-                return Ok(result);
+                return Ok(());
             }
             let content = Bytes::from((self.format.encode)(self.format.name, &rows)?);
             match documents.put(self.format.name, version, content).await {
                 Ok(()) => {
                     self.refresh();
-                    return Ok(result);
+                    return Ok(());
                 }
                 Err(DocumentError::Conflict) => {}
                 Err(error @ DocumentError::TooLarge(_)) => {

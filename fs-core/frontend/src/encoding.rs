@@ -214,6 +214,15 @@ impl Encodings<'_> {
         fs: FsId,
         change: impl FnOnce(&mut Settings) + Send + 'static,
     ) -> Result<(), FsError> {
+        self.apply_encoding(fs, Box::new(change)).await
+    }
+
+    #[env::boxed]
+    async fn apply_encoding(
+        &self,
+        fs: FsId,
+        change: Box<dyn FnOnce(&mut Settings) + Send>,
+    ) -> Result<(), FsError> {
         let this = self.core.clone();
         run_to_completion(async move {
             let encodings = this.encodings();

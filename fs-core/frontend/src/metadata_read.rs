@@ -10,6 +10,7 @@ use map::{Locked, MapError, OrderedMap, Reads, Recorder};
 use metadata::Locking;
 use namespace::entries_of_split;
 use namespace::queries::{Answer, QueryError};
+use parking_lot::Mutex;
 use split_directory::{EXACT_READ_TRIES, RelaxedViews};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -132,6 +133,29 @@ enum Glance<T> {
     Torn,
 }
 
+/// A query that leaves its result in a [`LastResult`], so that the code which repeats it is compiled only once.
+type ErasedQuery<'a> = dyn Fn(&dyn OrderedMap) -> Answer<()> + Sync + 'a;
+
+/// The result of the last successful run of a query.
+struct LastResult<T>(Mutex<Option<T>>);
+
+impl<T> Default for LastResult<T> {
+    fn default() -> Self {
+        LastResult(Mutex::new(None))
+    }
+}
+
+impl<T> LastResult<T> {
+    fn keep(&self, answer: Answer<T>) -> Answer<()> {
+        *self.0.lock() = Some(answer?);
+        Ok(())
+    }
+
+    fn take(self) -> Result<T, Stop> {
+        self.0.into_inner().ok_or(Stop::Fs(FsError::Io))
+    }
+}
+
 /// Runs `query` on a view, fetching missing records until it completes. No lock can block it, because
 /// [`Locking::Nobody`] views have none.
 pub(crate) async fn read<T>(view: &View, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<T, FsError> {
@@ -164,9 +188,23 @@ impl Frontend {
         torn: usize,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<Glance<T>, Stop> {
+        let result = LastResult::default();
+        Ok(match self.try_erased(attempt, torn, &|map| result.keep(query(map)))? {
+            Glance::Found(()) => Glance::Found(result.take()?),
+            Glance::Missing => Glance::Missing,
+            Glance::Torn => Glance::Torn,
+        })
+    }
+
+    fn try_erased(
+        &self,
+        attempt: &mut ReadAttempt,
+        torn: usize,
+        query: &dyn Fn(&dyn OrderedMap) -> Answer<()>,
+    ) -> Result<Glance<()>, Stop> {
         if !attempt.recorded {
             let hiding = self.removals().state.hide(&attempt.views);
-            let found = self.snapshots().query(&hiding, &query);
+            let found = self.snapshots().query(&hiding, query);
             if hiding.is_undecided() {
                 return Err(Stop::Away);
             }
@@ -183,7 +221,7 @@ impl Frontend {
         let passing = RelaxedViews::new(&attempt.views, attempt.past.as_ref());
         let recorder = Recorder::new(&passing);
         let hiding = self.removals().state.hide(&recorder);
-        let found = self.snapshots().query(&hiding, &query);
+        let found = self.snapshots().query(&hiding, query);
         attempt.missing_past = passing.has_missed();
         if hiding.is_undecided() {
             return Err(Stop::Away);
@@ -213,9 +251,9 @@ impl Frontend {
     }
 
     /// Runs `query` on the latest consistent snapshot of all shards.
-    pub(crate) fn query<T>(
+    pub(crate) fn query<T: Send>(
         &self,
-        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T> + Sync,
     ) -> impl Future<Output = Result<T, Stop>> {
         self.query_waiting(false, query)
     }
@@ -246,25 +284,25 @@ impl Frontend {
     /// Like [`Self::query`], for queries that probably need several shards. The shards are read one after
     /// another, and the reads from the first must still hold when the last is read, even if they led to an
     /// error.
-    pub(crate) fn query_across<T>(
+    pub(crate) fn query_across<T: Send>(
         &self,
-        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T> + Sync,
     ) -> impl Future<Output = Result<T, Stop>> {
         self.query_waiting(true, query)
     }
 
-    async fn query_until_consistent<T>(
+    async fn query_until_consistent(
         &self,
         far: bool,
         passes: bool,
-        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
-    ) -> Result<T, Stop> {
+        query: &ErasedQuery<'_>,
+    ) -> Result<(), Stop> {
         let open =
             |far| ReadAttempt { past: passes.then(|| self.stale_view()), ..self.begin_read(far || passes) };
         let (mut looks, mut attempt) = (if passes { EXACT_READ_TRIES } else { 0 }, open(far));
         while looks < LOOKS_MAX {
-            match self.try_query(&mut attempt, looks, &query)? {
-                Glance::Found(found) => return Ok(found),
+            match self.try_erased(&mut attempt, looks, query)? {
+                Glance::Found(()) => return Ok(()),
                 Glance::Missing => Box::pin(attempt.fetch()).await?,
                 Glance::Torn => {
                     looks += 1;

@@ -6,6 +6,7 @@ use map::OrderedMap;
 use metadata::{Course, MetadataError};
 use namespace::replica::Role;
 use namespace::{Action, Append, Applied, Claim, Command, Failure, Outcome, Reply};
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -34,15 +35,20 @@ pub fn run_to_completion<T: Send + 'static>(
     task: impl Future<Output = Result<T, FsError>> + Send + 'static,
 ) -> impl Future<Output = Result<T, FsError>> + Send {
     // The future is kilobytes large. Unboxed, every caller up to the heads would embed and move it.
-    let task = Box::pin(task);
-    async move {
-        let (done, heard) = oneshot::channel();
-        start_here(&Handle::current(), async move { drop(done.send(task.await)) });
-        heard.await.unwrap_or_else(|_| {
-            tracing::error!("operation task ended without a result");
-            Err(FsError::Io)
-        })
-    }
+    run_boxed(Box::pin(task))
+}
+
+async fn run_boxed<T: Send + 'static>(
+    task: Pin<Box<dyn Future<Output = Result<T, FsError>> + Send>>,
+) -> Result<T, FsError> {
+    let (done, result) = oneshot::channel();
+    start_here(&Handle::current(), async move { drop(done.send(task.await)) });
+    result.await.unwrap_or_else(|_| Err(lost_task()))
+}
+
+fn lost_task() -> FsError {
+    tracing::error!("operation task ended without a result");
+    FsError::Io
 }
 
 impl Frontend {

@@ -4,6 +4,7 @@ use crate::bays::DriveSettings;
 use crate::drives::DriveSet;
 use bytes::Bytes;
 use env::{SpawnIn, SystemClock};
+use frontend::{DataPlane, Frontend};
 use metadata::{
     Answer, AnyView, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, Shard, ShardConfig,
     ShardSet, ShardSetConfig, Standing, TxId, UnderWay, View,
@@ -18,6 +19,22 @@ use tokio::task::JoinSet;
 
 /// All shards, with transactions across them.
 pub type Shards = ShardSet<ShardHandle>;
+
+/// [`Frontend::start`] on a node's shards. The crate that calls the generic function compiles the execution of all
+/// commands, and this crate is optimised, unlike the daemon's.
+///
+/// # Errors
+/// Those of [`Frontend::start`].
+#[env::boxed]
+pub async fn start_frontend(
+    shards: Shards,
+    plane: DataPlane,
+    options: frontend::Options,
+    clock: Arc<dyn env::Clock>,
+    random: &dyn env::Random,
+) -> Result<Frontend, types::FsError> {
+    Frontend::start(shards, plane, options, clock, random).await
+}
 
 /// A shard as the frontend reaches it.
 #[derive(Clone)]

@@ -40,7 +40,8 @@ pub(crate) async fn start_frontend(
         returning,
         ..Options::default()
     };
-    let files = Frontend::start(shards, plane, options, clock, random).await.map_err(|e| e.to_string())?;
+    let files = node::shards::start_frontend(shards, plane, options, clock, random).await;
+    let files = files.map_err(|e| e.to_string())?;
     if !files.owners().is_first() {
         return Ok(Arc::new(files));
     }

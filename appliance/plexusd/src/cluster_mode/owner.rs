@@ -237,7 +237,7 @@ async fn serve(
     };
     let is_leaving = tokio::select! {
         biased;
-        () = ownership.run(prepare) => false,
+        () = ownership.run(Box::pin(prepare)) => false,
         () = until_stopped => true,
     };
 
@@ -266,7 +266,7 @@ async fn serve(
         ownership.shards().finish().await;
     };
     // The next tenure completes whatever is left.
-    let _ = timeout(STOP_TIMEOUT * 3 / 2, ownership.wind_down(flush)).await;
+    let _ = timeout(STOP_TIMEOUT * 3 / 2, ownership.wind_down(Box::pin(flush))).await;
     Ok(())
 }
 

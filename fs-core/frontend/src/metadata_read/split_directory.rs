@@ -5,7 +5,7 @@
 //! holds a lock after that began later than the read and need not be visible to it. The reader then ignores
 //! locks when it reads the parts' counts and times, and pages of listings.
 
-use super::Stop;
+use super::{ErasedQuery, LastResult, Stop};
 use crate::Frontend;
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Reads, Visit};
@@ -22,12 +22,19 @@ const PARTS_PER_FETCH: usize = 16;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Frontend {
-    pub(super) async fn query_waiting<T>(
+    pub(super) async fn query_waiting<T: Send>(
         &self,
         far: bool,
-        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T> + Sync,
     ) -> Result<T, Stop> {
-        self.wait_for_locks(|passes| self.query_until_consistent(far, passes, &query)).await
+        let result = LastResult::default();
+        self.query_erased(far, &|map| result.keep(query(map))).await?;
+        result.take()
+    }
+
+    #[env::boxed]
+    async fn query_erased(&self, far: bool, query: &ErasedQuery<'_>) -> Result<(), Stop> {
+        self.wait_for_locks(|passes| self.query_until_consistent(far, passes, query)).await
     }
 
     /// Like [`Self::query_each_shard`], but not held up by a busy split directory: for a page of a listing, or a

@@ -178,6 +178,7 @@ impl ClusterNode {
     }
 
     /// Call when the cluster key has been installed: opens a voter that waited, and encrypts the file `node`.
+    #[env::boxed]
     pub async fn cluster_key_installed(self: &Arc<Self>) -> Result<(), NodeError> {
         self.converge_working_drives().await
     }

@@ -23,7 +23,7 @@ use drive::Writer;
 use env::SpawnIn;
 use fabric::Registration;
 use frontend::Owners;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use metadata::Tenure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -328,7 +328,8 @@ impl Ownership {
 
     /// Does this owner's work beside the frontend. Returns when the tenure is to [wind down](Self::wind_down). If that
     /// is its own decision, it awaits `prepare` before.
-    pub async fn run(&self, prepare: impl Future<Output = ()>) {
+    #[env::boxed]
+    pub async fn run(&self, prepare: BoxFuture<'_, ()>) {
         let _announced = Announcement::new(self);
         if self.drives.is_some() {
             return std::future::pending().await;
@@ -354,7 +355,8 @@ impl Ownership {
 
     /// Call when the owner has stopped serving. Writes its dirty data by `flush`, and then makes the change for which
     /// [`Ownership::run`] has returned, if any. The caller limits the time, and ends the tenure afterwards.
-    pub async fn wind_down(&self, flush: impl Future<Output = ()>) {
+    #[env::boxed]
+    pub async fn wind_down(&self, flush: BoxFuture<'_, ()>) {
         let was_asked = self.phase.send_replace(Phase::WindingDown) != Phase::Serving;
         match (self.sequel.get().copied(), &self.registrar) {
             (Some(Sequel::Move(voter)), _) => {

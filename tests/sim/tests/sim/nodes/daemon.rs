@@ -161,8 +161,10 @@ async fn own(shared: Arc<Shared>, tenure: Tenure) -> Result<(), repair::Failure>
     };
     let plane = plane.granting(node.direct_host(None));
     let (shards, plane) = (ownership.shards().clone(), plane.waiting_out_outages(Duration::from_secs(10)));
-    let files =
-        Arc::new(Frontend::start(shards, plane, options, Arc::new(node.clock()), &*machine.random).await?);
+    let files = Arc::new(
+        node::shards::start_frontend(shards, plane, options, Arc::new(node.clock()), &*machine.random)
+            .await?,
+    );
     if owners.is_first() {
         files.make_filesystem("default", &*machine.random).await?;
     }
@@ -191,7 +193,7 @@ async fn own(shared: Arc<Shared>, tenure: Tenure) -> Result<(), repair::Failure>
     };
     tokio::select! {
         biased;
-        () = ownership.run(prepare) => {}
+        () = ownership.run(Box::pin(prepare)) => {}
         Ok(reply) = disconnecting => {
             drop(clients);
             assert!(reply.send(vfs.clone()).is_ok());
@@ -204,7 +206,7 @@ async fn own(shared: Arc<Shared>, tenure: Tenure) -> Result<(), repair::Failure>
         let _ = files.write_back().flush_all().await;
         ownership.shards().finish().await;
     };
-    let _ = timeout(LEASE, ownership.wind_down(flush)).await;
+    let _ = timeout(LEASE, ownership.wind_down(Box::pin(flush))).await;
     Ok(())
 }
 
