@@ -3,8 +3,9 @@
 .PHONY: help run build test test-full bench packages iso
 
 help:
-	@echo "make run             install what is missing, build, start plexusd on ./plexus-data"
-	@echo "make test            install what is missing, run every check"
+	@echo "make run             install what is missing, build quickly, start plexusd on ./plexus-data"
+	@echo "make build           install what is missing, build the optimised programs in target/release"
+	@echo "make test            install what is missing, run every check; as root, or with sudo"
 	@echo "make test-full       list the long runs; PART=power-cuts runs one"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
 	@echo "make packages        debs, RPMs, an OCI image and the client library in ./dist; SIGNING_KEY=FILE signs them, and the ISO"
@@ -12,16 +13,12 @@ help:
 	@echo "make iso             the installer ./dist/plexus.iso; as root, on Debian"
 
 build:
-	@packaging/prepare build
-	@packaging/prepare console || true
-	@packaging/build-console --optional
-	@cargo build --release -p plexusd -p plexus
+	@programs=$$(packaging/build-programs release) && echo "plexusd and plexus are in $$programs"
 
-run: build
+run:
 	@exec packaging/run-here
 
 test:
-	@packaging/prepare build console
 	@tests/scripts/test
 
 test-full:
