@@ -55,9 +55,10 @@ class Manual(Case):
         return done.stdout
 
     def test_every_command_and_flag_that_a_guide_names_exists(self):
-        for page in GUIDES.glob("*.md"):
+        references = [page for page in GUIDES.parent.glob("reference/*.md") if page.name != "cli.md"]
+        for page in [*GUIDES.glob("*.md"), *GUIDES.parent.glob("README.md"), *references]:
             lines = re.findall(r"`plexus ([^`]+)`", page.read_text())
-            lines += re.findall(r"(?m)^ *plexus ([^#|;&\n]+)", "\n".join(blocks(page.name)).replace("\\\n", ""))
+            lines += re.findall(r"(?m)^ *plexus ([^#|;&\n]+)", "\n".join(blocks(page)).replace("\\\n", ""))
             for line in set(lines) - {"is ready"}:
                 with self.subTest(page=page.name, line=line):
                     words, command = re.sub(r"^(--json\s+|--\S+\s+\S+\s*)*", "", line).split(), []
@@ -105,7 +106,8 @@ class Manual(Case):
     def test_moving_in(self):
         daemon, old, new = self.daemon(), self.scratch / "old", self.scratch / "new"
         # test_moving_in.py has a domain.
-        self.open("windows-and-macos.md", {"/mnt/old": old, "/mnt/new": new, "Domain Admins@corp.example.com": "Domain Admin"})
+        domain = {"Domain Admins@corp.example.com": "Domain Admin"}
+        self.open("import.md", {"/mnt/old": old, "/mnt/new": new} | domain)
         daemon.plexus("filesystem", "create", "projects")
         for uid, name in enumerate(["ann", "Domain Admin"], 1000):
             daemon.plexus("user", "create", name, "--uid", uid, "--gid", uid, "--password-stdin")
@@ -121,6 +123,10 @@ class Manual(Case):
         self.assertNotRegex(self.follow("rsync", daemon), r"(?m) (file|link)$", "the last pass finds a difference")
         copy = (new / "link").stat()
         self.assertEqual((copy.st_uid, copy.st_gid, copy.st_nlink), (1000, 1001, 2))
+        self.follow("share set move", daemon)
+        self.open("permissions.md", domain)
+        self.follow("add-member administrators", daemon)
+        self.open("windows-and-macos.md", {})
         while self.left:
             self.follow("", daemon)
         self.assertEqual({it["name"] for it in daemon.get("/v1/shares")["shares"]}, {"default", "ann-mac", "move"})
