@@ -36,6 +36,21 @@ pub fn complaints(root: &Path, path: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
+/// A complaint if the page at `path` (from the root) is a guide that says "cluster version". A new
+/// installation has every feature, so only the upgrade guide names versions.
+#[must_use]
+pub fn version_complaint(path: &str, text: &str) -> Option<String> {
+    const UPGRADE_GUIDE: &str = "docs/guide/upgrade.md";
+    if !path.starts_with("docs/guide/") || path == UPGRADE_GUIDE {
+        return None;
+    }
+    // A line break may separate the two words.
+    let unwrapped = text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+    unwrapped
+        .contains("cluster version")
+        .then(|| format!("{path}: says \"cluster version\"; move the statement to {UPGRADE_GUIDE}"))
+}
+
 /// The path without `..`; `None` when it leaves the repository.
 fn inside(path: &Path) -> Option<PathBuf> {
     let mut plain = PathBuf::new();
@@ -67,5 +82,16 @@ mod tests {
         assert_eq!(complaints(&root, "README.md", text), ["README.md: the link gone.md leads nowhere"]);
         assert_eq!(complaints(&root, "docs/x.md", "[a](../Cargo.toml)"), Vec::<String>::new());
         assert_eq!(complaints(&root, "docs/x.md", "[a](../../x)").len(), 1);
+    }
+
+    #[test]
+    fn cluster_versions_are_found_in_guides() {
+        for text in ["It needs cluster version 7.", "It needs [cluster\n  version 7].", "## Cluster versions"]
+        {
+            assert!(version_complaint("docs/guide/nfs.md", text).is_some(), "{text}");
+            assert_eq!(version_complaint("docs/guide/upgrade.md", text), None);
+            assert_eq!(version_complaint("docs/formats/log.md", text), None);
+        }
+        assert_eq!(version_complaint("docs/guide/nfs.md", "In a cluster, version 3 is off."), None);
     }
 }

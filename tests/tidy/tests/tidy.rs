@@ -121,3 +121,9 @@ fn links_of_the_pages_lead_somewhere() {
     let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
     none(pages.flat_map(|(path, text)| docs::complaints(&root, path, text)).collect());
 }
+
+#[test]
+fn only_the_upgrade_guide_names_cluster_versions() {
+    let (_, files) = files();
+    none(files.iter().filter_map(|(path, text)| docs::version_complaint(path, text)).collect());
+}
