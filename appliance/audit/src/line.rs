@@ -1,4 +1,4 @@
-//! An audit record as JSON. Its fields: docs/guide/audit.md.
+//! An audit record as JSON. Its fields: docs/reference/access.md.
 
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
