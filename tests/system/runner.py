@@ -92,10 +92,11 @@ def run_here(tests):
     return result.wasSuccessful() and result.testsRun > 0 and not result.skipped
 
 
-def run(entries, with_ignored):
+def run(entries, options):
     passed, failed, ignored = [], [], []
     for entry in entries:
-        if entry.ignored and not with_ignored:
+        is_asked_for = options.ignored or options.include_ignored or (options.long and not entry.unavailable)
+        if entry.ignored and not is_asked_for:
             outcome, text = ignored, f"ignored, {entry.unavailable or f'run by the long run {entry.long_run}'}"
         elif subprocess.run([sys.executable, "-B", __file__, RUN, *entry.tests], check=False).returncode == 0:
             outcome, text = passed, "ok"
@@ -128,7 +129,7 @@ def main():
         return True
     if options.long and not entries:
         parser.error(f"no test is marked for the long run {options.long}")
-    return run(entries, options.ignored or options.include_ignored or options.long)
+    return run(entries, options)
 
 
 if __name__ == "__main__":

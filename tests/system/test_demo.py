@@ -125,6 +125,7 @@ class DemoCase(Case):
         return demo
 
 
+@long_run("slow")
 class NodeLoss(DemoCase):
     """With libnfs, smbclient, boto3 and a FUSE mount."""
 

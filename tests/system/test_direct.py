@@ -81,6 +81,7 @@ class DirectCase(Case):
         self.assertEqual(json.loads(node.plexus("fsck", "--json"))["damage"], [])
 
 
+@long_run("slow")
 class Protocols(DirectCase):
     def test_large_io_passes_no_owner(self):
         nodes = self.cluster()

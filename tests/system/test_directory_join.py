@@ -40,6 +40,7 @@ def addresses(host):
         return set()
 
 
+@long_run("slow")
 class Joining(Domain):
     def test_kerberos_seals_a_whole_membership(self):
         daemon = self.daemon()
@@ -172,6 +173,7 @@ def container_entry(name, more="objectClass: organizationalRole"):
     return f"dn: cn={name},{domain.Slapd.base}\nchangetype: add\n{more}\ncn: {name}\n\n"
 
 
+@long_run("slow")
 class Layouts(Case):
     def test_freeipas_copies_and_paged_searches_at_once(self):
         daemon, server, names = self.daemon(), self.slapd(nested=False), [f"u{n}" for n in range(8)]

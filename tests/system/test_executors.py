@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import Daemon, wait_for
+from harness import Daemon, long_run, wait_for
 from trees import TreeCase
 
 
@@ -31,6 +31,7 @@ def is_runnable(daemon, thread):
     return Path(f"/proc/{daemon.process.pid}/task/{thread}/stat").read_text().rpartition(")")[2].split()[0] == "R"
 
 
+@long_run("slow")
 class Executors(TreeCase):
     def test_the_workers_are_pinned_to_the_last_processors(self):
         processors = sorted(os.sched_getaffinity(0))

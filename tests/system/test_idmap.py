@@ -5,7 +5,7 @@ import os
 import struct
 import subprocess
 
-from harness import PROGRAMS, requires, wait_for
+from harness import PROGRAMS, long_run, requires, wait_for
 from trees import TreeCase
 
 SHIFT = 100_000
@@ -28,6 +28,7 @@ def succeeds(uid, script, directory, groups=()):
 
 
 @requires(KERNEL >= (6, 12), "Linux 6.12")
+@long_run("slow")
 class Idmap(TreeCase):
     def setUp(self):
         self.assertEqual(os.geteuid(), 0, "these tests need root")

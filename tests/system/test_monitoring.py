@@ -178,6 +178,7 @@ class Damage(Case):
         wait_for("the alert's end", lambda: "data_lost" not in daemon.alerts())
 
 
+@long_run("slow")
 class Cluster(Case):
     def test_a_cluster_shares_logins_events_load_and_alerts(self):
         nodes = [self.daemon(name=f"node-{number}") for number in [1, 2, 3]]

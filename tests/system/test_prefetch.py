@@ -8,7 +8,7 @@ import subprocess
 import threading
 import types
 
-from harness import Case, wait_for
+from harness import Case, long_run, wait_for
 
 FILES = 400
 
@@ -47,6 +47,7 @@ class Tap:
         return types.SimpleNamespace(sends=len(self.sent), lookups=lookups, reads=reads)
 
 
+@long_run("slow")
 class Prefetch(Case):
     def fill(self, count):
         self.node = self.daemon()

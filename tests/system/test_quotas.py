@@ -10,7 +10,7 @@ import threading
 import time
 
 from botocore.exceptions import ClientError
-from harness import PASSWORD, PROGRAMS, Case, form_cluster, wait_for
+from harness import PASSWORD, PROGRAMS, Case, form_cluster, long_run, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
 BLOCK = 4 * KIB
@@ -282,6 +282,7 @@ class Kills(QuotaCase):
         daemon.plexus("fsck")
 
 
+@long_run("slow")
 class Cluster(QuotaCase):
     def test_writers_on_all_nodes_stay_within_a_quota_also_after_a_fail_over(self):
         nodes = [self.daemon(name=f"node-{number}") for number in [1, 2, 3]]

@@ -3,11 +3,12 @@
 import os
 from pathlib import Path
 
-from harness import requires
+from harness import long_run, requires
 from trees import TreeCase, overwrite
 
 
 @requires(not any(Path("/sys/class/infiniband").glob("*")), "a machine without an RDMA adapter")
+@long_run("slow")
 class Fallback(TreeCase):
     def test_nodes_without_an_adapter_form_a_cluster_over_tcp(self):
         nodes = self.cluster("fabric.rdma = true")

@@ -103,6 +103,7 @@ class RecoveryCase(Case):
             time.sleep(0.2)
 
 
+@long_run("slow")
 class LostMajority(RecoveryCase):
     def test_a_voter_that_is_behind_goes_on(self):
         first, second, survivor, *others = self.cluster(5, "1+1", "--owners", 3)

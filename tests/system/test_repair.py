@@ -127,6 +127,7 @@ class OneNode(Repair):
         self.check()
 
 
+@long_run("slow")
 class ReturningNode(Repair):
     def test_it_brings_back_the_last_chunks(self):
         nodes = self.form(4, f"cluster.replace_after = 3\n{SLOW}", size="64M")

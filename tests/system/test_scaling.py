@@ -205,6 +205,7 @@ class HungDrive(Nodes):
             subprocess.run(["fsfreeze", "--unfreeze", disk], check=True)
 
 
+@long_run("slow")
 class Roles(Nodes):
     def test_each_role_is_obeyed(self):
         nodes = self.form(3, "")

@@ -281,6 +281,7 @@ class Isolation(TenantCase):
         self.assertEqual(daemon.request("GET", "/v1/status", headers=session).status, 403)
 
 
+@long_run("slow")
 class Lifecycle(TenantCase):
     def test_a_deleted_tenant_leaves_nothing_and_a_backup_brings_its_settings_back(self):
         daemon = self.daemon()

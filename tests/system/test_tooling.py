@@ -40,7 +40,8 @@ finally:
 class Tooling(unittest.TestCase):
     def test_each_long_run_that_a_mark_names_runs_its_tests(self):
         for name in {entry.long_run for entry in runner.discover()} - {None}:
-            self.assertIn(f"-p system -- --long {name}\n", (REPOSITORY / "tests/long" / name).read_text())
+            selects = rf"(-p system -- --long {name}|marked-tests.py {name}\))\n"
+            self.assertRegex((REPOSITORY / "tests/long" / name).read_text(), selects)
 
     def test_a_short_extended_state_is_padded(self):
         environment = {**os.environ, "LD_PRELOAD": str(GUEST / "pad-xstate.so")}
