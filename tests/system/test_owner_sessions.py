@@ -28,7 +28,7 @@ class Smb:
     """One SMB connection, through smbprotocol."""
 
     def __init__(self, case, node):
-        command = [sys.executable, "-B", REPOSITORY / "tests/e2e/tests/local/smb/driver.py"]
+        command = [sys.executable, "-B", REPOSITORY / "tests/system/smb/driver.py"]
         command += ["127.0.0.1", str(node.ports["smb."]), "ann", PASSWORD]
         environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "target/python")}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}

@@ -67,7 +67,7 @@ class TreeCase(Case):
         (self.scratch / "smb.conf").write_text("[global]\n" + "".join(f"{key} = {self.scratch}\n" for key in keys))
         port = str(daemon.ports["smb."])
         # smbcacls has no option for the port.
-        relayed = [sys.executable, REPOSITORY / "tests/e2e/tests/local/smb/on_port_445.py", port, program]
+        relayed = [sys.executable, REPOSITORY / "tests/system/smb/on_port_445.py", port, program]
         command = relayed if program == "smbcacls" else [program, "-p", port]
         command += ["--configfile=smb.conf", "--use-kerberos=off", "-U", f"ann%{PASSWORD}", f"//127.0.0.1/{share}"]
         done = subprocess.run([*command, *arguments], cwd=self.scratch, capture_output=True, text=True, check=False)

@@ -95,10 +95,11 @@ fn a_mount_with_a_token_is_confined_survives_a_fail_over_and_ends_on_revocation(
 fn rdma_over_soft_roce() {
     let (scratch, plexusd) = (tempfile::tempdir().unwrap(), program("plexusd").unwrap());
     let scratch = scratch.path();
+    fs::copy(harness::repository().join("tests/system/harness.py"), scratch.join("harness.py")).unwrap();
     let guests = [("server", "client"), ("client", "server")].map(|(role, peer)| {
         let guest = Guest::qemu().memory_mb(3072).limit(Duration::from_secs(1800));
         let guest = guest.host(plexusd.parent().unwrap()).shared(scratch);
-        let script = concat!("#!/usr/bin/python3\n", include_str!("soft_roce.py"));
+        let script = concat!("#!/usr/bin/python3 -B\n", include_str!("../../../system/soft_roce.py"));
         guest.cable(&scratch.join(role), &scratch.join(peer)).start(script, &[role]).unwrap()
     });
     let outcomes = guests.map(|guest| guest.wait());

@@ -68,7 +68,7 @@ fn clients_trust_the_certificate_of_the_cluster() {
     assert!(!curl(&[&format!("http://127.0.0.1:{port}/")]).status.success(), "no HTTP here");
 
     let script = scene.scratch.path().join("https.py");
-    std::fs::write(&script, include_str!("https.py")).unwrap();
+    std::fs::write(&script, include_str!("../../../../system/s3/https.py")).unwrap();
     let output = client(&scene, &mut Command::new("python3"))
         .arg(&script)
         .env("ENDPOINT", format!("https://127.0.0.1:{port}"))

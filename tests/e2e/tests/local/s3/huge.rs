@@ -10,7 +10,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-const SCRIPT: &str = include_str!("huge.py");
+const SCRIPT: &str = include_str!("../../../../system/s3/huge.py");
 /// How often what goes on in the background is looked at.
 const LOOK: Duration = Duration::from_millis(100);
 

@@ -4,9 +4,9 @@ use crate::local::s3::Scene;
 use std::path::Path;
 use std::process::Command;
 
-const SCRIPT: &str = include_str!("boto.py");
+const SCRIPT: &str = include_str!("../../../../system/s3/boto.py");
 const CLIENTS: &str = include_str!("clients.sh");
-const OBJECT_STORE: &str = include_str!("object_store.py");
+const OBJECT_STORE: &str = include_str!("../../../../system/s3/object_store.py");
 
 /// A program that is about to be a client of the scene's daemon.
 pub(crate) fn client<'a>(scene: &Scene, program: &'a mut Command) -> &'a mut Command {

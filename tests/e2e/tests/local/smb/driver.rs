@@ -34,7 +34,7 @@ impl Smb {
     /// Connects to the share `default`.
     pub(crate) fn connect(address: SocketAddr) -> Smb {
         let mut process = Command::new("python3")
-            .arg(repository().join("tests/e2e/tests/local/smb/driver.py"))
+            .arg(repository().join("tests/system/smb/driver.py"))
             .args([&*address.ip().to_string(), &*address.port().to_string(), USER, PASSWORD])
             .env("PYTHONPATH", repository().join("target/python"))
             .stdin(Stdio::piped())

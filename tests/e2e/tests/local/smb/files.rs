@@ -16,7 +16,7 @@ fn run(case: &str) {
     let fixture = Fixture::start("");
     let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
     let mut python = Command::new("python3");
-    python.arg(repository().join("tests/e2e/tests/local/smb/files.py")).args([case, &fixture.port, PASSWORD]);
+    python.arg(repository().join("tests/system/smb/files.py")).args([case, &fixture.port, PASSWORD]);
     python.arg(&mount.at).arg(program("plexus").unwrap());
     python.env("PLEXUS_DATA", fixture.daemon.data()).env("PYTHONPATH", repository().join("target/python"));
     fixture.succeed(python.env("PLEXUS_S3", format!("http://{}", fixture.daemon.s3())));

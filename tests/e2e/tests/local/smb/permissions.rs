@@ -91,7 +91,12 @@ impl Site {
 
     fn smbcacls(&self, path: &str, more: &[&str]) -> String {
         let mut command = Command::new("python3");
-        command.args(["-c", include_str!("on_port_445.py"), &self.fixture.port, "smbcacls"]);
+        command.args([
+            "-c",
+            include_str!("../../../../system/smb/on_port_445.py"),
+            &self.fixture.port,
+            "smbcacls",
+        ]);
         command.current_dir(self.fixture.scratch.path()).arg("--configfile=smb.conf");
         // Writes the configuration.
         self.fixture.samba("smbcacls");
@@ -186,7 +191,14 @@ fn reading_a_view_and_writing_it_back_changes_no_view() {
         ));
         site.set_nfs_acl(path, before.1.clone()).unwrap();
         let mut write_back = Command::new("python3");
-        write_back.args(["-c", include_str!("write_back.py"), &site.fixture.port, "bob", PASSWORD, kind]);
+        write_back.args([
+            "-c",
+            include_str!("../../../../system/smb/write_back.py"),
+            &site.fixture.port,
+            "bob",
+            PASSWORD,
+            kind,
+        ]);
         write_back.env("PYTHONPATH", harness::repository().join("target/python"));
         site.fixture.succeed(write_back.arg(format!(r"buckets\bucket\{path}")));
         assert_eq!(views(&mut site), before, "{path}");
