@@ -3,16 +3,13 @@
 import re
 import socket
 import subprocess
-import time
+import sys
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "system"))
+from harness import free_port, wait_for
+
 TIMEOUT = 1500
-
-
-def free_port():
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]
 
 
 def sparse(path, size):
@@ -21,11 +18,7 @@ def sparse(path, size):
 
 
 def until(what, attempt, interval=1):
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := attempt()):
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(interval)
-    return result
+    return wait_for(what, attempt, TIMEOUT, interval, retry_on=())
 
 
 class Machine:

@@ -5,11 +5,12 @@ import os
 import re
 import socket
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
+
+from harness import wait_for
 
 Message = dict[int, Any]
 MIB = 1 << 20
@@ -65,12 +66,12 @@ def child_of(pid: int) -> int:
 
 
 def wait_for_socket(path: Path, process: subprocess.Popen[bytes]) -> None:
-    for _ in range(2400):
+    def listens() -> bool:
         assert process.poll() is None
-        with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(OSError):
-            return probe.connect(str(path))
-        time.sleep(0.05)
-    raise AssertionError(f"nothing listens at {path}")
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(str(path)) == 0
+
+    wait_for(f"a listener at {path}", listens, interval=0.05)
 
 
 class Driver:
@@ -101,8 +102,7 @@ class Driver:
     def kill(self, part: str) -> None:
         self.containers[part].kill()
         self.containers[part].wait()
-        while f"{self.directory}/{part}\n" in Path("/proc/net/unix").read_text():
-            time.sleep(0.05)
+        wait_for("the socket to close", lambda: f"{self.directory}/{part}\n" not in Path("/proc/net/unix").read_text())
 
     def call(self, method: str, request: Message) -> Message:
         service, body = "Node" if method.startswith("Node") else "Controller", encode(request)

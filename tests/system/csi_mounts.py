@@ -1,11 +1,11 @@
 """What must hold for a mounted volume with either protocol. As a program, it checks NFS in the guest of test_csi.py."""
 
 import os
-import subprocess
 import unittest
 from pathlib import Path
 
 from csi_driver import MIB, ONCE, OTHER_NODE, Driver, Refused, decode
+from harness import Launcher
 
 
 def write(path: Path, size: int) -> None:
@@ -70,10 +70,11 @@ def check_fencing(case: unittest.TestCase, driver: Driver) -> None:
 
 class Nfs(unittest.TestCase):
     def test_all(self) -> None:
-        Path("plexus.toml").write_text('data = "data"\ndrive_size = "64M"\nnfs.listen = "127.0.0.1:2049"\n')
-        daemon = self.enterContext(subprocess.Popen(["/host/plexusd", "--config", "plexus.toml"], stdout=subprocess.PIPE))
+        daemon = Launcher(Path.cwd(), 'drive_size = "64M"\nnfs.listen = "127.0.0.1:2049"\n')
+        daemon.programs = Path("/host")
+        daemon.spawn()
         self.addCleanup(daemon.kill)
-        self.assertTrue(any(b"plexus is ready" in line for line in daemon.stdout or []))
+        daemon.wait_until_ready(seconds=400)
         driver = Driver(Path("/host"), Path("/run/csi.plexus"), self.addCleanup)
         driver.secrets = {"server": "http://127.0.0.1:8420", "token": Path("data/admin.token").read_text()}
         driver.parameters = {"address": "127.0.0.1"}

@@ -4,7 +4,6 @@ tests/scripts/prepare-directory unpacks them. Needs root.
 """
 
 import contextlib
-import ctypes
 import fcntl
 import hashlib
 import os
@@ -13,14 +12,14 @@ import signal
 import socket
 import subprocess
 import tempfile
-import time
 from pathlib import Path
+
+from harness import CLONE_NEWNET, CLONE_NEWNS, unshare, wait_for
 
 UNPACKED = (Path(__file__).resolve().parents[2] / "target/peers/directory").resolve()
 PASSWORD = "Correct-horse-7"
 TIMEOUT_SECONDS = 600
 MANY_GROUPS = 1000
-CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 
 KRB5_CONF = """[libdefaults]
 default_realm = CORP.TEST
@@ -49,8 +48,7 @@ def run(*command, stdin=None, env=None):
 def isolate():
     """Moves this process, which must have no threads yet, into new network and mount namespaces."""
     assert (UNPACKED / "complete").exists(), "run tests/scripts/prepare-directory"
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS | CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "cannot create namespaces; these tests need root")
+    unshare(CLONE_NEWNS | CLONE_NEWNET)
     os.environ["PATH"] += ":/usr/sbin:/sbin"
     run("mount", "--make-rprivate", "/")
     run("ip", "link", "set", "lo", "up")
@@ -94,13 +92,19 @@ class Server:
             self.process = subprocess.Popen(
                 list(map(str, command)), stdin=subprocess.PIPE, stdout=log, stderr=log, start_new_session=True
             )
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        for port in ports:
-            while True:
-                assert self.process.poll() is None and time.monotonic() < deadline, self.log.read_text()
-                with contextlib.suppress(OSError), socket.create_connection((self.address, port), 5):
-                    break
-                time.sleep(0.1)
+        closed = list(ports)
+
+        def listens():
+            assert self.process.poll() is None, "the server has exited"
+            while closed:
+                socket.create_connection((self.address, closed[0]), 5).close()
+                closed.pop(0)
+            return True
+
+        try:
+            wait_for(f"the ports {ports}", listens, TIMEOUT_SECONDS, retry_on=OSError)
+        except AssertionError as error:
+            raise AssertionError(self.log.read_text()) from error
 
     def stop(self):
         if self.process:

@@ -1,31 +1,28 @@
 """What a FUSE transport must get right. Arguments: the directory of plexusd and plexus, and mount options.
 
-Starts a daemon of its own, and needs only Python's standard library, so that it also runs in a guest.
+Starts a daemon of its own, and needs only harness.py and the standard library, so that it also runs in a guest.
 """
 
 import contextlib
 import errno
 import fcntl
+import functools
 import os
 import signal
 import subprocess
 import sys
 import tempfile
 import threading
-import time
 from pathlib import Path
+
+import harness
 
 PROGRAMS, OPTIONS = Path(sys.argv[1]), sys.argv[2]
 TIMEOUT_SECONDS = 240
 # More than twice the entries that an io_uring queue has at first.
 WAITERS = 150
 
-
-def wait_for(what, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
+wait_for = functools.partial(harness.wait_for, seconds=TIMEOUT_SECONDS, interval=0.1)
 
 
 def in_background(work, *arguments):
@@ -210,15 +207,14 @@ def main():
         scratch = Path(directory)
         lines = [f'{name}.listen = "127.0.0.1:0"' for name in ["nfs", "s3", "smb", "admin"]]
         lines += ['drive_size = "128M"', 'memory.cache = "16M"', 'memory.dirty = "32M"', 'memory.data = "16M"']
-        (scratch / "config").write_text("\n".join(lines))
-        command = [PROGRAMS / "plexusd", "--data", scratch / "data", "--config", scratch / "config"]
-        with (scratch / "log").open("w") as log, subprocess.Popen(command, stdout=log, stderr=log) as daemon:
-            try:
-                wait_for("the daemon", lambda: daemon.poll() is not None or "is ready" in Path(log.name).read_text())
-                assert daemon.poll() is None, Path(log.name).read_text()
-                run(scratch, daemon)
-            finally:
-                daemon.kill()
+        daemon = harness.Launcher(scratch, "\n".join(lines))
+        daemon.programs = PROGRAMS
+        daemon.spawn()
+        try:
+            daemon.wait_until_ready(seconds=TIMEOUT_SECONDS)
+            run(scratch, daemon.process)
+        finally:
+            daemon.kill()
 
 
 main()

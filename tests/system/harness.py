@@ -2,6 +2,7 @@
 
 PLEXUS_PROGRAMS is a directory with plexusd and plexus. runner.py finds and runs the tests.
 With PLEXUS_ONLY_OWNERS=1, a cluster of three stands in for each single node.
+Importing this module needs only the standard library, so that scripts in guests can use it too.
 """
 
 import contextlib
@@ -21,11 +22,8 @@ import unittest
 from dataclasses import dataclass
 from pathlib import Path
 
-import boto3
-from botocore.config import Config
-
-PROGRAMS = Path(os.environ["PLEXUS_PROGRAMS"])
-REPOSITORY = Path(__file__).resolve().parents[2]
+REPOSITORY = Path(__file__).resolve().parent.parent.parent
+PROGRAMS = Path(os.environ.get("PLEXUS_PROGRAMS", REPOSITORY / "target/debug"))
 GUEST = Path(os.environ.get("PLEXUS_GUEST_CACHE", REPOSITORY / "target/guest-cache")).resolve()
 PASSWORD = "correct horse battery"
 TIMEOUT_SECONDS = 120
@@ -67,30 +65,47 @@ def free_port():
             return port
 
 
-def isolate_network():
-    """Moves this process, which must have no threads yet, into a network namespace with only loopback.
-
-    It also gets an empty /run, so that a daemon finds no service of the machine.
-    """
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS | CLONE_NEWNET) != 0:
+def unshare(namespace):
+    """Moves this process, which must have no threads yet, into a new namespace."""
+    if ctypes.CDLL(None, use_errno=True).unshare(namespace) != 0:
         raise OSError(ctypes.get_errno(), "cannot create namespaces; these tests need root")
+
+
+def isolate_network():
+    """Gives this process a network of only loopback, and an empty /run, so that a daemon finds no other service."""
+    isolate_mounts()
+    unshare(CLONE_NEWNET)
     os.environ["PATH"] += ":/usr/sbin:/sbin"
-    for command in ["mount --make-rprivate /", "mount -t tmpfs tmpfs /run", "ip link set lo up"]:
+    for command in ["mount -t tmpfs tmpfs /run", "ip link set lo up"]:
         subprocess.run(command.split(), check=True)
+
+
+def isolate_mounts():
+    """A FUSE session outlasts `umount` while the mount namespace of another test has a copy of the mount."""
+    unshare(CLONE_NEWNS)
+    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
     # Copies of other tests' mounts would keep their loop devices attached and their FUSE sessions open.
     for source, target, kind, *_ in map(str.split, Path("/proc/self/mounts").read_text().splitlines()):
         if (source.startswith("/dev/loop") or kind.startswith("fuse")) and target.startswith(f"{tempfile.gettempdir()}/"):
             ctypes.CDLL(None).umount2(os.fsencode(target), MNT_DETACH)
 
 
-def wait_for(what, found):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        with contextlib.suppress(ConnectionError):
+def wait_for(what, found, seconds=TIMEOUT_SECONDS, interval=0.2, retry_on=ConnectionError):
+    """Polls until `found` returns a true value, and returns the value. The pauses grow to `interval` seconds.
+
+    An exception in `retry_on` counts as a false value, and is shown if the wait times out.
+    """
+    deadline, pause, failure = time.monotonic() + seconds, interval / 8, None
+    while True:
+        try:
             if value := found():
                 return value
-        time.sleep(0.2)
-    raise AssertionError(f"timed out waiting for {what}")
+        except retry_on as error:
+            failure = error
+        if time.monotonic() >= deadline:
+            raise AssertionError(f"timed out waiting for {what}") from failure
+        time.sleep(pause)
+        pause = min(2 * pause, interval)
 
 
 @dataclass
@@ -114,6 +129,10 @@ def bearer(token):
 
 
 def s3_client(address, key, attempts=5):
+    # Most tests need no S3 client, and guests have no boto3.
+    import boto3
+    from botocore.config import Config
+
     return boto3.client(
         "s3",
         endpoint_url=f"http://{address}",
@@ -124,37 +143,69 @@ def s3_client(address, key, attempts=5):
     )
 
 
-class Daemon:
+class Launcher:
+    """Runs plexusd with exactly the given configuration, so that it also suits the programs of earlier releases."""
+
     programs = PROGRAMS
+    flags = ()
     # The group id of the process, by which a packet filter can tell the nodes apart.
     group = None
 
+    def __init__(self, directory, configuration):
+        self.directory, self.data, self.log = directory, directory / "data", directory / "log"
+        directory.mkdir(exist_ok=True)
+        (directory / "plexus.toml").write_text(configuration)
+
+    def command(self):
+        return [self.programs / "plexusd", "--data", self.data, "--config", self.directory / "plexus.toml", *self.flags]
+
+    def spawn(self):
+        with self.log.open("a") as log:
+            self.log_start = log.tell()
+            self.process = subprocess.Popen(self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, group=self.group)
+
+    def has_logged(self, text, times=1):
+        """Since the last `spawn`."""
+        return self.log.read_bytes()[self.log_start :].count(text.encode()) >= times
+
+    def wait_until_ready(self, times=1, seconds=TIMEOUT_SECONDS):
+        """A daemon is ready a second time when it has entered a cluster."""
+
+        def is_ready():
+            assert self.process.poll() is None, self.log.read_text()
+            return self.has_logged("plexus is ready", times)
+
+        wait_for("the daemon", is_ready, seconds, interval=0.05)
+
+    def refusal(self):
+        """Returns the standard error of a daemon that must refuse to start."""
+        done = subprocess.run(self.command(), capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False)
+        assert done.returncode == 1, done
+        return done.stderr
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+
+class Daemon(Launcher):
+    """A daemon with small caches, and with a free port for each protocol."""
+
     def __init__(self, directory, options, size):
-        self.directory, self.data = directory, directory / "data"
         self.ports = {key: free_port() for key in ["admin.", "admin.tls_", "nfs.", "smb.", "s3.", "cluster."]}
         lines = [f'{key}listen = "127.0.0.1:{port}"' for key, port in self.ports.items()]
         lines += [f'drive_size = "{size}"', 'memory.cache = "16M"', 'memory.dirty = "32M"']
         lines += [] if "memory.data" in options else ['memory.data = "16M"']
-        directory.mkdir()
-        (directory / "plexus.toml").write_text("\n".join([*lines, options, ""]))
-
-    def spawn(self):
-        command = [self.programs / "plexusd", "--data", self.data, "--config", self.directory / "plexus.toml"]
-        with (self.directory / "log").open("a") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, group=self.group)
+        super().__init__(directory, "\n".join([*lines, options, ""]))
 
     def start(self):
         self.spawn()
 
         def answers():
-            assert self.process.poll() is None, (self.directory / "log").read_text()
+            assert self.process.poll() is None, self.log.read_text()
             return self.request("GET", "/v1/login", headers={})
 
         wait_for("the daemon", answers)
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
     def root(self):
         return bearer((self.data / "admin.token").read_text())

@@ -1,6 +1,6 @@
 """RDMA over Soft-RoCE between two guests. Argument: which guest this is, `server` or `client`.
 
-The programs are in /host. The guests keep in step through files in /shared, where their logs go too.
+The programs are in /host. /shared has harness.py, the logs, and the files by which the guests keep in step.
 """
 
 import hashlib
@@ -11,6 +11,9 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+
+sys.path.append("/shared")
+import harness
 
 ROLE = sys.argv[1]
 SERVER, CLIENT = "10.0.3.1", "10.0.3.2"
@@ -29,11 +32,11 @@ def run(*command):
 
 
 def wait_for(what, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
+    def holds():
         assert not (SHARED / "failed").exists(), "the other guest has failed"
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(1)
+        return condition()
+
+    harness.wait_for(what, holds, TIMEOUT_SECONDS, interval=1, retry_on=())
 
 
 def announce(step):
@@ -49,26 +52,28 @@ class Process:
     def __init__(self, name, *command):
         self.log = SHARED / f"{name}.log"
         with self.log.open("a") as log:
-            self.start = log.tell()
-            self.child = subprocess.Popen(command, stdout=log, stderr=log)
+            self.log_start = log.tell()
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def has_logged(self, text, times=1):
-        return self.log.read_bytes()[self.start :].count(text.encode()) >= times
+        return self.log.read_bytes()[self.log_start :].count(text.encode()) >= times
 
     def expect(self, text):
-        wait_for(f"{text!r} in {self.log}", lambda: self.child.poll() is not None or self.has_logged(text))
+        wait_for(f"{text!r} in {self.log}", lambda: self.process.poll() is not None or self.has_logged(text))
         assert self.has_logged(text), f"{self.log} has no {text!r}"
 
 
-class Node(Process):
+class Node(harness.Launcher, Process):
+    programs = Path("/host")
+
     def __init__(self, number):
-        self.data, self.port = Path(f"/tmp/node-{number}"), 9000 + number
+        self.port = 9000 + number
         lines = [f'{name}.listen = "127.0.0.1:0"' for name in ["nfs", "s3", "smb"]]
         lines += [f'admin.listen = "127.0.0.1:{self.port}"', "fabric.rdma = true", 'drive_size = "256M"']
         lines += ['memory.cache = "16M"', 'memory.dirty = "32M"', 'memory.data = "16M"']
-        config = self.data.with_suffix(".toml")
-        config.write_text("\n".join(lines))
-        super().__init__(self.data.name, "/host/plexusd", "--data", self.data, "--config", config)
+        super().__init__(Path(f"/tmp/node-{number}"), "\n".join(lines))
+        self.log = SHARED / f"node-{number}.log"
+        self.spawn()
         self.expect("is ready")
 
     def plexus(self, *arguments):
@@ -82,7 +87,7 @@ class Node(Process):
             try:
                 outputs.append(self.plexus(*arguments))
             except subprocess.CalledProcessError:
-                assert self.child.poll() is None
+                assert self.process.poll() is None
             return outputs
 
         wait_for(arguments, succeeds)
@@ -107,7 +112,7 @@ class Mount(Process):
         # The first TLS handshake of an emulated process can exceed the fabric's 3 s.
         for _ in range(ATTEMPTS):
             super().__init__(name, *command, "default", self.top)
-            wait_for(name, lambda: self.child.poll() is not None or self.has_logged("is mounted"))
+            wait_for(name, lambda: self.process.poll() is not None or self.has_logged("is mounted"))
             if not self.has_logged("cannot reach the cluster"):
                 break
         self.expect("is mounted")
@@ -124,7 +129,7 @@ class Mount(Process):
 
     def unmount(self):
         run("umount", self.top)
-        assert self.child.wait(TIMEOUT_SECONDS) == 0
+        assert self.process.wait(TIMEOUT_SECONDS) == 0
 
 
 def content(name, size):
@@ -173,8 +178,7 @@ def server():
     wait_until("rdma-verified")
     assert node.rdma_bytes("received") > FILE_BYTES and node.rdma_bytes("sent") > 2 * FILE_BYTES
     assert node.metric("plexus_rdma_connections") > 0
-    node.child.kill()
-    node.child.wait()
+    node.kill()
     announce("node-killed")
     node = Node(1)
 
@@ -201,7 +205,7 @@ def server():
 
 def mounts_without_rdma():
     plain = remote_mount("plain", "rw")
-    assert "librdmacm" not in Path(f"/proc/{plain.child.pid}/maps").read_text()
+    assert "librdmacm" not in Path(f"/proc/{plain.process.pid}/maps").read_text()
     plain.write("by-tcp", 100_000)
     plain.unmount()
     hide = 'for it in /usr/lib/*/lib{ibverbs,rdmacm}.so.1; do mv "$it" "$it.hidden"; done'

@@ -378,7 +378,7 @@ class KernelNfs(Case):
         for path in [curl, *re.findall(r"=> (/\S+)", subprocess.check_output(["ldd", curl], text=True))]:
             if "/libc.so" not in path:
                 shutil.copy(path, job / "lib")
-        for name in ["csi_driver.py", "csi_mounts.py"]:
+        for name in ["csi_driver.py", "csi_mounts.py", "harness.py"]:
             shutil.copy(Path(__file__).with_name(name), job)
         (job / "command").write_text("modprobe nfsv4 && PATH=$PATH:/job/lib LD_LIBRARY_PATH=/job/lib python3 -B /job/csi_mounts.py\n")
         command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "uml", "mem=2G", "con=null", "con1=null,fd:1"]

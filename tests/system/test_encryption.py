@@ -93,12 +93,6 @@ class EncryptionCase(Case):
         daemon.kill()
         daemon.start()
 
-    def refuses_to_start(self, daemon):
-        command = [PROGRAMS / "plexusd", "--data", daemon.data, "--config", daemon.directory / "plexus.toml"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-        self.assertEqual(done.returncode, 1)
-        return done.stderr
-
 
 class Single(EncryptionCase):
     @long_run("encryption")
@@ -180,9 +174,9 @@ class Single(EncryptionCase):
 
         daemon.kill()
         key_file.unlink()
-        self.assertIn(old["id"], self.refuses_to_start(daemon))
+        self.assertIn(old["id"], daemon.refusal())
         key_file.write_text(old["secret"][:-1])
-        self.assertIn("mistyped", self.refuses_to_start(daemon))
+        self.assertIn("mistyped", daemon.refusal())
         key_file.write_text(old["secret"])
         (daemon.data / "cluster-key").unlink()
         daemon.start()
@@ -197,7 +191,7 @@ class Single(EncryptionCase):
         self.assertNotIn(old["secret"], key_file.read_text())
         daemon.kill()
         key_file.write_text(old["secret"])
-        self.assertIn(new["id"], self.refuses_to_start(daemon))
+        self.assertIn(new["id"], daemon.refusal())
         key_file.write_text(new["secret"])
         daemon.start()
         self.verify(daemon, "copy")
@@ -458,7 +452,7 @@ class Cluster(EncryptionCase):
         for path in lost.data.iterdir():
             if not path.name.startswith("drive-"):
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
-        self.assertIn("recovery key", self.refuses_to_start(lost))
+        self.assertIn("recovery key", lost.refusal())
         (lost.data / "encryption.key").write_text(key)
         lost.start()
         wait_for_cluster(nodes)

@@ -60,11 +60,13 @@ class Limited(Daemon):
     def spawn(self):
         config = self.directory / "plexus.toml"
         config.write_text("".join(it for it in config.read_text().splitlines(True) if not it.startswith("memory.")))
-        command = [self.programs / "plexusd", "--data", self.data, "--config", config]
+        super().spawn()
+
+    def command(self):
+        command = super().command()
         for group in self.cgroups:
             command = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs", *command]
-        with (self.directory / "log").open("a") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return command
 
     def anonymous_bytes(self):
         lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()

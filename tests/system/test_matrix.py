@@ -14,7 +14,6 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 from botocore.exceptions import ClientError
@@ -182,9 +181,7 @@ class Matrix:
     def sees(self, client, found, expected):
         """cifs drops its cache a moment after a break, and remembers a missing name for a second."""
         if client.name.startswith("smb"):
-            deadline = time.monotonic() + BREAK_SECONDS
-            while found() != expected and time.monotonic() < deadline:
-                time.sleep(0.05)
+            wait_for(f"{client.name} to see {expected!r}", lambda: found() == expected, BREAK_SECONDS, 0.05, retry_on=())
         self.assertEqual(found(), expected, client.name)
 
     def reads(self, client, name, text):

@@ -166,8 +166,8 @@ class LostMajority(RecoveryCase):
         second.kill()
         command = [PROGRAMS / "plexus", "--data", survivor.data, "cluster", "recover", "--yes"]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as recover:
-            while recover.poll() is None and not (survivor.data / "recovering").exists():
-                time.sleep(0.005)
+            marker = survivor.data / "recovering"
+            wait_for("the recovery", lambda: recover.poll() is not None or marker.exists(), interval=0.005)
             survivor.kill()
             self.assertIn("cannot be read", recover.stderr.read())
         for _ in range(2):

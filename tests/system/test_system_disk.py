@@ -2,9 +2,8 @@
 
 import json
 import shutil
-import subprocess
 
-from harness import PROGRAMS, TIMEOUT_SECONDS, Case, wait_for
+from harness import TIMEOUT_SECONDS, Case, wait_for
 
 
 def lose_system_disk(daemon):
@@ -20,11 +19,9 @@ def stop(daemon):
 
 class SystemDisk(Case):
     def refusal(self, daemon):
-        command = [PROGRAMS / "plexusd", "--data", daemon.data, "--config", daemon.directory / "plexus.toml"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False)
-        self.assertEqual(done.returncode, 1)
+        message = daemon.refusal()
         self.assertFalse((daemon.data / "cluster").exists())
-        return done.stderr
+        return message
 
     def test_files_and_keys_return_from_a_majority_of_the_drives(self):
         daemon = self.daemon('drives = 3\nprotection = "2+1"', size="64M")

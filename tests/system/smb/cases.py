@@ -8,7 +8,6 @@ import socket
 import struct
 import subprocess
 import sys
-import time
 import uuid
 from pathlib import Path
 
@@ -31,6 +30,9 @@ from smbprotocol.open import (
 )
 from smbprotocol.session import Session, SMB2SessionSetupRequest
 from smbprotocol.tree import TreeConnect
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from harness import wait_for
 
 CASE, PORT, PASSWORD, MOUNT, PLEXUS = sys.argv[1:]
 MOUNT = Path(MOUNT)
@@ -317,14 +319,16 @@ def a_lost_connection_releases_its_opens():
     handle.write(b"kept")
     lock(handle, 0, 10, EXCLUSIVE | NOW)
     handle.connection.disconnect(close=False)
-    tree, deadline = connect(), time.monotonic() + 60
-    while True:
+    tree = connect()
+
+    def reopen():
         try:
-            handle = create(tree, "file", sharing=0)
-            break
+            return create(tree, "file", sharing=0)
         except SMBResponseException as error:
-            assert error.status == NtStatus.STATUS_SHARING_VIOLATION and time.monotonic() < deadline, error
-            time.sleep(0.05)
+            assert error.status == NtStatus.STATUS_SHARING_VIOLATION, error
+            return None
+
+    handle = wait_for("the release of the open", reopen, 60, retry_on=())
     lock(handle, 0, 10, EXCLUSIVE | NOW)
     assert handle.read(0, 99) == b"kept"
 

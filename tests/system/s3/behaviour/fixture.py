@@ -4,13 +4,16 @@ import http.client
 import itertools
 import os
 import sys
-import time
 import traceback
 import urllib.parse
+from pathlib import Path
 
 import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness import wait_for
 
 ENDPOINT = os.environ["ENDPOINT"]
 NUMBERS = itertools.count()
@@ -114,10 +117,7 @@ def write(path, content, mode="wb"):
 
 
 def until(holds):
-    deadline = time.monotonic() + 60
-    while not holds():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.1)
+    wait_for("the condition", holds, 60, interval=0.1, retry_on=())
 
 
 def run(names):
