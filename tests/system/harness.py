@@ -317,7 +317,8 @@ class Case(unittest.TestCase):
         """Returns the port, and the list to which the handler appends what it receives."""
         server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler)
         server.received = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        # `shutdown` waits for the next poll.
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
         return server.server_address[1], server.received

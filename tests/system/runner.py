@@ -92,13 +92,19 @@ def run_here(tests):
     return result.wasSuccessful() and result.testsRun > 0 and not result.skipped
 
 
+def run_in_child(tests):
+    return subprocess.run([sys.executable, "-B", __file__, RUN, *tests], check=False).returncode == 0
+
+
 def run(entries, options):
+    # nextest names one entry exactly, and then only the module of that entry has been imported.
+    passes = run_here if options.exact and len(options.filters) == 1 else run_in_child
     passed, failed, ignored = [], [], []
     for entry in entries:
         is_asked_for = options.ignored or options.include_ignored or (options.long and not entry.unavailable)
         if entry.ignored and not is_asked_for:
             outcome, text = ignored, f"ignored, {entry.unavailable or f'run by the long run {entry.long_run}'}"
-        elif subprocess.run([sys.executable, "-B", __file__, RUN, *entry.tests], check=False).returncode == 0:
+        elif passes(entry.tests):
             outcome, text = passed, "ok"
         else:
             outcome, text = failed, "FAILED"
