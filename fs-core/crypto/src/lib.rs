@@ -1,4 +1,5 @@
 //! Keys and authenticated ciphers for data at rest, on aws-lc-rs. Format: docs/formats/encryption.md.
+//! Also MD5, for the ETags of S3.
 
 #![forbid(unsafe_code)]
 
@@ -6,6 +7,7 @@ mod cipher;
 pub mod cluster_key;
 mod key;
 mod keystream;
+pub mod md5;
 mod stripe;
 
 pub use cipher::Cipher;

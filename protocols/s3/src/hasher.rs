@@ -1,8 +1,8 @@
 //! MD5 of bodies, of several at a time: what comes while others are hashed is hashed together with them.
 
 use crate::budget::Room;
-use crate::md5::{LANES, Md5, update};
 use bytes::Bytes;
+use crypto::md5::{LANES, Md5, update_together};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{OnceCell, mpsc, oneshot};
@@ -92,15 +92,9 @@ async fn run(mut jobs: mpsc::Receiver<Job>) {
 fn advance(lanes: &mut [Job]) {
     let length = lanes.iter().map(|job| job.data.len()).min().unwrap_or(0).min(SLICE);
     let parts: Vec<Bytes> = lanes.iter_mut().map(|job| job.data.split_to(length)).collect();
-    match (lanes, &parts[..]) {
-        ([a], [w]) => update([(&mut a.md5, w)]),
-        ([a, b], [w, x]) => update([(&mut a.md5, w), (&mut b.md5, x)]),
-        ([a, b, c], [w, x, y]) => update([(&mut a.md5, w), (&mut b.md5, x), (&mut c.md5, y)]),
-        ([a, b, c, d], [w, x, y, z]) => {
-            update([(&mut a.md5, w), (&mut b.md5, x), (&mut c.md5, y), (&mut d.md5, z)]);
-        }
-        (lanes, parts) => lanes.iter_mut().zip(parts).for_each(|(job, part)| job.md5.update(part)),
-    }
+    let mut messages: Vec<_> =
+        lanes.iter_mut().zip(&parts).map(|(job, part)| (&mut job.md5, &part[..])).collect();
+    update_together(&mut messages);
 }
 
 #[cfg(test)]

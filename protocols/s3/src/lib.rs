@@ -32,7 +32,6 @@ mod lasting;
 mod leavings;
 mod lifecycle;
 mod lock;
-mod md5;
 mod object;
 mod ops;
 mod ownership;

@@ -1,6 +1,6 @@
 //! Checksums of objects: those that S3 knows, computed on the way.
 
-use crate::md5::Md5;
+use crypto::md5::Md5;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};

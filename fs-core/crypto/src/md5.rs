@@ -1,18 +1,18 @@
 //! MD5 (RFC 1321), of several messages side by side.
 //!
-//! Each of its steps waits for the one before, so that one message leaves most of a processor idle: four take a third more
-//! than the time of one and a half.
+//! Each step depends on the step before it, so one message leaves most of a processor idle. Interleaving the steps of
+//! several messages uses that time.
 
-/// Messages that are worth going through together.
-pub(crate) const LANES: usize = 4;
+/// The most messages that are hashed together.
+pub const LANES: usize = 4;
 const BLOCK: usize = 64;
 
-/// A digest in the making.
+/// The state of an unfinished digest.
 #[derive(Clone)]
-pub(crate) struct Md5 {
+pub struct Md5 {
     state: [u32; 4],
     bytes: u64,
-    /// What is not a whole block yet, in its first bytes.
+    /// Begins with the bytes of an incomplete block.
     rest: [u8; BLOCK],
 }
 
@@ -24,12 +24,12 @@ impl Default for Md5 {
 
 impl Md5 {
     /// Takes more of the message.
-    pub(crate) fn update(&mut self, data: &[u8]) {
+    pub fn update(&mut self, data: &[u8]) {
         update([(self, data)]);
     }
 
     /// The digest.
-    pub(crate) fn finish(mut self) -> [u8; 16] {
+    pub fn finish(mut self) -> [u8; 16] {
         let bits = self.bytes.wrapping_mul(8);
         let mut end = [0; BLOCK + 8];
         end[0] = 0x80;
@@ -49,7 +49,7 @@ impl Md5 {
         (self.bytes % BLOCK as u64) as usize
     }
 
-    /// Takes what fills up a block that was begun; what is left comes back.
+    /// Adds to an incomplete block, and returns the data that did not fit.
     fn fill<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
         let filled = self.filled();
         if filled == 0 {
@@ -71,8 +71,17 @@ impl Md5 {
     }
 }
 
-/// Takes more of several messages.
-pub(crate) fn update<const N: usize>(lanes: [(&mut Md5, &[u8]); N]) {
+/// Adds data to each of several digests. Up to [`LANES`] are hashed together.
+pub fn update_together(lanes: &mut [(&mut Md5, &[u8])]) {
+    match lanes {
+        [(a, w), (b, x)] => update([(a, w), (b, x)]),
+        [(a, w), (b, x), (c, y)] => update([(a, w), (b, x), (c, y)]),
+        [(a, w), (b, x), (c, y), (d, z)] => update([(a, w), (b, x), (c, y), (d, z)]),
+        lanes => lanes.iter_mut().for_each(|(md5, data)| md5.update(data)),
+    }
+}
+
+fn update<const N: usize>(lanes: [(&mut Md5, &[u8]); N]) {
     let mut lanes = lanes.map(|(md5, data)| {
         let data = md5.fill(data);
         (md5, data.as_chunks::<BLOCK>())
@@ -161,8 +170,7 @@ fn word(block: &[u8; BLOCK], at: usize) -> u32 {
     u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]])
 }
 
-/// Goes through blocks of several messages, as many of each. Written so that all steps are laid out one after the other, those
-/// of the lanes in turn: what a lane waits for, the others use.
+/// Hashes the same number of blocks of each message. The steps are unrolled, and alternate between the lanes.
 fn blocks<const N: usize>(states: [&mut [u32; 4]; N], data: [&[[u8; BLOCK]]; N]) {
     let count = data.iter().map(|blocks| blocks.len()).min().unwrap_or(0);
     let data = data.map(|blocks| &blocks[..count]);
@@ -215,15 +223,14 @@ fn blocks<const N: usize>(states: [&mut [u32; 4]; N], data: [&[[u8; BLOCK]]; N])
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sums::hex;
-    use s3s::crypto::Checksum as _;
+    use ::md5::Digest as _;
 
     fn message(length: usize, seed: usize) -> Vec<u8> {
         (0..length).map(|i| ((i + seed) * 31 % 251) as u8).collect()
     }
 
     fn theirs(message: &[u8]) -> [u8; 16] {
-        s3s::crypto::Md5::checksum(message)
+        ::md5::Md5::digest(message).into()
     }
 
     #[test]
@@ -231,7 +238,7 @@ mod tests {
         let digest = |text: &str| {
             let mut md5 = Md5::default();
             md5.update(text.as_bytes());
-            hex(&md5.finish())
+            hex::encode(md5.finish())
         };
         assert_eq!(digest(""), "d41d8cd98f00b204e9800998ecf8427e");
         assert_eq!(digest("message digest"), "f96b697d7cb7938d525a2f31aaf161d0");
@@ -259,8 +266,8 @@ mod tests {
             // One of them has begun a block.
             md5s[1].update(b"begun");
             let mut lanes = md5s.iter_mut().zip(&messages).map(|(md5, message)| (md5, &message[..]));
-            let lanes: [(&mut Md5, &[u8]); 4] = std::array::from_fn(|_| lanes.next().unwrap());
-            update(lanes);
+            let mut lanes: [(&mut Md5, &[u8]); 4] = std::array::from_fn(|_| lanes.next().unwrap());
+            update_together(&mut lanes);
             for (lane, md5) in md5s.into_iter().enumerate() {
                 let begun: &[u8] = if lane == 1 { b"begun" } else { b"" };
                 assert_eq!(md5.finish(), theirs(&[begun, &messages[lane]].concat()), "{lengths:?}, {lane}");
