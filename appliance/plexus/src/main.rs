@@ -2,9 +2,7 @@
 
 #![forbid(unsafe_code)]
 
-/// Reuses large buffers. The system's allocator returns each to the kernel, which halves the speed of reads.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+use allocator as _;
 
 fn main() -> std::process::ExitCode {
     plexus::main()

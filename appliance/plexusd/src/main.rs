@@ -13,6 +13,7 @@ mod setup;
 mod shape;
 mod signals;
 
+use allocator as _;
 use args::{Arguments, Command};
 use clap::{CommandFactory, Parser};
 use cluster_mode::Ending;
@@ -24,10 +25,6 @@ use std::process::ExitCode;
 const USAGE: u8 = 2;
 /// How long the end of a run waits for threads that block on a disk.
 const BLOCKED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-
-/// Keeps what large buffers were in: the system's gives them back to the kernel each time, which halves the speed of reads.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     env::share::adopt();

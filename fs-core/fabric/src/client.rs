@@ -60,6 +60,7 @@ impl<Q: Query, A: Message> Client<Q, A> {
             }
             Connection::Wire(wire) => {
                 let call = wire.call(postcard::to_stdvec(&query)?, waits, payload);
+                drop(query);
                 let reply = within(deadline, call).await?;
                 Ok((postcard::from_bytes(&reply.meta)?, reply.payload))
             }

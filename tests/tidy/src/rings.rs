@@ -34,6 +34,7 @@ const fn only(name: &'static str, ring: u8, only: &'static [&'static str]) -> Pl
 pub const PLACES: &[Place] = &[
     pure("types", 0, &[]),
     place("boxed", 0, &[]),
+    place("allocator", 0, &[]),
     pure("map", 1, &[]),
     pure("locking", 1, &[]),
     pure("access", 1, &[]),
