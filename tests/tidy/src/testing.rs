@@ -20,12 +20,16 @@ pub fn target_complaints(package: &Value, read: &dyn Fn(&Path) -> Option<String>
     }
     let own_harness =
         read(&path(&package["manifest_path"])).is_some_and(|text| text.contains("harness = false"));
-    for target in targets.filter(|target| target["test"] == true) {
+    for target in targets {
         let source = path(&target["src_path"]);
         let lists_own_tests = own_harness && is_integration(target);
-        if !lists_own_tests && !has_tests(&source, &source.with_file_name(""), read) {
-            complaints.push(format!("{}: no tests: set test = false and bench = false", source.display()));
-        }
+        let has_tests = lists_own_tests || has_tests(&source, &source.with_file_name(""), read);
+        let problem = match (target["test"] == true, has_tests) {
+            (true, false) => "no tests: set test = false and bench = false",
+            (false, true) => "its tests never run: remove test = false",
+            _ => continue,
+        };
+        complaints.push(format!("{}: {problem}", source.display()));
     }
     complaints
 }
@@ -105,6 +109,11 @@ mod tests {
     fn a_test_target_without_tests_is_refused() {
         assert_eq!(refused(&[("lib", "src/lib.rs", true), ("bin", "src/main.rs", false)]), 0);
         assert_eq!(refused(&[("lib", "src/lib.rs", true), ("bin", "src/main.rs", true)]), 1);
+    }
+
+    #[test]
+    fn tests_in_an_untested_target_are_refused() {
+        assert_eq!(refused(&[("lib", "src/lib.rs", false)]), 1);
     }
 
     #[test]
