@@ -181,7 +181,9 @@ class Matrix:
     def sees(self, client, found, expected):
         """cifs drops its cache a moment after a break, and remembers a missing name for a second."""
         if client.name.startswith("smb"):
-            wait_for(f"{client.name} to see {expected!r}", lambda: found() == expected, BREAK_SECONDS, 0.05, retry_on=())
+            # The assertion below reports what the client sees instead.
+            with contextlib.suppress(AssertionError):
+                wait_for(f"{client.name} to see {expected!r}", lambda: found() == expected, BREAK_SECONDS, 0.05, retry_on=())
         self.assertEqual(found(), expected, client.name)
 
     def reads(self, client, name, text):

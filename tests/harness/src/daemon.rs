@@ -6,6 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, PoisonError, mpsc};
@@ -62,6 +63,10 @@ pub struct DaemonOptions {
     pub log: Option<String>,
     /// Another program in the place of `plexusd`.
     pub program: Option<PathBuf>,
+    /// Another program in the place of `plexus`.
+    pub command_line: Option<PathBuf>,
+    /// Keeps Ctrl-C from reaching the daemon, for a caller that unmounts before it stops the daemon.
+    pub own_process_group: bool,
     /// Its data directory, if that is not beside its configuration and log.
     pub data: Option<PathBuf>,
 }
@@ -173,6 +178,9 @@ impl Daemon {
             .stderr(log);
         if let Some(filter) = &options.log {
             command.env("PLEXUS_LOG", filter);
+        }
+        if options.own_process_group {
+            command.process_group(0);
         }
         let mut child = command.spawn()?;
         let ready = Mutex::new(ready(&mut child));
@@ -305,7 +313,8 @@ impl Daemon {
     /// # Errors
     /// When `plexus` cannot be run.
     pub fn plexus(&self, arguments: &[&str]) -> io::Result<Output> {
-        Command::new(program("plexus")?).args(arguments).env("PLEXUS_DATA", self.data()).output()
+        let plexus = self.options.command_line.clone().map_or_else(|| program("plexus"), Ok)?;
+        Command::new(plexus).args(arguments).env("PLEXUS_DATA", self.data()).output()
     }
 
     /// Its status.

@@ -38,6 +38,8 @@ impl Cluster {
         let daemon = DaemonOptions {
             configuration: format!("drive_size = \"{mebibytes}M\"{CONFIGURATION}"),
             program: Some(ground.programs.plexus.join("plexusd")),
+            command_line: Some(ground.programs.plexus.join("plexus")),
+            own_process_group: true,
             ..DaemonOptions::default()
         };
         let data: Vec<_> = ground.disks.folders().iter().map(|disk| disk.join("node")).collect();
