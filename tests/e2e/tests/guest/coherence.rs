@@ -16,7 +16,9 @@ fn all_doors_see_one_truth() {
 fn three_nodes_stay_coherent_under_faults() {
     // It goes on until a node has been killed, cut off and stopped.
     let plan = ClusterPlan { data: 2, parity: 1, duration: Duration::from_secs(30) };
-    let report = Coherence::cluster(1, plan).run().unwrap_or_else(|error| panic!("{error}"));
+    let mut plan = Coherence::cluster(1, plan);
+    plan.options.configuration = "drive_size = \"256M\"".to_owned();
+    let report = plan.run().unwrap_or_else(|error| panic!("{error}"));
     println!("{report:?}");
     let least = report.operations.values().copied().min().unwrap_or_default();
     assert!(report.operations.len() == 4 && least > 0, "too few operations: {report:?}");

@@ -3,7 +3,9 @@
 use harness::{Everyday, Guest, Through};
 
 fn all_are_well(through: Through) {
-    let lines = Everyday::plexus(through, 1).run().unwrap_or_else(|error| panic!("{error}"));
+    let mut plan = Everyday::plexus(through, 1);
+    plan.options.flags = ["--drive-size", "512M"].map(str::to_owned).to_vec();
+    let lines = plan.run().unwrap_or_else(|error| panic!("{error}"));
     let parts: Vec<&str> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(parts, ["git", "tar", "sqlite", "fio", "rsync", "make"]);
 }
