@@ -43,7 +43,8 @@ fn found_and_missed(daemon: &Daemon) -> (u64, u64) {
 #[test]
 fn what_was_read_is_in_memory_and_never_older_than_the_file() {
     let folder = tempfile::tempdir().unwrap();
-    let options = DaemonOptions { configuration: "memory.data = \"16M\"".into(), ..DaemonOptions::default() };
+    let configuration = "drive_size = \"256M\"\nmemory.data = \"16M\"".to_owned();
+    let options = DaemonOptions { configuration, ..DaemonOptions::default() };
     let daemon = Daemon::start(folder.path(), &options).unwrap();
     let key = daemon.s3_key("reader", &["--user", "0"]).unwrap();
     let ask = |method: &str, target: &str| {
