@@ -26,8 +26,10 @@ pub const VERSION_10: u32 = 10;
 pub const VERSION_11: u32 = 11;
 /// Format 13: large clusters.
 pub const VERSION_12: u32 = 12;
+/// Format 14: the records that keep features safe together.
+pub const VERSION_13: u32 = 13;
 /// The highest cluster version that this release implements.
-pub const NEWEST_VERSION: u32 = VERSION_12;
+pub const NEWEST_VERSION: u32 = VERSION_13;
 
 impl Action {
     /// The lowest cluster version at which this may be logged.

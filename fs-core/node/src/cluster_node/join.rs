@@ -24,7 +24,8 @@ use std::time::Duration;
 pub const AUTHORITY_DOCUMENT: &str = "authority";
 const TOKENS_DOCUMENT: &str = "join-tokens";
 /// A service for each cluster version that an applicant may implement, the newest first.
-const SERVICES: [(&str, u32); 12] = [
+const SERVICES: [(&str, u32); 13] = [
+    ("join/13", 13),
     ("join/12", 12),
     ("join/11", 11),
     ("join/10", 10),
@@ -39,6 +40,7 @@ const SERVICES: [(&str, u32); 12] = [
     ("join/1", 1),
 ];
 const _: () = assert!(SERVICES[0].1 == namespace::NEWEST_VERSION);
+const _: () = assert!(control::node_directory::NEWEST as u32 == namespace::NEWEST_VERSION);
 /// A token names at most so many nodes.
 const TOKEN_ADDRESSES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
