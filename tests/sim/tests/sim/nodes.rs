@@ -6,6 +6,7 @@ mod check;
 mod crossing;
 mod daemon;
 mod faults;
+mod features;
 mod isolation;
 mod machine;
 mod site;

@@ -1,6 +1,7 @@
 //! One run of a node's daemon, wired as in `plexusd` but without protocol servers and administration.
 
 use super::machine::Machine;
+use super::site::Command;
 use crate::replay::note;
 use control::documents::Documents;
 use control::owners::OWNERS_MAX;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use server::{ClusterHandler, Coherent, MountRegistry, SaveMounts, ServeOptions};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -44,6 +45,8 @@ struct Shared {
     node: OnceLock<Arc<ClusterNode>>,
     /// The groups that this node serves.
     serving: Mutex<BTreeMap<usize, Arc<Ownership>>>,
+    /// The files of the first owner, while this node is the first owner.
+    first_owner: Mutex<(Weak<Frontend>, Weak<Coherent>)>,
     /// Has an owner disconnect its clients and go on, as during a long flush. It replies with its files.
     disconnect: Mutex<BTreeMap<usize, oneshot::Sender<Disconnected>>>,
 }
@@ -64,6 +67,7 @@ impl Daemon {
             settings,
             node: OnceLock::new(),
             serving: Mutex::default(),
+            first_owner: Mutex::default(),
             disconnect: Mutex::default(),
         });
         let (runtime, (started, tenures)) = (runtime(), mpsc::channel(OWNERS_MAX.into()));
@@ -85,6 +89,15 @@ impl Daemon {
         let (reply, replied) = oneshot::channel();
         assert!(self.shared.disconnect.lock().remove(&group).unwrap().send(reply).is_ok());
         replied
+    }
+
+    /// Starts a command on the runtime of the first owner, which this node must be.
+    pub(crate) fn administer(&self, command: Command) {
+        let _entered = self.running[&0].1.enter();
+        let (files, shared) = self.shared.first_owner.lock().clone();
+        if let Some((files, shared)) = files.upgrade().zip(shared.upgrade()) {
+            command(files, shared);
+        }
     }
 
     pub(crate) fn step(&mut self) {
@@ -180,6 +193,7 @@ async fn own(shared: Arc<Shared>, tenure: Tenure) -> Result<(), repair::Failure>
     let outliving = vfs.clone();
     env::spawn(async move { outliving.outlive().await });
     if owners.is_first() {
+        *shared.first_owner.lock() = (Arc::downgrade(&files), Arc::downgrade(&vfs));
         env::spawn(repair::inventory::run(ownership.clone(), files.clone()));
         env::spawn(repair::run(ownership.clone(), files.clone(), Arc::default(), *settings));
     }

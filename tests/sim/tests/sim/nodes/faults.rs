@@ -1,7 +1,8 @@
 //! One simulation: a cluster and its faults from a seed, then the return of the nodes and the final checks.
 
+use super::features::{self, Team};
 use super::pick;
-use super::site::{CLIENT, DRIVE_BYTES, LIMIT, Shape, Site, is_protected};
+use super::site::{CLIENT, DRIVE_BYTES, Founding, LIMIT, Shape, Site, is_protected};
 use super::workload::User;
 use crate::replay::note;
 use cluster::{DriveState, Scheme};
@@ -57,9 +58,12 @@ pub(crate) fn run(seed: u64, bug: Option<Bug>) {
     // A slow rebuild gives the next fault time to meet it.
     let rate = NonZeroU64::new(pick(&random, &[0, bytes / 40, bytes / 100]));
     note(format_args!("{shape:?}, {percent_full} % full, rebuilding at {rate:?}"));
-    let site = Site::new(shape, repair::Settings { rate, replace_after: REPLACE_AFTER }, &random);
+    let has_space = percent_full < 10;
+    let founding =
+        Founding { drive_bytes: has_space.then_some(features::DRIVE_BYTES), ..Founding::default() };
+    let site = Site::found(shape, founding, repair::Settings { rate, replace_after: REPLACE_AFTER }, &random);
     let mut simulation = Simulation { site, shape, random, bug, destroyed: BTreeSet::new() };
-    simulation.run(bytes, percent_full < 10);
+    simulation.run(bytes, has_space);
 }
 
 impl Simulation {
@@ -67,6 +71,11 @@ impl Simulation {
         assert!(self.site.until(LIMIT, is_protected), "the cluster does not start");
         let filling = self.site.client.spawn(User::fill(self.site.address(), self.random.next(), bytes));
         let (user, is_finishing) = (self.site.finish(filling), Arc::new(AtomicBool::new(false)));
+        let team = (has_space && self.bug.is_none()).then(|| {
+            let team = Team::start(self.site.address(), self.site.administrator.clone(), self.random.next());
+            let team = self.site.run(team);
+            self.site.client.spawn(team.work(is_finishing.clone()))
+        });
         let working = self.site.client.spawn(user.work(is_finishing.clone()));
         self.site.network.faults.delay_max_ms = pick(&self.random, &[0, 0, 30]);
         self.site.network.faults.loss_percent = pick(&self.random, &[0, 0, 1]);
@@ -81,15 +90,22 @@ impl Simulation {
         is_finishing.store(true, Ordering::Relaxed);
         let user = self.site.finish(working);
         let user = self.site.run(user.check());
+        let team = team.map(|working| self.site.finish(working)).map(|team| self.site.run(team.check()));
 
         let left = self.shape.nodes as usize - self.destroyed.len();
         if self.destroyed.is_empty() || has_space && left >= self.shape.scheme.domains_needed() {
             assert!(self.site.until(LIMIT, is_protected), "the protection is not restored");
+            if team.is_some() && self.destroyed.is_empty() {
+                super::check::assert_clean(&mut self.site);
+            }
             note("the protection is restored, so any P more nodes may fail");
             for _ in 0..self.shape.scheme.parity() {
                 self.site.cut_power(pick(&self.random, &Vec::from_iter(self.site.daemons.keys().copied())));
             }
             self.site.run(user.check());
+            if let Some(team) = team {
+                self.site.run(team.check());
+            }
         }
     }
 

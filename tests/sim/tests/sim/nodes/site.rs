@@ -12,15 +12,18 @@ use control::owners::{COUNT_DOCUMENT, OwnerCount};
 use control::snapshot::{self, Snapshot};
 use control::topology::{self, Applicant, Topology};
 use env::Random;
+use frontend::Frontend;
 use futures_util::FutureExt;
 use node::cluster_node::Ownership;
 use node::cluster_node::join::AUTHORITY_DOCUMENT;
 use parking_lot::Mutex;
+use server::Coherent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
+use vfs::FsResult;
 
 const STEP: Duration = Duration::from_millis(20);
 /// The longest that the cluster may take for anything, once the nodes are back.
@@ -38,12 +41,33 @@ pub(crate) struct Shape {
     pub(crate) owners: OwnerCount,
 }
 
-/// What differs from even shards, and from a failure domain for each node.
+/// What differs from even shards, small drives and a failure domain for each node.
 #[derive(Default)]
 pub(crate) struct Founding {
     pub(crate) slots: Option<SlotTable>,
     /// The label of each node.
     pub(crate) domains: Option<fn(u32) -> String>,
+    pub(crate) drive_bytes: Option<u64>,
+}
+
+pub(crate) type Command = Box<dyn FnOnce(Arc<Frontend>, Arc<Coherent>) + Send>;
+
+/// The administration commands that wait for a first owner.
+#[derive(Clone, Default)]
+pub(crate) struct Administrator(Arc<Mutex<Vec<Command>>>);
+
+impl Administrator {
+    /// Runs `command` at the first owner. If the owner's tenure ends first, the result is `Io`.
+    pub(crate) async fn run<T: Send + 'static, F: Future<Output = FsResult<T>> + Send + 'static>(
+        &self,
+        command: impl FnOnce(Arc<Frontend>, Arc<Coherent>) -> F + Send + 'static,
+    ) -> FsResult<T> {
+        let (reply, replied) = tokio::sync::oneshot::channel();
+        self.0.lock().push(Box::new(move |files, shared| {
+            tokio::spawn(command(files, shared).map(|result| drop(reply.send(result))));
+        }));
+        replied.await.unwrap_or(Err(types::FsError::Io))
+    }
 }
 
 pub(crate) struct Site {
@@ -56,6 +80,7 @@ pub(crate) struct Site {
     pub(crate) client: Runtime,
     pub(crate) network: Network,
     pub(crate) streams: Arc<Mutex<Streams>>,
+    pub(crate) administrator: Administrator,
     settings: repair::Settings,
 }
 
@@ -71,10 +96,19 @@ impl Site {
         settings: repair::Settings,
         random: &dyn Random,
     ) -> Site {
-        let (machines, daemons, streams, paused) = Default::default();
+        let (machines, daemons, streams, paused, administrator) = Default::default();
         let network = Network { seed: random.next(), ..Network::default() };
-        let mut site =
-            Site { step: STEP, paused, machines, daemons, client: runtime(), network, streams, settings };
+        let mut site = Site {
+            step: STEP,
+            paused,
+            machines,
+            daemons,
+            client: runtime(),
+            network,
+            streams,
+            administrator,
+            settings,
+        };
         for state in first_states(shape, founding) {
             let machine = Machine::new(state.node, random.next(), site.streams.clone());
             NodeDirectory::enrol(&machine.path, &state).unwrap();
@@ -204,6 +238,11 @@ impl Site {
             .iter_mut()
             .filter(|(node, _)| !self.paused.contains(*node))
             .for_each(|(_, it)| it.step());
+        if !self.administrator.0.lock().is_empty()
+            && let Some(node) = self.node_of(0)
+        {
+            self.administrator.0.lock().drain(..).for_each(|it| self.daemons[&node].administer(it));
+        }
         catch_up(&self.client);
         self.streams.lock().step(&self.network);
     }
@@ -236,7 +275,8 @@ fn first_states(shape: Shape, founding: Founding) -> Vec<NodeState> {
     for node in 1..=shape.nodes {
         let address = ([127, 0, 0, node as u8], 7440).into();
         let label = founding.domains.map(|label_of| label_of(node));
-        let applicant = Applicant { address, label, bays: 1, drive_bytes: DRIVE_BYTES };
+        let applicant =
+            Applicant { address, label, bays: 1, drive_bytes: founding.drive_bytes.unwrap_or(DRIVE_BYTES) };
         topology.admit_for(&applicant, shape.owners.limit()).unwrap();
     }
     topology.layout.as_mut().unwrap().slots =

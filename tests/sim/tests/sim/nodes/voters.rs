@@ -97,7 +97,7 @@ fn sweep(seed: u64) {
     let (moment, victim) = (seed as u32 / (SWEEP_NODES + 1), seed as u32 % (SWEEP_NODES + 1));
     let mut slots = SlotTable::single(ShardId(0));
     (1..=2).for_each(|shard| slots.split(Slot(4096 * shard), ShardId(shard)));
-    let founding = Founding { slots: Some(slots), domains: None };
+    let founding = Founding { slots: Some(slots), ..Founding::default() };
     let mut site = start(SWEEP_NODES, OwnerCount::Limited(3), founding, GROWTH_LIMIT, 1);
     under_load(&mut site, seed, (2048, 4), |site| {
         for groups in [5, 2] {
@@ -127,7 +127,7 @@ fn lose_domain(site: &mut Site, domains: u32, lost: u32) {
 }
 
 fn lose_one_of_three_domains(seed: u64) {
-    let founding = Founding { slots: None, domains: Some(|node| format!("zone{}/", node % 3)) };
+    let founding = Founding { domains: Some(|node| format!("zone{}/", node % 3)), ..Founding::default() };
     let mut site = start(9, OwnerCount::All, founding, GROWTH_LIMIT, seed);
     under_load(&mut site, seed, (4096, 16), |site| {
         site.wait(Duration::from_secs(5));
@@ -138,7 +138,7 @@ fn lose_one_of_three_domains(seed: u64) {
 
 /// So many nodes in 16 racks lose the rack of node 1 for good.
 fn lose_a_rack(nodes: u64) {
-    let founding = Founding { slots: None, domains: Some(|node| format!("rack{}", node % 16)) };
+    let founding = Founding { domains: Some(|node| format!("rack{}", node % 16)), ..Founding::default() };
     let mut site = start(nodes as u32, OwnerCount::All, founding, Duration::from_secs(60), 0);
     assert!(replay::now() < LIMIT, "the cluster takes too long to form");
     under_load(&mut site, 0, (4096, 16), |site| {
