@@ -286,6 +286,9 @@ pub struct FsckReport {
     /// Records of filesystems that are being removed, not counted above.
     #[serde(default)]
     pub removing: u64,
+    /// Replicas with a transfer in progress, whose inodes and entries are neither checked nor counted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub receiving: Vec<String>,
     /// The findings; empty when clean.
     pub damage: Vec<Damage>,
 }

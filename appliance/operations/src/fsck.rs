@@ -195,7 +195,7 @@ impl Checker {
         }
         let lost = self.parts.lost_stripes();
         let recorded = lost.clone();
-        let Report { inodes, entries, chunks, removing, damage, lost } = blocking(move || {
+        let Report { inodes, entries, chunks, removing, receiving, damage, lost } = blocking(move || {
             checked.add_lost(&shards, &lost)?;
             checked.finish(&shards)
         })
@@ -205,7 +205,7 @@ impl Checker {
             .into_iter()
             .map(|d| admin::Damage { kind: d.kind.word().to_owned(), what: d.what })
             .collect();
-        Ok(FsckReport { inodes, entries, chunks, removing, damage })
+        Ok(FsckReport { inodes, entries, chunks, removing, receiving, damage })
     }
 }
 

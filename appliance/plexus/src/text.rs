@@ -83,6 +83,9 @@ pub(crate) fn fsck(report: &FsckReport) -> String {
         "{verdict}: {} inodes, {} entries, {} chunks checked",
         report.inodes, report.entries, report.chunks
     );
+    for name in &report.receiving {
+        let _ = writeln!(text, "not checked: the tree of {}, which is receiving a snapshot", printable(name));
+    }
     if report.removing > 0 {
         let _ = writeln!(text, "{} records of filesystems that are being removed", report.removing);
     }
@@ -217,7 +220,14 @@ mod tests {
     #[test]
     fn damage_is_named_line_by_line() {
         let damage = Damage { kind: "link_count".to_owned(), what: "inode 7 has 2, counted 1".to_owned() };
-        let report = FsckReport { inodes: 3, entries: 2, chunks: 1, removing: 9, damage: vec![damage] };
+        let report = FsckReport {
+            inodes: 3,
+            entries: 2,
+            chunks: 1,
+            removing: 9,
+            receiving: Vec::new(),
+            damage: vec![damage],
+        };
         assert_eq!(
             fsck(&report),
             "link_count: inode 7 has 2, counted 1\n1 damaged: 3 inodes, 2 entries, 1 chunks checked\n\

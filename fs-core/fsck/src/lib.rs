@@ -59,6 +59,8 @@ pub struct Report {
     pub chunks: u64,
     /// Records of filesystems that are being removed, which are not counted above.
     pub removing: u64,
+    /// Replicas with a transfer in progress, whose inodes and entries are neither checked nor counted.
+    pub receiving: Vec<String>,
     /// Empty when clean.
     pub damage: Vec<Damage>,
     /// The stripes that `damage` lists as lost.
@@ -77,6 +79,7 @@ pub struct Checked {
     entries: u64,
     chunks: u64,
     removing: u64,
+    receiving: Vec<String>,
 }
 
 /// Checks all of `view` against itself and against `chunks`, which were listed before the view was taken.
@@ -153,7 +156,7 @@ impl Checked {
         if omitted > 0 {
             damage.push(Damage { kind: Kind::More, what: format!("{omitted} more problems are not listed") });
         }
-        let Checked { inodes, entries, chunks, removing, .. } = self;
-        Ok(Report { inodes, entries, chunks, removing, damage, lost: lost.into_keys().collect() })
+        let Checked { inodes, entries, chunks, removing, receiving, .. } = self;
+        Ok(Report { inodes, entries, chunks, removing, receiving, damage, lost: lost.into_keys().collect() })
     }
 }

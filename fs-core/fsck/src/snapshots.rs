@@ -158,6 +158,7 @@ impl Walk<'_> {
             // A replica's staging area is checked as a retired filesystem is: all but the tree.
             if matches!(role, Role::Rewinding | Role::Receiving) {
                 self.retired.insert(fs);
+                self.receiving.extend(self.filesystems.get(&fs).map(|it| it.name.clone()));
             }
             if states.iter().any(|state| *state != expected) || !has_all || expected.last > given {
                 self.findings.add(Kind::Filesystem, None, || {

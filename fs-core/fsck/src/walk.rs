@@ -38,6 +38,8 @@ pub(crate) struct Walk<'a> {
     pub(crate) merged: &'a Merged<'a>,
     /// Deleted filesystems that stay for their clones.
     pub(crate) retired: BTreeSet<FsId>,
+    /// The names of the replicas with a transfer in progress.
+    pub(crate) receiving: Vec<String>,
     pub(crate) findings: Findings,
     pub(crate) across: Across,
     pub(crate) chunks: Chunks,
@@ -64,6 +66,7 @@ pub(crate) fn walk(view: &dyn OrderedMap, mut chunks: Chunks) -> Result<Checked,
         view: merged,
         merged,
         retired: BTreeSet::new(),
+        receiving: Vec::new(),
         findings: Findings::default(),
         across: Across::default(),
         chunks,
@@ -93,12 +96,33 @@ pub(crate) fn walk(view: &dyn OrderedMap, mut chunks: Chunks) -> Result<Checked,
     walk.finish_part();
     walk.clone_trees(&slots)?;
     let Walk {
-        across, mut findings, mut doubts, chunks, filesystems, going, inodes, entries, removing, ..
+        across,
+        mut findings,
+        mut doubts,
+        chunks,
+        filesystems,
+        going,
+        inodes,
+        entries,
+        removing,
+        receiving,
+        ..
     } = walk;
     across.finish(view, &mut findings)?;
     chunks.finish(&mut doubts);
     let filesystems = filesystems.into_iter().map(|(id, record)| (id, record.name)).collect();
-    Ok(Checked { findings, doubts, map, filesystems, going, inodes, entries, chunks: counted, removing })
+    Ok(Checked {
+        findings,
+        doubts,
+        map,
+        filesystems,
+        going,
+        inodes,
+        entries,
+        chunks: counted,
+        removing,
+        receiving,
+    })
 }
 
 impl Walk<'_> {

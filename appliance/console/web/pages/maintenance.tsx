@@ -25,13 +25,14 @@ async function restore(values: Values) {
 }
 
 async function check() {
-  const { inodes, chunks, damage } = await call(api.POST("/v1/fsck"));
+  const { inodes, chunks, damage, receiving } = await call(api.POST("/v1/fsck"));
   return (
     <>
       <Notice tone={damage.length > 0 ? "critical" : "good"}>
         Checked {plural(inodes, "inode")} and {plural(chunks, "chunk")}, and found{" "}
         {damage.length > 0 ? plural(damage.length, "problem") : "no damage"}.
       </Notice>
+      {receiving && <p>Not checked, because a snapshot is arriving: the tree of {receiving.join(", ")}.</p>}
       {damage.slice(0, DAMAGE_SHOWN).map((found, n) => (
         <code key={n}>{found.what}</code>
       ))}

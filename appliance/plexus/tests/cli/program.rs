@@ -69,7 +69,14 @@ impl Damaged {
 
     fn fsck(&self) -> Result<FsckReport, ControlError> {
         let damage = Damage { kind: "orphan".to_owned(), what: "inode 9 has no name".to_owned() };
-        Ok(FsckReport { inodes: 9, entries: 8, chunks: 7, removing: 0, damage: vec![damage] })
+        Ok(FsckReport {
+            inodes: 9,
+            entries: 8,
+            chunks: 7,
+            removing: 0,
+            receiving: Vec::new(),
+            damage: vec![damage],
+        })
     }
 }
 
