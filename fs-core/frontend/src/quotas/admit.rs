@@ -11,7 +11,7 @@ use map::{MapError, OrderedMap};
 use namespace::arrival::ArrivalAction;
 use namespace::queries::reserved::held;
 use namespace::queries::{Answer, QueryError, inode, system};
-use namespace::quotas::records::{Amount, Owners};
+use namespace::quotas::records::{Amount, Owners, Target};
 use namespace::quotas::{Note, queries};
 use namespace::records::{Body, Inode};
 use namespace::{Action, Applied, Command, Exists, PutSource, Space};
@@ -201,6 +201,20 @@ impl Quotas<'_> {
             Note::Quota(_) | Note::Relabel(_) => None,
         });
         let mut need = self.state.books.lock().need(command.fs, changes);
+        if matches!(command.action, Action::Replica { .. }) {
+            // The source enforces the quotas inside a filesystem. After a reversal, the quota on the whole
+            // filesystem is also left from the time when this site served it.
+            // The floor shows a promotion at either site, and such a snapshot that this site has served.
+            let catalog = self.core.snapshots().catalog(command.fs);
+            let is_reversed = catalog.state.replication.floor > 0
+                && catalog.existing().any(|(_, it)| {
+                    it.schedule.is_none()
+                        && ["switch-", "diverged-"].iter().any(|kind| it.name.starts_with(kind))
+                });
+            need.retain(|((_, target), _)| {
+                matches!((*target, is_reversed), (Target::Tenant(_), _) | (Target::Filesystem, false))
+            });
+        }
         if need.is_empty() {
             return Ok(None);
         }
