@@ -17,6 +17,7 @@ mod clones;
 mod diff;
 mod directory;
 mod manage;
+mod missing;
 mod receive;
 mod replica;
 mod restore;

@@ -262,7 +262,7 @@ impl Walk<'_> {
                 match &source {
                     Source::Inline(bytes) => self.holds_bytes(file, offset, bytes.len() as u64)?,
                     Source::Unwritten => self.is_reserved(file, offset, length)?,
-                    Source::Piece { .. } | Source::Archived { .. } => {}
+                    Source::Piece { .. } | Source::Archived { .. } | Source::Missing => {}
                 }
                 if !self.is_inherited(file, offset, length, &source)? {
                     self.source(file, (offset, length), &source);

@@ -319,6 +319,7 @@ pub(crate) enum Source {
     Inline(Bytes),
     Piece { stripe: u64, piece: u32, within: u32, codec: u8, key: u32, raw_length: u32 },
     Archived { _origin: u64 },
+    Missing,
 }
 
 #[derive(Deserialize)]

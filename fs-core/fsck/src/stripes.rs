@@ -115,6 +115,9 @@ impl Walk<'_> {
                 format!("there is an extent at {offset} of inode {file}, which does not exist")
             });
         };
+        self.findings.must(!matches!(source, Source::Missing), Kind::Extent, file, || {
+            format!("inode {file} lacks {length} bytes at {offset}, which the source of the replica could not read")
+        });
         seen.extents = seen.extents.saturating_add(length);
         if let Some(says) = seen.says {
             let is_file = says.kind == records::Kind::File;
@@ -140,7 +143,7 @@ impl Walk<'_> {
 
     pub(crate) fn source(&mut self, file: FileId, (offset, length): (u64, u64), source: &Source) {
         match source {
-            Source::Unwritten | Source::Archived { .. } => {}
+            Source::Unwritten | Source::Archived { .. } | Source::Missing => {}
             Source::Inline(bytes) => {
                 let fits = bytes.len() as u64 == length && bytes.len() <= INLINE_WRITE_BYTES_MAX;
                 self.findings.must(fits, Kind::Extent, file, || {

@@ -52,7 +52,7 @@ impl Run {
         let skipped = offset - own.offset;
         let length = end - offset;
         let source = match &self.extent.source {
-            same @ (Source::Unwritten | Source::Archived { .. }) => same.clone(),
+            same @ (Source::Unwritten | Source::Archived { .. } | Source::Missing) => same.clone(),
             Source::Inline(bytes) => {
                 let from = usize::try_from(skipped).unwrap_or(usize::MAX).min(bytes.len());
                 let to = usize::try_from(skipped + length).unwrap_or(usize::MAX).min(bytes.len());
@@ -156,7 +156,7 @@ impl Work<'_> {
                 let account = self.gain(ino.slot());
                 account.reserved = account.reserved.saturating_add(bytes);
             }
-            Source::Piece { .. } | Source::Archived { .. } => {}
+            Source::Piece { .. } | Source::Archived { .. } | Source::Missing => {}
         }
     }
 
@@ -175,7 +175,7 @@ impl Work<'_> {
                 let account = self.lose(ino.slot());
                 account.reserved = account.reserved.saturating_add(run.extent.length);
             }
-            Source::Piece { .. } | Source::Archived { .. } => {}
+            Source::Piece { .. } | Source::Archived { .. } | Source::Missing => {}
         }
     }
 

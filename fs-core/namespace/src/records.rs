@@ -356,6 +356,8 @@ pub enum Source {
         /// The file's inode number there.
         origin: u64,
     },
+    /// Nowhere, because the source of a replica could not read them: see [`crate::replica::missing`].
+    Missing,
 }
 
 /// That an extent, whose place is in the key, holds its bytes itself.

@@ -5,6 +5,7 @@
 //!
 //! - `diff`: the [`Change`]s between two snapshots.
 //! - `apply`: checks changes and applies them. `balance`: proves that the result is a tree.
+//! - `missing`: the ranges that a source could not read.
 //! - `transfer`: the transitions between the [`Role`]s, and rewinding the live keys.
 //!
 //! The reasons are in `docs/internals/replication.md`, the bytes in `docs/formats/replication.md`.
@@ -13,6 +14,7 @@ mod apply;
 mod balance;
 mod change;
 pub mod diff;
+pub mod missing;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -119,6 +121,11 @@ impl ReplicaAction {
     #[must_use]
     pub fn receives(&self) -> bool {
         matches!(self, ReplicaAction::Apply { .. } | ReplicaAction::Write { .. })
+    }
+
+    pub(crate) fn marks_missing(&self) -> bool {
+        let ReplicaAction::Apply { changes, .. } = self else { return false };
+        changes.iter().any(|it| matches!(it, Change::Missing { .. }))
     }
 
     /// A replica can be promoted even if a transfer has used up the space for metadata.

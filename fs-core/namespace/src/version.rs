@@ -42,6 +42,7 @@ impl Action {
             Action::Clone(_) | Action::SetArchive { .. } => VERSION_3,
             Action::Snapshot(_) => VERSION_2,
             Action::Arrival(_) => VERSION_5,
+            Action::Replica { action, .. } if action.marks_missing() => VERSION_13,
             Action::Replica { .. } => VERSION_10,
             Action::Relocate { moves, .. } if moves.iter().any(|it| it.seen == crate::Seen::Archived) => {
                 VERSION_5

@@ -396,7 +396,7 @@ impl Audit {
         for (file, runs) in &extents {
             for (offset, extent) in runs {
                 match &extent.source {
-                    Source::Unwritten | Source::Archived { .. } => {}
+                    Source::Unwritten | Source::Archived { .. } | Source::Missing => {}
                     Source::Inline(bytes) => {
                         let same = bytes.len() as u64 == extent.length;
                         self.check(same, || format!("the extent of {file} at {offset} has another length"));

@@ -141,7 +141,7 @@ async fn assemble(
             && let Some(run) = runs.next()
         {
             // What a client has just written must not depend on the object store.
-            if !(matches!(run.place, Place::Archived(_)) && covers(&over, run.range)) {
+            if !(matches!(run.place, Place::Archived(_) | Place::Missing) && covers(&over, run.range)) {
                 fetches.push(async move { (run.range.offset, fetch(fe, fs, run).await) });
             }
         }
@@ -168,6 +168,9 @@ fn covers(over: &[(u64, Bytes)], range: ByteRange) -> bool {
 async fn fetch(fe: &Frontend, fs: FsId, run: &Located) -> Result<Option<Bytes>, StripeError> {
     match &run.place {
         Place::Unwritten => Ok(None),
+        Place::Missing => {
+            Err(StripeError::Failed("the source of the replica could not read this range".into()))
+        }
         Place::Inline(data) => Ok(Some(data.clone())),
         Place::Archived(origin) => {
             Box::pin(fe.archive_restore().read_archived(fs, *origin, run.range)).await.map(Some)

@@ -56,7 +56,7 @@ async fn layout(
             Place::Stripe { stripe, record, at } if record.encoding.is_none() && !record.is_tiered() => {
                 (*stripe, record, *at)
             }
-            Place::Stripe { .. } | Place::Inline(_) | Place::Archived(_) => return Ok(None),
+            Place::Stripe { .. } | Place::Inline(_) | Place::Archived(_) | Place::Missing => return Ok(None),
         };
         if unshared_only && !has_whole_stripe(fe, file, run).await? {
             return Ok(None);

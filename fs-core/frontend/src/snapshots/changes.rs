@@ -122,7 +122,7 @@ impl Snapshots<'_> {
                             read => read.map_err(data_error)?,
                         }
                     }
-                    Place::Unwritten | Place::Archived(_) => return Err(FsError::Io),
+                    Place::Unwritten | Place::Archived(_) | Place::Missing => return Err(FsError::Io),
                 });
             }
             return Ok(parts);

@@ -161,6 +161,25 @@ impl Snapshots<'_> {
         Err(FsError::Busy)
     }
 
+    /// Gives up a replica's transfer, and takes a snapshot `name` of the content that the replica shows.
+    ///
+    /// # Errors
+    /// [`FsError::Busy`] if a sender begins another transfer; those of [`Self::create_snapshot`].
+    #[env::boxed]
+    pub async fn keep_shown(&self, fs: FsId, name: &str) -> Result<(), FsError> {
+        for _ in 0..PROMOTION_STEPS {
+            let now = self.replication(fs).await?;
+            if !now.is_staging() {
+                return self.create_snapshot(fs, name, None, None).await.map(drop);
+            }
+            match self.incoming(fs).await? {
+                Some(_) => self.transition(fs, now.epoch, Transition::Abandon).await?,
+                None => self.rewind(fs, now).await?,
+            }
+        }
+        Err(FsError::Busy)
+    }
+
     /// Brings the live keys back to the base, unseen by clients. Several tasks may do this at once.
     #[env::boxed]
     pub(super) async fn rewind(&self, fs: FsId, now: Replication) -> Result<(), FsError> {

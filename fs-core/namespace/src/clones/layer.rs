@@ -103,7 +103,7 @@ impl<'a> Layer<'a> {
         let account = match source {
             Source::Inline(_) => Account { unfolded: 1, unfolded_bytes: length, ..Account::default() },
             Source::Unwritten => Account { reserved: length, ..Account::default() },
-            Source::Piece { .. } | Source::Archived { .. } => return Ok(()),
+            Source::Piece { .. } | Source::Archived { .. } | Source::Missing => return Ok(()),
         };
         self.inheritance.adopted.borrow_mut().push((slot, account));
         Ok(())

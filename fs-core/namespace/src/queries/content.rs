@@ -35,6 +35,8 @@ pub enum Place {
     },
     /// In the archive that is being restored, in the inode of this number.
     Archived(u64),
+    /// Nowhere: the source of a replica could not read them.
+    Missing,
 }
 
 /// The runs of `file` in `range`, clipped to it and to the file's size, at most `limit`; with the end of
@@ -92,6 +94,7 @@ fn place(read: &crate::inodes::Reader<'_>, run: Run) -> Answer<Located> {
     let place = match run.extent.source {
         Source::Unwritten => Place::Unwritten,
         Source::Archived { origin } => Place::Archived(origin),
+        Source::Missing => Place::Missing,
         Source::Inline(bytes) => Place::Inline(bytes),
         Source::Piece { stripe, piece, within, codec: 0, key_id: 0, raw_length: 0 } => {
             let record: Option<Stripe> = read.record(&keys::stripe(read.fs, stripe))?;

@@ -11,7 +11,7 @@ use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
 use crate::queries::stream::{self, STREAMS_MAX, Stream};
 use crate::quotas::PROJECTS_FROM;
-use crate::records::{Body, Entry, Extent, Inode, Intent, Orphan, Record, SystemValue, Xattr};
+use crate::records::{Body, Entry, Extent, Inode, Intent, Orphan, Record, Source, SystemValue, Xattr};
 use crate::split::{Place, part_at, whole_of};
 use crate::{Changed, NewStripe, keys, queries};
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use types::{ByteRange, Device, FileKind, FsError, InodeId, Name, Slot};
 pub const CHANGES_MAX: usize = EXTENTS_PER_COMMAND;
 /// Pieces of one stripe, and extents that they replace.
 pub const PIECES_MAX: usize = 64;
+/// The length of one missing extent.
+const MISSING_BYTES_MAX: u64 = 4 << 20;
 const POSITION_BYTES_MAX: usize = 512;
 /// Above the largest inode, with an ACL that inheritance has grown.
 const INODE_BYTES_MAX: usize = 48 << 10;
@@ -154,6 +156,20 @@ impl Receiver<'_, '_> {
                 let Some(mut inode) = found.filter(|it| it.kind == FileKind::File) else { return Ok(true) };
                 self.work.spill_inline(ino, &mut inode)?;
                 let is_done = self.punch(ino, &mut inode, range)?;
+                put_changed(self.work, ino, inode);
+                return Ok(is_done);
+            }
+            Change::Missing { ino, range } => {
+                require(
+                    !range.is_empty() && range.end <= FILE_BYTES_MAX && range.len() <= MISSING_BYTES_MAX,
+                )?;
+                let mut inode = found.filter(|it| it.kind == FileKind::File).ok_or(FsError::Invalid)?;
+                self.work.spill_inline(ino, &mut inode)?;
+                let is_done = self.punch(ino, &mut inode, range)?;
+                if is_done {
+                    let extent = Extent { length: range.len(), source: Source::Missing };
+                    self.work.add_run(ino, &mut inode, &Run { offset: range.offset, extent });
+                }
                 put_changed(self.work, ino, inode);
                 return Ok(is_done);
             }

@@ -29,6 +29,8 @@ pub enum Change {
     Orphan { ino: InodeId, exists: bool },
     /// The pending deletion, or else truncation.
     Intent { ino: InodeId, deletes: Option<bool> },
+    /// A range whose data the sender cannot read, from cluster version 13.
+    Missing { ino: InodeId, range: ByteRange },
 }
 
 impl Change {
@@ -39,6 +41,7 @@ impl Change {
         | Change::Link { ino, .. }
         | Change::Unlink { ino, .. }
         | Change::Hole { ino, .. }
+        | Change::Missing { ino, .. }
         | Change::Xattr { ino, .. }
         | Change::System { ino, .. }
         | Change::Stream { ino, .. }
@@ -59,7 +62,7 @@ impl Change {
             Change::System { name, value, .. } => {
                 name.as_bytes().len() + value.as_ref().map_or(0, |(_, value)| value.len())
             }
-            Change::Hole { .. } | Change::Orphan { .. } | Change::Intent { .. } => 0,
+            Change::Hole { .. } | Change::Missing { .. } | Change::Orphan { .. } | Change::Intent { .. } => 0,
         }
     }
 }

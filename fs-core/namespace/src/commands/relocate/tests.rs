@@ -90,7 +90,7 @@ impl Bench {
         for run in located {
             let (from, to) = (run.range.offset as usize, run.range.end as usize);
             match run.place {
-                Place::Unwritten | Place::Archived(_) => {}
+                Place::Unwritten | Place::Archived(_) | Place::Missing => {}
                 Place::Inline(bytes) => data[from..to].copy_from_slice(&bytes),
                 Place::Stripe { stripe, at, .. } => {
                     let at = at as usize;

@@ -37,5 +37,6 @@ enums! {
         6 => Stream { ino: InodeId, name: Name, hidden: Option<InodeId> },
         7 => Orphan { ino: InodeId, exists: bool },
         8 => Intent { ino: InodeId, deletes: Option<bool> },
+        9 => Missing { ino: InodeId, range: ByteRange },
     }
 }
