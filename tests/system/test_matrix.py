@@ -288,7 +288,7 @@ class Matrix:
             for request in [("write", name, "theirs"), ("rename", name, "elsewhere"), ("remove", name)]:
                 self.assertIsNone(attempt(other, *request), request)
         else:
-            other("write", name, "theirs")
+            self.assertIsNone(attempt(other, "write", name, "theirs"))
         self.assertEqual(smb("read", handle, 0, 9), "mine")
         smb("close", handle)
         if other in self.mounts:

@@ -46,12 +46,12 @@ pub(crate) fn from_fs(error: FsError) -> S3Error {
         FsError::AttributeTooLarge => {
             s3_error!(MetadataTooLarge, "The object's metadata is too large.")
         }
+        FsError::ShareConflict => s3_error!(SlowDown, "{}", IN_USE),
         FsError::Delay
         | FsError::Grace
         | FsError::Uncertain
         | FsError::Interrupted
         | FsError::LockConflict
-        | FsError::ShareConflict
         | FsError::Deadlock
         // An open or a cached reply did not survive a fail-over.
         | FsError::BadOpen
@@ -90,6 +90,13 @@ pub(crate) fn from_staged(error: FsError) -> S3Error {
 /// The error that every client retries.
 pub(crate) fn slow_down() -> S3Error {
     s3_error!(SlowDown, "Please try again.")
+}
+
+const IN_USE: &str = "A client of another protocol has the object open, and denies this access.";
+
+/// Whether a share mode has refused a step, which has then had no effect.
+pub(crate) fn is_in_use(error: &S3Error) -> bool {
+    error.message() == Some(IN_USE)
 }
 
 /// For what was refused by a condition.

@@ -94,7 +94,7 @@ impl State {
         if access.write { self.demand_free(file) } else { Ok(()) }
     }
 
-    fn share(
+    pub(crate) fn share(
         &self,
         ino: InodeId,
         except: Option<OpenId>,

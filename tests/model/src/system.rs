@@ -91,6 +91,14 @@ impl State {
         let Put { dir, name, source, values, only, keep, retention } = request;
         self.demand(&ctx.cred, *dir, AccessMask::WRITE.union(AccessMask::EXECUTE))?;
         let old = self.entry(*dir, name).ok();
+        if let Some(old) = old.filter(|_| *only != PutIf::Absent) {
+            self.share(
+                old.ino,
+                None,
+                vfs::OpenAccess { read: false, write: true },
+                vfs::OpenAccess::default(),
+            )?;
+        }
         if let Some(old) = old {
             self.demand_remove(&ctx.cred, *dir, old)?;
             if keep.is_none() {

@@ -1,6 +1,7 @@
 //! Linking a complete file under a name.
 
 use super::close::close_open;
+use super::refusal::Checked;
 use super::remove::{Victim, unless_deferred};
 use super::stage;
 use crate::Frontend;
@@ -175,7 +176,16 @@ async fn put_source(
             aside: aside.clone(),
             retention,
         });
-        match under(victim.claims(), fe.outcome(ctx, dir.fs, action)).await? {
+        // To the caller a put is a write, and to the old file a removal. A share mode may deny either.
+        let check = if only == PutIf::Absent {
+            Ok(())
+        } else if victim.denies_writing(fe).await? {
+            Err(FsError::ShareConflict)
+        } else {
+            victim.check_removal(fe, dir, &name)
+        };
+        let checked = Checked::new(ctx, check)?;
+        match checked.result(under(victim.claims(), fe.outcome(&checked.ctx, dir.fs, action)).await)? {
             Ok(Reply::Put { attr, removed }) => {
                 if let Some(active) = staged {
                     let mut state = active.state.lock();

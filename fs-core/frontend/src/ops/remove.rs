@@ -15,6 +15,7 @@ use namespace::recycle::{Disposal, Recycle};
 use namespace::{Action, Failure, Removed, Reply};
 use std::sync::atomic::Ordering;
 use types::{Attr, Cred, FileId, FileKind, FsError, InodeId, Name, Time};
+use vfs::audit::Protocol;
 use vfs::{Ctx, RemoveIf, RemoveReply, Rmdir, Unlink};
 
 pub(crate) async fn unlink(fe: &Frontend, ctx: &Ctx, request: Unlink) -> Result<RemoveReply, FsError> {
@@ -95,11 +96,11 @@ async fn remove(
             }),
             None => Action::Remove { dir: dir.ino, name: name.clone(), directory, seen: ino, keep },
         };
-        // Handles do not bind the conditional removal, which only heads use.
-        let guarded = seen.as_ref().filter(|_| !is_conditional);
-        let check = guarded.map_or(Ok(()), |attr| {
-            fe.locks.check_removal(Some(attr.file), dir, &name).and(victim.check_foreign_removal())
-        });
+        let check = if is_conditional && is_through_handle(ctx) {
+            Ok(())
+        } else {
+            victim.check_removal(fe, dir, &name)
+        };
         let checked = Checked::new(ctx, check)?;
         match checked.result(under(victim.claims(), fe.outcome(&checked.ctx, dir.fs, action)).await)? {
             Ok(Reply::Removed { mut dir, removed }) => {
@@ -115,6 +116,11 @@ async fn remove(
         }
     }
     Err(FsError::Delay)
+}
+
+/// Whether a [`RemoveIf`] acts for a handle, whose own share mode must not refuse it. The SMB head sends no others.
+pub(super) fn is_through_handle(ctx: &Ctx) -> bool {
+    ctx.origin.as_ref().is_some_and(|origin| origin.protocol == Protocol::Smb)
 }
 
 /// The result of a read whose errors the command reports too. That is not so for a shard without an owner: it may have
@@ -135,6 +141,7 @@ pub(crate) fn gone_directory(seen: Option<Attr>, removed: &Removed) -> Option<At
 /// An inode that is about to lose a link. It cannot be opened meanwhile.
 #[derive(Default)]
 pub(crate) struct Victim {
+    file: Option<FileId>,
     own: Option<(tokio::sync::OwnedRwLockWriteGuard<()>, Held)>,
     foreign: Option<ForeignInode>,
     /// It is a file of another owner, which decides whether to drop it.
@@ -154,7 +161,7 @@ impl Victim {
         }
         Ok(match fe.hold_foreign(Some(attr.file), (dir, name), is_file).await? {
             None if is_file => Victim::own(fe, attr.file).await,
-            foreign => Victim { own: None, foreign, is_foreign_file: is_file },
+            foreign => Victim { file: Some(attr.file), own: None, foreign, is_foreign_file: is_file },
         })
     }
 
@@ -162,16 +169,29 @@ impl Victim {
     pub(super) async fn own(fe: &Frontend, file: FileId) -> Victim {
         let active = fe.inodes.get(file);
         let guard = active.gate.clone().write_owned().await;
-        Victim { own: Some((guard, active)), ..Victim::default() }
+        Victim { file: Some(file), own: Some((guard, active)), ..Victim::default() }
     }
 
     pub(super) fn claims(&self) -> Vec<Claim> {
         self.foreign.iter().map(ForeignInode::claim).collect()
     }
 
-    /// Fails if a handle at another owner denies the removal.
-    pub(super) fn check_foreign_removal(&self) -> Result<(), FsError> {
-        ForeignInode::check_removal(self.foreign.as_ref())
+    /// Fails if a handle, at any owner, denies removing the entry that it was held for.
+    pub(super) fn check_removal(&self, fe: &Frontend, dir: FileId, name: &Name) -> Result<(), FsError> {
+        fe.locks.check_removal(self.file, dir, name).and(ForeignInode::check_removal(self.foreign.as_ref()))
+    }
+
+    /// Whether an open denies writing the file. Other owners can be asked from cluster version 13.
+    pub(super) async fn denies_writing(&self, fe: &Frontend) -> Result<bool, FsError> {
+        let Some(file) = self.file else { return Ok(false) };
+        match fe.holds.foreign(file) {
+            None => Ok(fe.locks.denies(file, vfs::OpenAccess { read: false, write: true })),
+            Some(_) if fe.cluster_version() < namespace::VERSION_13 => Ok(false),
+            // The call changes nothing, so the request can be repeated.
+            Some(owner) => Box::pin(fe.holds.call(owner, FileCall::DeniesWriting(file)))
+                .await
+                .map_err(|_| FsError::Delay),
+        }
     }
 
     /// The command gave the inode another name instead.

@@ -81,13 +81,14 @@ pub(super) async fn move_entry(
             seen: seen.as_ref().map(|attr| attr.file.ino),
             keep: victim.keeps(fe),
         };
-        let check = if mover == Mover::Handle || how == RenameHow::Restore {
+        let check = if mover == Mover::Handle {
             Ok(())
         } else {
-            let displaced = seen.as_ref().filter(|_| how != RenameHow::NoReplace);
-            let target = fe.locks.check_removal(displaced.map(|attr| attr.file), to_dir, &to_name);
+            let target = fe
+                .locks
+                .check_removal(exchanged, to_dir, &to_name)
+                .and(victim.check_removal(fe, to_dir, &to_name));
             let elsewhere = foreign.iter().try_for_each(|inode| ForeignInode::check_removal(inode.as_ref()));
-            let elsewhere = elsewhere.and(victim.check_foreign_removal());
             fe.locks.check_removal(source, from_dir, &from_name).and(target).and(elsewhere)
         };
         let checked = Checked::new(ctx, check.and(admitted))?;

@@ -1,7 +1,7 @@
 //! Named streams. Handles name a stream as an entry of its file, so removing and renaming come here from there.
 
 use super::create::change;
-use super::remove::Victim;
+use super::remove::{Victim, is_through_handle};
 use crate::Frontend;
 use crate::propose::unexpected;
 use locking::{Locks, OpenKey};
@@ -72,6 +72,9 @@ pub(crate) async fn opened_stream(
 pub(super) async fn remove(fe: &Frontend, ctx: &Ctx, request: &RemoveIf) -> Result<RemoveReply, FsError> {
     let RemoveIf { dir: file, name, file: hidden } = request;
     let victim = Victim::hold(fe, (*file, name), Some(&fe.attr(*hidden).await?)).await?;
+    if !is_through_handle(ctx) {
+        victim.check_removal(fe, *file, name)?;
+    }
     let keep = victim.keeps(fe);
     let action = Action::RemoveStream { ino: file.ino, name: name.clone(), seen: hidden.ino, keep };
     match fe.propose(ctx, file.fs, || Ok(action.clone())).await? {

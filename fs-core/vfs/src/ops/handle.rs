@@ -2,9 +2,9 @@
 //!
 //! A handle is an open of any kind of inode. Reads and writes through it fail with
 //! [`types::FsError::LockConflict`] where a handle's lock forbids them. Its locks conflict with those of
-//! [`crate::LockSpace::Range`]. While it denies deletion, [`crate::Unlink`], [`crate::Rmdir`] and
-//! [`crate::Rename`] of its name fail with [`types::FsError::ShareConflict`]; the requests that only heads
-//! make are not bound by that.
+//! [`crate::LockSpace::Range`]. While it denies deletion, every request that removes, renames or replaces its
+//! name fails with [`types::FsError::ShareConflict`], unless it acts for a handle. [`crate::Put`] also fails
+//! while any open denies writing.
 //!
 //! In these requests, [`types::FsError::Busy`] means that a name is delete-pending.
 

@@ -2,7 +2,7 @@
 
 use crate::acl::Permission;
 use crate::bucket::Bucket;
-use crate::error::{access_denied, from_fs, slow_down};
+use crate::error::{access_denied, from_fs, is_in_use, slow_down};
 use crate::events::{Kind, Told};
 use crate::head::{Caller, Head};
 use crate::key::ObjectPath;
@@ -11,6 +11,7 @@ use crate::ops::{Parts, Request, parts};
 use crate::permit::{Act, Facts};
 use crate::place::Conditions;
 use crate::records::{ObjectRecord, Versioning, encode, name, of_bucket, of_object};
+use crate::versions::{Old, dirs_of};
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
@@ -244,10 +245,13 @@ async fn remove_current(
         return Err(access_denied());
     }
     release(head, there.as_ref(), bypass).await?;
-    let file = there.map(|there| there.attr.file);
+    let file = there.as_ref().map(|there| there.attr.file);
     // A directory that is only a prefix is not deleted by its key.
-    if (file.is_some() || path.file.is_some()) && !head.remove_at(&files, bucket, path, file).await? {
-        return Ok(None);
+    if file.is_some() || path.file.is_some() {
+        let removed = head.remove_at(&files, bucket, path, file).await;
+        if !relock_if_in_use(head, bucket, path, there.as_ref(), removed).await? {
+            return Ok(None);
+        }
     }
     Ok(Some(Removed { changed: file.is_some(), ..Removed::default() }))
 }
@@ -258,6 +262,25 @@ async fn release(head: &Head, object: Option<&Object>, bypass: bool) -> S3Result
         Some(object) => head.release(object).await,
         None => Ok(()),
     }
+}
+
+/// Undoes [`release`] if a share mode has refused the removal, and passes its result on.
+async fn relock_if_in_use(
+    head: &Head,
+    bucket: &Bucket,
+    path: &ObjectPath,
+    object: Option<&Object>,
+    removed: S3Result<bool>,
+) -> S3Result<bool> {
+    let refused = object.filter(|_| removed.as_ref().is_err_and(is_in_use));
+    if let Some(object) = refused.filter(|object| object.lock().as_retention() != Retention::default()) {
+        if object.is_directory() {
+            head.guard_directory(bucket, path, object.attr.file, &object.lock()).await?;
+        } else {
+            head.retain(bucket, dirs_of(path), object.attr.file, object.retention, None).await?;
+        }
+    }
+    removed
 }
 
 /// Puts a marker in front of what stands at a key.
@@ -272,14 +295,10 @@ pub(crate) async fn mark(
 
     let newer = head.new_version(bucket, path, there.as_ref()).await?;
     let suspended = bucket.record.versioning == Versioning::Suspended;
-    if suspended {
-        // The marker is the null version, and takes the place of the one before.
-        if let Some((old, _)) = head.old_version(bucket, path, "null").await? {
-            head.forget_old(bucket, path, &old).await?;
-        }
-        if let Some(there) = there.as_ref().filter(|there| there.version() == "null") {
-            head.remove_at(files, bucket, path, Some(there.attr.file)).await?;
-        }
+    // The marker is the null version, and takes the place of the one before.
+    let old_null = if suspended { head.old_version(bucket, path, "null").await? } else { None };
+    if let Some(there) = there.as_ref().filter(|there| suspended && there.version() == "null") {
+        head.remove_at(files, bucket, path, Some(there.attr.file)).await?;
     }
     let (version, order) = if suspended {
         (String::new(), format!("{}-null", newer.get(..16).unwrap_or(&newer)))
@@ -288,11 +307,13 @@ pub(crate) async fn mark(
     };
     let record =
         ObjectRecord { marker: true, version, owner: bucket.record.owner.clone(), ..ObjectRecord::default() };
-    for attempt in 1.. {
+    let mut attempt = 0;
+    let marker = loop {
+        attempt += 1;
         let (dir, entry) = head.version_place(bucket, path, &order).await?;
         let put = Put {
             dir,
-            name: entry,
+            name: entry.clone(),
             source: PutSource::Content { data: Bytes::new(), mode: Mode(0o600) },
             values: vec![(name(of_object::RECORD), encode(&record))],
             only: PutIf::Any,
@@ -300,14 +321,22 @@ pub(crate) async fn mark(
             retention: Retention::default(),
         };
         match root.put(put).await {
-            Ok(_) => break,
+            Ok(_) => break Old { dir, name: entry },
             // The directory was empty, and went, in between.
             Err(FsError::Stale | FsError::NotFound) if attempt < LOOKS => {}
             Err(error) => return Err(from_fs(error)),
         }
+    };
+    if let Some(there) = there.filter(|there| !(suspended && there.version() == "null"))
+        && let Err(error) = head.set_aside(bucket, path, &there, &newer).await
+    {
+        if is_in_use(&error) {
+            head.forget_old(bucket, path, &marker).await?;
+        }
+        return Err(error);
     }
-    if let Some(there) = there.filter(|there| !(suspended && there.version() == "null")) {
-        head.set_aside(bucket, path, &there, &newer).await?;
+    if let Some((old, _)) = old_null.filter(|(old, _)| old.name != marker.name) {
+        head.forget_old(bucket, path, &old).await?;
     }
     Ok(Removed {
         changed: true,
@@ -336,7 +365,8 @@ async fn remove_version(
         }
         release(head, Some(there), bypass).await?;
         let files = head.acting(bucket)?;
-        if !head.remove_at(&files.for_good(), bucket, path, Some(there.attr.file)).await? {
+        let removed = head.remove_at(&files.for_good(), bucket, path, Some(there.attr.file)).await;
+        if !relock_if_in_use(head, bucket, path, Some(there), removed).await? {
             return Err(slow_down());
         }
         head.bring_back(bucket, path).await?;

@@ -39,6 +39,8 @@ pub(crate) enum FileCall {
     Replica(crate::snapshots::ReplicaCall),
     /// Submits an encoded command under these claims. Replies with its [`namespace::Outcome`]. Needs cluster version 12.
     Submit(Vec<Claim>, Bytes),
+    /// Replies whether an open denies writing a file that the caller holds. Needs cluster version 13.
+    DeniesWriting(FileId),
 }
 
 impl OwnerCall for FileCall {
@@ -84,6 +86,9 @@ impl Frontend {
                 // The caller may have heard of an upgrade's switch first.
                 self.require_version(command.action.required_version()).map_err(|_| FsError::Delay)?;
                 return encode(&claims::under(claims, Box::pin(self.submit(&command, false))).await?);
+            }
+            FileCall::DeniesWriting(file) => {
+                return encode(&self.locks.denies(file, vfs::OpenAccess { read: false, write: true }));
             }
             FileCall::Step(claims, step) => return Box::pin(steps::answer(self, claims, *step)).await,
             FileCall::StoreArchived(fs, pieces) => {

@@ -138,11 +138,9 @@ fn share_modes(holder: &mut Smb, other: &mut dyn Protocol) {
     let handle = holder.open(&smb_path(&name), READ_WRITE, 0).unwrap();
     holder.write(handle, 0, "mine").unwrap();
     assert!(other.read(&name).is_err());
-    // S3 replaces and removes the name, and leaves the open file as it is.
-    let is_s3 = other.name() == "s3";
-    assert_eq!(other.write(&name, "theirs").is_ok(), is_s3);
+    assert!(other.write(&name, "theirs").is_err());
     assert!(other.rename(&name, "elsewhere").is_none_or(|renamed| renamed.is_err()));
-    assert_eq!(other.remove(&name).is_ok(), is_s3);
+    assert!(other.remove(&name).is_err());
     assert_eq!(holder.read(handle, 0, 9).unwrap(), "mine");
     holder.close(handle).unwrap();
     if other.hold(&name, "held") {

@@ -121,12 +121,11 @@ async fn lose_owner(change: Change, side: Side, passed: u64, has_bug: bool) -> O
         result = until_answered(async || send(vfs.clone(), request(1), change, (dir, one)).await).await;
     }
     if let Some(open) = contender.await.unwrap() {
-        // A handle does not stop S3, but keeps the replaced file.
-        if attr(vfs, one).await.unwrap().links == 0 && change != Change::Put {
+        if attr(vfs, one).await.unwrap().links == 0 {
             return Some(false);
         }
         vfs.close(&head(), Close { open }).await.unwrap();
-        if matches!(change, Change::Unlink | Change::Rename) {
+        if change != Change::Link {
             refused(result, FsError::ShareConflict);
             result = until_answered(async || send(vfs.clone(), request(2), change, (dir, one)).await).await;
         }
