@@ -184,7 +184,7 @@ pub trait FileStore: Send + Sync + 'static {
         &self,
         request: UploadFile,
     ) -> impl Future<Output = Result<Self::FileWriter, ControlError>> + Send;
-    /// Copies a regular file with its owner, mode, ACL and modification time.
+    /// Copies a regular file with its streams, attributes, permissions and times.
     fn copy(&self, request: CopyFile) -> impl Future<Output = Result<FileEntry, ControlError>> + Send;
     /// Creates a directory.
     fn mkdir(&self, request: FileAt) -> impl Future<Output = Result<FileEntry, ControlError>> + Send;

@@ -112,6 +112,12 @@ impl FilePath {
             E::NotFound | E::Stale => ErrorKind::NotFound,
             E::NotDirectory | E::IsDirectory | E::IsSymlink | E::WrongKind => ErrorKind::Invalid,
             E::Invalid | E::NameTooLong | E::FileTooLarge | E::CrossFilesystem => ErrorKind::Invalid,
+            E::ShareConflict => {
+                return self.refusal(
+                    ErrorKind::Conflict,
+                    "a client has it open and denies this; see `plexus explain locks`",
+                );
+            }
             E::Io | E::Uncertain => ErrorKind::Failed,
             _ => ErrorKind::Conflict,
         };

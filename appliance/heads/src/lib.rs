@@ -26,6 +26,7 @@ mod user_names;
 mod webhooks;
 
 pub use host::{Host, NodeRun};
+pub use s3::attribute_of_copy;
 pub use tables::Settings;
 pub use tenants::TenantHeads;
 

@@ -66,6 +66,7 @@ pub use head::{IsStandalone, S3Config};
 #[cfg(feature = "fuzz")]
 pub use policy::fuzz;
 pub use published::{BucketSummary, Location, PublishError, Published};
+pub use records::attribute_of_copy;
 pub use roles::{Role, RoleSession, WebIdentity};
 pub use server::Server;
 pub use snapshot_bucket::InSnapshot;

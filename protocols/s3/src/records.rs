@@ -69,6 +69,19 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     }
 }
 
+/// The value that a copy of a file gets for one of its system attributes, if any. The copy is the null version, like
+/// every file that S3 has not put, because the original may still have its version id.
+#[must_use]
+pub fn attribute_of_copy(attribute: &Name, value: Bytes) -> Option<Bytes> {
+    match std::str::from_utf8(attribute.as_bytes()).ok()? {
+        of_object::RECORD => {
+            Some(encode(&ObjectRecord { version: String::new(), ..decode::<ObjectRecord>(&value)? }))
+        }
+        of_object::ACL | of_object::OWNED_IN | of_object::ENCRYPTION | of_object::TAGS => Some(value),
+        _ => None,
+    }
+}
+
 /// A bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct BucketRecord {

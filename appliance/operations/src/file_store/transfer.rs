@@ -9,10 +9,14 @@ use env::SpawnOn;
 use heads::file_path::{FilePath, root};
 use std::sync::Arc;
 use types::limits::IO_BYTES_MAX;
-use types::{AclChange, Attr, ByteRange, FileKind, FsError, Mode, Name, Retention, SetAttr, SetTime};
+use types::{
+    AclChange, Attr, ByteRange, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, Retention, SetAttr,
+    SetTime,
+};
 use vfs::{
-    CloneRange, Close, Commit, Durability, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget, Put,
-    PutIf, PutSource, Read, SetAttrOf, Stage, Verifier, Vfs, Write, WriteOffset,
+    CloneRange, Close, Commit, CreateStream, Durability, FsResult, GetSystem, GetXattr, ListStreams,
+    ListXattr, Open, OpenAccess, OpenId, OpenReply, OpenTarget, Put, PutIf, PutSource, Read, Seek, SeekWhat,
+    SetAttrOf, SetSystem, SetXattr, SetXattrHow, Stage, Verifier, Vfs, Write, WriteOffset,
 };
 
 const FILE_MODE: Mode = Mode(0o644);
@@ -24,6 +28,8 @@ struct OpenFile {
     vfs: Arc<dyn Vfs>,
     open: OpenId,
     attr: Attr,
+    /// Of the first unstable write. Another verifier at the commit means that a fail-over has lost data.
+    verifier: Option<Verifier>,
 }
 
 impl OpenFile {
@@ -32,9 +38,127 @@ impl OpenFile {
         vfs: Arc<dyn Vfs>,
         open: impl Future<Output = FsResult<OpenReply>> + Send + 'static,
     ) -> FsResult<OpenFile> {
-        let opened =
-            async move { open.await.map(|OpenReply { open, attr, .. }| OpenFile { vfs, open, attr }) };
+        let opened = async move {
+            open.await.map(|OpenReply { open, attr, .. }| OpenFile { vfs, open, attr, verifier: None })
+        };
         env::spawn(opened).await.unwrap_or(Err(FsError::Io))
+    }
+
+    async fn existing(vfs: Arc<dyn Vfs>, file: FileId, write: bool) -> FsResult<OpenFile> {
+        let request = Open {
+            target: OpenTarget::File(file),
+            access: OpenAccess { read: true, write },
+            deny: OpenAccess::default(),
+            create: None,
+            truncate: false,
+            reclaim: false,
+            for_execution: false,
+        };
+        OpenFile::new(vfs.clone(), async move { vfs.open(&root(), request).await }).await
+    }
+
+    /// Reads the beginning of a range.
+    async fn read(&self, offset: u64, end: u64) -> FsResult<Bytes> {
+        let length = u32::try_from(end.saturating_sub(offset).min(IO_BYTES_MAX as u64)).unwrap_or(u32::MAX);
+        let read = Read { file: self.attr.file, open: Some(self.open), offset, length };
+        Ok(self.vfs.read(&root(), read).await?.data)
+    }
+
+    /// The start of the next data or hole, or else the size at the time of the open.
+    async fn seek(&self, offset: u64, what: SeekWhat) -> FsResult<u64> {
+        match self.vfs.seek(&root(), Seek { file: self.attr.file, offset, what }).await {
+            Err(FsError::NothingThere) => Ok(self.attr.size),
+            found => Ok(found?.offset.min(self.attr.size)),
+        }
+    }
+
+    async fn write(&mut self, offset: u64, data: Bytes) -> FsResult<()> {
+        let (file, offset) = (self.attr.file, WriteOffset::At(offset));
+        let request = Write { file, open: Some(self.open), offset, data, durability: Durability::Unstable };
+        let reply = self.vfs.write(&root(), request).await?;
+        self.verifier.get_or_insert(reply.verifier);
+        Ok(())
+    }
+
+    async fn commit(&self) -> FsResult<()> {
+        let commit = Commit { file: self.attr.file, range: ByteRange { offset: 0, end: u64::MAX } };
+        let committed = self.vfs.commit(&root(), commit).await?;
+        if self.verifier.is_some_and(|first| first != committed.verifier) {
+            Err(FsError::Stale)
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn set(&self, set: SetAttr) -> FsResult<()> {
+        let change = SetAttrOf { file: self.attr.file, open: Some(self.open), set, if_ctime: None };
+        self.vfs.setattr(&root(), change).await.map(drop)
+    }
+
+    /// Durably gives this empty file the data and holes of `source`, sharing the data where that is possible.
+    async fn copy_data(&mut self, source: &OpenFile) -> FsResult<()> {
+        let clone = CloneRange {
+            from_open: Some(source.open),
+            to_open: Some(self.open),
+            ..CloneRange::whole(source.attr.file, self.attr.file)
+        };
+        match self.vfs.clone_range(&root(), clone).await {
+            Err(FsError::CrossFilesystem | FsError::NotSupported) => {}
+            cloned => return cloned,
+        }
+        let mut offset = 0;
+        while offset < source.attr.size {
+            offset = source.seek(offset, SeekWhat::Data).await?;
+            let end = source.seek(offset, SeekWhat::Hole).await?;
+            while offset < end {
+                let data = source.read(offset, end).await?;
+                let length = data.len() as u64;
+                if length == 0 {
+                    // The source was truncated.
+                    return Err(FsError::Busy);
+                }
+                self.write(offset, data).await?;
+                offset += length;
+            }
+        }
+        self.commit().await?;
+        self.set(SetAttr { size: Some(source.attr.size), ..SetAttr::default() }).await
+    }
+
+    async fn copy_streams(&self, source: FileId) -> FsResult<()> {
+        let (vfs, ctx) = (&self.vfs, root());
+        let streams = match vfs.list_streams(&ctx, ListStreams { file: source, only: None }).await {
+            // A cluster at version 1 has no streams.
+            Err(FsError::NotSupported) => Vec::new(),
+            streams => streams?,
+        };
+        for stream in streams {
+            let from = OpenFile::existing(vfs.clone(), stream.attr.file, false).await?;
+            let new =
+                vfs.create_stream(&ctx, CreateStream { file: self.attr.file, name: stream.name }).await?;
+            OpenFile::existing(vfs.clone(), new.attr.file, true).await?.copy_data(&from).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies extended and system attributes. Returns those that describe the content, which the put must set.
+    async fn copy_attributes(&self, source: FileId) -> FsResult<Vec<(Name, Bytes)>> {
+        let (vfs, ctx, file) = (&self.vfs, root(), self.attr.file);
+        for name in vfs.listxattr(&ctx, ListXattr { file: source }).await?.names {
+            let value = vfs.getxattr(&ctx, GetXattr { file: source, name: name.clone() }).await?.value;
+            vfs.setxattr(&ctx, SetXattr { file, name, value, how: SetXattrHow::Either }).await?;
+        }
+        let mut fresh = Vec::new();
+        for (name, stored) in vfs.getsystem(&ctx, GetSystem { file: source }).await?.values {
+            let Some(value) = heads::attribute_of_copy(&name, stored.value) else { continue };
+            if stored.fresh {
+                fresh.push((name, value));
+            } else {
+                let request = SetSystem { file, name, value: Some(value), if_content: None, if_value: None };
+                vfs.setsystem(&ctx, request).await?;
+            }
+        }
+        Ok(fresh)
     }
 }
 
@@ -56,9 +180,8 @@ fn require_regular(path: &FilePath, attr: &Attr) -> Result<(), ControlError> {
     }
 }
 
-/// Gives a staged file the owner, group, permission bits and ACL of `model`.
-fn permissions_like(model: &Attr, staged: &Attr) -> SetAttr {
-    let mode = Mode(model.mode.0 & PERMISSION_BITS);
+/// Gives a staged file `mode`, and the owner, group and ACL of `model`.
+fn permissions_like(model: &Attr, mode: Mode, staged: &Attr) -> SetAttr {
     // A cluster at version 1 has no ACLs, and refuses to set one.
     let acl =
         (model.acl.is_some() || staged.acl.is_some()).then(|| AclChange { acl: model.acl.clone(), mode });
@@ -90,17 +213,7 @@ impl FileDownload {
         attr: &Attr,
     ) -> Result<FileDownload, ControlError> {
         require_regular(&path, attr)?;
-        let request = Open {
-            target: OpenTarget::File(attr.file),
-            access: OpenAccess { read: true, write: false },
-            deny: OpenAccess::default(),
-            create: None,
-            truncate: false,
-            reclaim: false,
-            for_execution: false,
-        };
-        let opened = OpenFile::new(vfs.clone(), async move { vfs.open(&root(), request).await });
-        let file = opened.await.map_err(|error| path.error(error))?;
+        let file = OpenFile::existing(vfs, attr.file, false).await.map_err(|error| path.error(error))?;
         Ok(FileDownload { entry: entry(path.name(), &file.attr), path, file, offset: 0 })
     }
 }
@@ -111,13 +224,11 @@ impl FileReader for FileDownload {
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ControlError> {
-        let OpenFile { vfs, open, attr } = &self.file;
-        let length = u32::try_from((attr.size - self.offset).min(IO_BYTES_MAX as u64)).unwrap_or(u32::MAX);
-        if length == 0 {
+        if self.offset == self.entry.size {
             return Ok(None);
         }
-        let read = Read { file: attr.file, open: Some(*open), offset: self.offset, length };
-        let data = vfs.read(&root(), read).await.map_err(|error| self.path.error(error))?.data;
+        let data =
+            self.file.read(self.offset, self.entry.size).await.map_err(|error| self.path.error(error))?;
         if data.is_empty() {
             return Err(self.path.refusal(ErrorKind::Conflict, "the file was truncated while it was read"));
         }
@@ -129,14 +240,12 @@ impl FileReader for FileDownload {
 /// A staged file and the name that it will get.
 pub(crate) struct FileUpload {
     path: FilePath,
-    target: (types::FileId, Name),
+    target: (FileId, Name),
     only: PutIf,
     set: SetAttr,
     file: OpenFile,
     buffer: BytesMut,
     offset: u64,
-    /// Of the first unstable write. Another verifier at the commit means that a fail-over has lost data.
-    verifier: Option<Verifier>,
 }
 
 impl FileUpload {
@@ -157,53 +266,71 @@ impl FileUpload {
         let staged = OpenFile::new(vfs.clone(), async move { vfs.stage(&root(), request).await });
         let file = staged.await.map_err(|error| path.error(error))?;
         let (only, set) = match old {
-            Some(old) => {
-                (PutIf::Is { file: old.file, content: old.content }, permissions_like(&old, &file.attr))
-            }
+            Some(old) => (
+                PutIf::Is { file: old.file, content: old.content },
+                permissions_like(&old, Mode(old.mode.0 & PERMISSION_BITS), &file.attr),
+            ),
             None => (PutIf::Absent, owned_like(&dir)),
         };
         let (target, buffer) = ((dir.file, name), BytesMut::new());
-        Ok(FileUpload { path, target, only, set, file, buffer, offset: 0, verifier: None })
+        Ok(FileUpload { path, target, only, set, file, buffer, offset: 0 })
     }
 
-    /// Makes this a copy of `source`, sharing its data where that is possible.
-    pub(super) async fn copy(mut self, mut source: FileDownload) -> Result<FileEntry, ControlError> {
+    /// Makes this a whole copy of `source`. Only its other names, its change time and its object lock stay behind.
+    pub(super) async fn copy(mut self, source: FileDownload) -> Result<FileEntry, ControlError> {
         let from = &source.file.attr;
-        self.set =
-            SetAttr { mtime: Some(SetTime::At(from.mtime)), ..permissions_like(from, &self.file.attr) };
-        let clone = CloneRange {
-            from_open: Some(source.file.open),
-            to_open: Some(self.file.open),
-            ..CloneRange::whole(from.file, self.file.attr.file)
+        // A cluster at version 1 has no flags, and refuses to set them.
+        let flags = |mask| from.flags.has(mask).then_some(FlagChange { mask, values: from.flags });
+        let first = SetAttr {
+            btime: Some(from.btime),
+            atime: Some(SetTime::At(from.atime)),
+            flags: flags(Flags::SETTABLE.without(Flags::PROTECTING)),
+            ..permissions_like(from, from.mode, &self.file.attr)
         };
-        match self.file.vfs.clone_range(&root(), clone).await {
-            Ok(()) => {}
-            Err(FsError::CrossFilesystem | FsError::NotSupported) => {
-                while let Some(data) = source.next().await? {
-                    // Holes stay holes: a sparse file may be larger than the drives.
-                    if self.buffer.is_empty() && data.iter().all(|byte| *byte == 0) {
-                        self.offset += data.len() as u64;
-                    } else {
-                        self.write(data).await?;
-                    }
-                }
-                self.set.size = Some(source.entry.size);
+        let attr = self.put_copy(&source.file, first).await.map_err(|error| self.error(error))?;
+        // The put sets the modification time and the archive attribute, and an immutable file could not be prepared.
+        let set = SetAttr {
+            mtime: Some(SetTime::At(from.mtime)),
+            flags: flags(Flags::SETTABLE),
+            ..SetAttr::default()
+        };
+        let change = SetAttrOf { file: attr.file, open: None, set, if_ctime: Some(attr.ctime) };
+        match self.file.vfs.setattr(&root(), change).await {
+            Ok(changed) => Ok(entry(self.path.name(), &changed.attr)),
+            // A client has changed the copy already.
+            Err(FsError::Busy) => Ok(entry(self.path.name(), &attr)),
+            Err(error) => {
+                let why = format!("copied, but its modification time and flags are not set: {error}");
+                Err(self.path.refusal(ErrorKind::Failed, why))
             }
-            Err(error) => return Err(self.error(error)),
         }
-        self.finish().await
+    }
+
+    async fn put_copy(&mut self, source: &OpenFile, set: SetAttr) -> FsResult<Attr> {
+        self.file.copy_data(source).await?;
+        self.file.copy_streams(source.attr.file).await?;
+        // A change of the owner drops the attribute with a program's capabilities, so it comes first.
+        self.file.set(set).await?;
+        let values = self.file.copy_attributes(source.attr.file).await?;
+        self.put(values).await
+    }
+
+    async fn put(&self, values: Vec<(Name, Bytes)>) -> FsResult<Attr> {
+        let put = Put {
+            dir: self.target.0,
+            name: self.target.1.clone(),
+            source: PutSource::Staged(self.file.attr.file),
+            values,
+            only: self.only,
+            keep: None,
+            retention: Retention::default(),
+        };
+        Ok(self.file.vfs.put(&root(), put).await?.attr)
     }
 
     async fn write_out(&mut self, length: usize) -> Result<(), ControlError> {
-        let request = Write {
-            file: self.file.attr.file,
-            open: Some(self.file.open),
-            offset: WriteOffset::At(self.offset),
-            data: self.buffer.split_to(length).freeze(),
-            durability: Durability::Unstable,
-        };
-        let reply = self.file.vfs.write(&root(), request).await.map_err(|error| self.error(error))?;
-        self.verifier.get_or_insert(reply.verifier);
+        let data = self.buffer.split_to(length).freeze();
+        self.file.write(self.offset, data).await.map_err(|error| self.error(error))?;
         self.offset += length as u64;
         Ok(())
     }
@@ -231,32 +358,9 @@ impl FileWriter for FileUpload {
         if !self.buffer.is_empty() {
             self.write_out(self.buffer.len()).await?;
         }
-        let (vfs, file, ctx) = (&self.file.vfs, self.file.attr.file, root());
-        let commit = Commit { file, range: ByteRange { offset: 0, end: u64::MAX } };
-        let committed = vfs.commit(&ctx, commit).await.map_err(|error| self.error(error))?;
-        if self.verifier.is_some_and(|first| first != committed.verifier) {
-            return Err(self.error(FsError::Stale));
-        }
-        let change = SetAttrOf { file, open: Some(self.file.open), set: self.set.clone(), if_ctime: None };
-        vfs.setattr(&ctx, change).await.map_err(|error| self.error(error))?;
-        let put = Put {
-            dir: self.target.0,
-            name: self.target.1.clone(),
-            source: PutSource::Staged(file),
-            values: Vec::new(),
-            only: self.only,
-            keep: None,
-            retention: Retention::default(),
-        };
-        let mut attr = vfs.put(&ctx, put).await.map_err(|error| self.error(error))?.attr;
-        if self.set.mtime.is_some() {
-            // Put has set the modification time to now. It stays so if a client has changed the file since.
-            let set = SetAttr { mtime: self.set.mtime, ..SetAttr::default() };
-            let change = SetAttrOf { file, open: None, set, if_ctime: Some(attr.ctime) };
-            if let Ok(changed) = vfs.setattr(&ctx, change).await {
-                attr = changed.attr;
-            }
-        }
+        self.file.commit().await.map_err(|error| self.error(error))?;
+        self.file.set(self.set.clone()).await.map_err(|error| self.error(error))?;
+        let attr = self.put(Vec::new()).await.map_err(|error| self.error(error))?;
         Ok(entry(self.path.name(), &attr))
     }
 }
