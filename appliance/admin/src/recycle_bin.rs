@@ -25,6 +25,9 @@ pub struct SetRecycleBin {
 /// A deleted file or directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DeletedEntry {
+    /// Tells it from other entries with the same path. It may be absent during an upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// Its old path. Bytes that are not UTF-8 are replaced.
     pub path: String,
     /// Whether it is a directory.
@@ -59,8 +62,11 @@ pub struct DeletedEntries {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreDeleted {
-    /// Its path as it is listed. Of several entries with that path, the latest is restored.
+    /// Its path as it is listed.
     pub path: String,
+    /// Its id as it is listed; by default the latest entry with that path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// Its new path, which must be free; the old one by default.
     pub to: Option<String>,
 }

@@ -29,6 +29,15 @@ fn normalized(path: &str) -> String {
     path.split('/').filter(|part| !part.is_empty()).flat_map(|part| ["/", part]).collect()
 }
 
+fn id_of(entry: &BinEntry) -> String {
+    format!("{:x}", entry.attr.file.ino.0)
+}
+
+/// Orders entries by their deletion, whose time is stored in whole seconds.
+fn recency(entry: &BinEntry) -> (i64, types::Time) {
+    (entry.deleted.seconds, entry.attr.ctime)
+}
+
 fn count(total: &mut DeletedTotal, entry: &BinEntry) {
     total.entries += 1;
     total.bytes = total.bytes.saturating_add(entry.attr.used);
@@ -164,11 +173,18 @@ impl RecycleBinHandler for RecycleBinAdmin {
                 continue;
             }
             count(&mut total, &entry);
+            let (id, order) = (Some(id_of(&entry)), recency(&entry));
             let BinEntry { attr, deleted, .. } = entry;
             let directory = attr.kind == FileKind::Directory;
-            let listed =
-                DeletedEntry { path, directory, uid: attr.uid, bytes: attr.used, deleted: deleted.seconds };
-            latest.insert((deleted.seconds, total.entries), listed);
+            let listed = DeletedEntry {
+                id,
+                path,
+                directory,
+                uid: attr.uid,
+                bytes: attr.used,
+                deleted: deleted.seconds,
+            };
+            latest.insert((order, total.entries), listed);
             if latest.len() > LISTED_MAX {
                 latest.pop_first();
             }
@@ -179,12 +195,14 @@ impl RecycleBinHandler for RecycleBinAdmin {
     async fn recycle_bin_restore(&self, name: String, request: RestoreDeleted) -> Result<(), ControlError> {
         let (mut selection, mut latest) = (self.select(&name, &request.path).await?, None::<BinEntry>);
         while let Some((path, entry)) = selection.next_entry().await? {
-            let is_later = latest.as_ref().is_none_or(|other| other.deleted < entry.deleted);
-            if path == selection.top && !entry.names.is_empty() && is_later {
+            let is_later = latest.as_ref().is_none_or(|other| recency(other) <= recency(&entry));
+            let is_chosen = request.id.as_ref().is_none_or(|id| *id == id_of(&entry));
+            if path == selection.top && !entry.names.is_empty() && is_chosen && is_later {
                 latest = Some(entry);
             }
         }
-        let missing = format!("the recycle bin has no entry {}", request.path);
+        let with_id = request.id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
+        let missing = format!("the recycle bin has no entry {}{with_id}", request.path);
         let entry = latest.ok_or_else(|| ControlError::new(ErrorKind::NotFound, missing))?;
         let to = request.to.as_deref().map(normalized);
         let moved = self.move_out(&name, &selection.top, entry, to.as_deref()).await;

@@ -43,6 +43,9 @@ pub(crate) enum RecycleBinCommand {
         filesystem: String,
         /// The entry's path, as it is listed
         path: String,
+        /// Its id, as it is listed [default: the latest entry with that path]
+        #[arg(long)]
+        id: Option<String>,
         /// Its new path in the filesystem [default: the old one]
         #[arg(long, value_name = "PATH")]
         to: Option<String>,
@@ -72,8 +75,8 @@ pub(crate) async fn run(command: RecycleBinCommand, client: &Client, out: &Outpu
         RecycleBinCommand::List { filesystem, path } => {
             out.report(&client.recycle_bin_entries(&filesystem, path.as_deref()).await?, list)?;
         }
-        RecycleBinCommand::Restore { filesystem, path, to } => {
-            let request = RestoreDeleted { path, to };
+        RecycleBinCommand::Restore { filesystem, path, id, to } => {
+            let request = RestoreDeleted { path, id, to };
             client.recycle_bin_restore(&filesystem, &request).await?;
             out.done(&format!("restored {}", request.to.unwrap_or(request.path)))?;
         }
@@ -104,10 +107,16 @@ fn total(it: &DeletedTotal) -> String {
 fn list(all: &DeletedEntries) -> String {
     let row = |it: &DeletedEntry| {
         let path = format!("{}{}", it.path, if it.directory { "/" } else { "" });
-        [utc(it.deleted), it.uid.to_string(), bytes(it.bytes), path]
+        [
+            utc(it.deleted),
+            it.uid.to_string(),
+            bytes(it.bytes),
+            it.id.as_deref().unwrap_or("-").to_owned(),
+            path,
+        ]
     };
     let rows: Vec<_> = all.entries.iter().map(row).collect();
     let more =
         if all.total.entries > rows.len() as u64 { "; name a path to list the older ones" } else { "" };
-    format!("{}{}{more}\n", table(["DELETED", "OWNER", "USED", "PATH"], &rows), total(&all.total))
+    format!("{}{}{more}\n", table(["DELETED", "OWNER", "USED", "ID", "PATH"], &rows), total(&all.total))
 }

@@ -17,8 +17,8 @@ function Entries({ name }: { name: string }) {
   const queryFn = () => call(api.GET("/v1/filesystems/{name}/recycle-bin/entries", { params }));
   // The server walks the whole recycle bin for this.
   const query = useQuery({ queryKey: ["deleted", name], queryFn, refetchInterval: false });
-  async function restore(path: string, to: string) {
-    const body = { path, to: to === path ? undefined : to };
+  async function restore({ path, id }: { path: string; id?: string | null }, to: string) {
+    const body = { path, id, to: to === path ? undefined : to };
     await call(api.POST("/v1/filesystems/{name}/recycle-bin/restore", { params, body }));
     return `Restored ${to}`;
   }
@@ -28,7 +28,7 @@ function Entries({ name }: { name: string }) {
         <Card title="Latest entries" about={`${count(total.entries)} in all, with ${bytes(total.bytes)}.`}>
           <Table
             rows={entries}
-            id={(_, index) => index}
+            id={(it, index) => `${it.id ?? index} ${it.path}`}
             text={(it) => it.path}
             empty={
               <Empty icon={Trash2} title="No deleted files">
@@ -47,7 +47,7 @@ function Entries({ name }: { name: string }) {
                 icon={History}
                 look="icon"
                 submit="Restore"
-                run={(values) => restore(it.path, values.raw("to"))}
+                run={(values) => restore(it, values.raw("to"))}
               >
                 <Input label="Restore to" name="to" defaultValue={it.path} />
               </Action>
