@@ -24,6 +24,7 @@ pub struct CreateMountToken {
     #[serde(default)]
     pub no_root_squash: bool,
     /// Whether mounts write large runs straight to the drives. They are then trusted to compute correct parity.
+    /// Only a cluster administrator sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub direct_writes: bool,
 }

@@ -3,6 +3,7 @@
 //! A request's tenant is that of its caller. A cluster administrator has none, and chooses one with
 //! `?tenant=`. The table of operations gives each operation one of the [`rules`].
 
+mod grants;
 pub(crate) mod rules;
 
 pub(crate) use rules::{Open, Rule};
@@ -94,17 +95,8 @@ impl Tenant {
 
     /// Runs a call in this tenant; `daemon` serves the tenant `default` and the cluster.
     pub(crate) async fn run(&self, daemon: &dyn Control, call: ControlCall) -> Result<Value, ControlError> {
-        if crate::caller().is_some_and(|caller| caller.tenant.is_some()) {
-            let arguments = call.arguments();
-            let is_set = |value: &Value| !value.is_null() && *value != 0;
-            if let Some(field) =
-                rules::RESERVED_FIELDS.iter().find(|field| is_set(&arguments["request"][**field]))
-            {
-                return Err(ControlError::new(
-                    ErrorKind::Denied,
-                    format!("only a cluster administrator can set {field}"),
-                ));
-            }
+        if let Some(caller) = crate::caller() {
+            grants::check(&caller, &call)?;
         }
         match (call.operation().tenancy.scope, &self.servers) {
             (Scope::Own, Some(servers)) => servers.clone().run(self.name.clone(), call).await,

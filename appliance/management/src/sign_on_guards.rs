@@ -1,33 +1,14 @@
-//! The checks of sign-on that depend on a call's arguments: the cluster version, and the limits of operators.
+//! Refuses the settings of sign-on before the cluster version that can store them.
 
-use admin::{Control, ControlCall, ControlError, ErrorKind, Role};
+use admin::{Control, ControlCall, ControlError, Role};
 use serde_json::Value;
 use settings::sign_on::require_version;
 use std::collections::BTreeMap;
 
 pub(super) async fn check(daemon: &dyn Control, call: &ControlCall) -> Result<(), ControlError> {
-    if let Some(what) = beyond_operators(call)
-        && admin::caller().is_some_and(|caller| caller.role != Role::Admin)
-    {
-        return Err(ControlError::new(ErrorKind::Denied, format!("{what} needs the admin role")));
-    }
     match new_feature(call) {
         Some(feature) => require_version(daemon.upgrade_status().await?.version, feature),
         None => Ok(()),
-    }
-}
-
-/// The part of an operator's operation that cannot be undone, or that overrides a safety check.
-fn beyond_operators(call: &ControlCall) -> Option<&'static str> {
-    match call {
-        ControlCall::snapshot_create { request, .. } if request.locked_until.is_some() => {
-            Some("locking a snapshot")
-        }
-        ControlCall::disk_replace { request } if request.erase.is_some() => {
-            Some("erasing a disk that is not empty")
-        }
-        ControlCall::node_maintenance { request, .. } if request.force => Some("forcing a maintenance"),
-        _ => None,
     }
 }
 

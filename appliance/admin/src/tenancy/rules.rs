@@ -48,10 +48,6 @@ impl Rule {
     }
 }
 
-/// The fields of a request body that only cluster administrators set. A key server may be another tenant's, and a locked
-/// snapshot holds space that nobody can free. An issuer is a URL that the server fetches.
-pub(super) const RESERVED_FIELDS: [&str; 4] = ["issuer", "key_server", "locked_until", "lock_seconds"];
-
 #[cfg(test)]
 mod tests {
     use super::*;

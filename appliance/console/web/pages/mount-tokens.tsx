@@ -2,7 +2,7 @@
 
 import { Plus, Ticket } from "lucide-react";
 import { useState } from "react";
-import { api, call, useGet } from "../api/client";
+import { api, call, session, useGet } from "../api/client";
 import { link } from "../route";
 import { quote } from "../text/commands";
 import { dateTime } from "../text/format";
@@ -43,6 +43,7 @@ export function MountTokens() {
   const tenant = useGet("/v1/tenant");
   const enabled = (tenant.data?.nodes.length ?? 0) > 0;
   const query = useGet("/v1/mount-tokens", { enabled });
+  const mayTrust = !session.useValue()?.tenant;
   const hosts = tenant.data?.nodes.join(",") ?? "";
   const command = ({ name, filesystem }: { name: string; filesystem: string }) =>
     `plexus mount --cluster ${quote(hosts)} --token-file ${quote(`${name}.token`)} ${quote(filesystem)} /mnt`;
@@ -79,7 +80,7 @@ export function MountTokens() {
       </div>
       <IdentityFields />
       <Check label="Read-only" name="read_only" />
-      <Check label="Direct writes: faster, for trusted machines only" name="direct_writes" />
+      {mayTrust && <Check label="Direct writes: faster, for trusted machines only" name="direct_writes" />}
     </Action>
   );
   const single = (
