@@ -51,7 +51,7 @@ impl Authority {
     pub fn create(cluster: &[u8; 16], now: i64) -> Result<Authority, AuthorityError> {
         let name = format!("Plexus cluster {:032x}", u128::from_be_bytes(*cluster));
         let mut params = authority_params(&name);
-        set_validity(&mut params, now, AUTHORITY_VALIDITY)?;
+        set_validity_from_now(&mut params, now, AUTHORITY_VALIDITY)?;
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.der().to_vec();
         Ok(Authority { name, certificate, key: key.serialize_der() })
@@ -119,7 +119,7 @@ impl Authority {
         let mut params = CertificateParams::new([fabric::SENDER_NAME.to_owned()])?;
         params.distinguished_name = common_name("Plexus replication");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        set_validity(&mut params, now, AUTHORITY_VALIDITY)?;
+        set_validity_from_now(&mut params, now, AUTHORITY_VALIDITY)?;
         let Credentials { certificate, key, .. } = self.sign(params, &KeyPair::generate()?)?;
         Ok(SenderCredentials { fingerprint: self.fingerprint(), certificate, key })
     }
@@ -129,7 +129,7 @@ impl Authority {
         params.distinguished_name = common_name(&format!("Plexus node {node}"));
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        set_validity(&mut params, now, NODE_VALIDITY)?;
+        set_validity_from_now(&mut params, now, NODE_VALIDITY)?;
         self.sign(params, key)
     }
 
@@ -152,7 +152,9 @@ pub fn is_valid(credentials: &Credentials, now: i64) -> bool {
 #[must_use]
 pub fn needs_renewal(credentials: &Credentials, now: i64) -> bool {
     match validity(&credentials.certificate) {
-        Ok((from, until)) => now < from || now >= from + (until - from) / 10,
+        Ok((from, until)) => {
+            !(from..until).contains(&now) || env::steady::earliest(now) >= from + (until - from) / 10
+        }
         Err(_) => true,
     }
 }
@@ -169,6 +171,16 @@ fn authority_params(name: &str) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params
+}
+
+/// While the clock is in doubt, the certificate is valid whichever time is right.
+fn set_validity_from_now(
+    params: &mut CertificateParams,
+    now: i64,
+    seconds: i64,
+) -> Result<(), AuthorityError> {
+    let (earliest, latest) = (env::steady::earliest(now), env::steady::latest(now));
+    set_validity(params, earliest, seconds.saturating_add_unsigned(latest.abs_diff(earliest)))
 }
 
 fn set_validity(params: &mut CertificateParams, now: i64, seconds: i64) -> Result<(), AuthorityError> {

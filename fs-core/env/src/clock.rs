@@ -9,6 +9,18 @@ pub trait Clock: Send + Sync + 'static {
     fn now(&self) -> Time;
     /// Time since some fixed moment of this process; never goes back.
     fn monotonic(&self) -> Duration;
+
+    /// The earliest that the present can be, given [recent jumps](crate::steady). Data expire and locks end by it.
+    fn earliest(&self) -> Time {
+        let now = self.now();
+        Time { seconds: crate::steady::earliest(now.seconds), ..now }
+    }
+
+    /// The latest that the present can be. Locks and delays begin at it, and credentials expire by it.
+    fn latest(&self) -> Time {
+        let now = self.now();
+        Time { seconds: crate::steady::latest(now.seconds), ..now }
+    }
 }
 
 /// The machine's clocks.

@@ -15,6 +15,7 @@ pub mod share;
 pub mod sim;
 pub mod space;
 pub mod started;
+pub mod steady;
 pub mod tasks;
 pub mod threads;
 pub mod workers;

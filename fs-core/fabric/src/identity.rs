@@ -1,8 +1,10 @@
 //! A node's certificate, and the TLS 1.3 configurations that present and verify certificates.
 
+use crate::either_time::EitherTime;
 use crate::port::LocalRoute;
 use crate::{FabricError, Neighbours};
 use aws_lc_rs::digest::{SHA256, digest};
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -233,9 +235,13 @@ fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
     let roots = Arc::new(roots(&authority)?);
     let key = || PrivatePkcs8KeyDer::from(credentials.key.clone()).into();
 
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), PROVIDER.clone())
+        .build()
+        .map_err(|error| rustls::Error::General(error.to_string()))?;
     let mut client = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
-        .with_root_certificates(roots.clone())
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(EitherTime(verifier)))
         .with_client_auth_cert(vec![certificate.clone()], key())?;
     client.alpn_protocols = vec![PROTOCOL.to_vec()];
     client.resumption = Resumption::disabled();
@@ -247,7 +253,7 @@ fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
     // The chain includes the authority, for clients that know only its fingerprint.
     let mut server = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(EitherTime(verifier)))
         .with_single_cert(vec![certificate, authority], key())?;
     server.alpn_protocols = vec![PROTOCOL.to_vec()];
     server.send_tls13_tickets = 0;
@@ -278,7 +284,7 @@ pub(crate) fn pinned_config(
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinnedAuthority(fingerprint)));
+        .with_custom_certificate_verifier(Arc::new(EitherTime(Arc::new(PinnedAuthority(fingerprint)))));
     let mut config = match sender {
         Some(own) => builder.with_client_auth_cert(
             vec![CertificateDer::from(own.certificate.clone())],

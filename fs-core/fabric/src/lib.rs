@@ -16,6 +16,7 @@ mod channel;
 mod client;
 mod connection;
 mod dispatch;
+mod either_time;
 pub mod endorsement;
 mod frame;
 #[cfg(feature = "fuzz")]

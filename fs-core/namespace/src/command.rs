@@ -41,6 +41,10 @@ pub struct Command {
     /// the newer rules for inheritance and chmod.
     #[serde(skip)]
     pub windows_rules: bool,
+    /// The time by which locks and retention end, if `now` may be ahead. The command is then logged in version 13,
+    /// which implies `windows_rules`.
+    #[serde(skip)]
+    pub earliest: Option<Time>,
 }
 
 impl Command {
@@ -57,6 +61,7 @@ impl Command {
             places: Default::default(),
             keeps_parents: false,
             windows_rules: false,
+            earliest: None,
         }
     }
 }

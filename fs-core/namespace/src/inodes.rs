@@ -242,6 +242,8 @@ pub(crate) struct Work<'a> {
     pub(crate) meter: &'a crate::quotas::Meter,
     pub(crate) fs: FsId,
     pub(crate) now: Time,
+    /// See [`crate::Command::earliest`].
+    pub(crate) earliest: Option<Time>,
     pub(crate) cred: Cred,
     /// See [`crate::Command::keeps_parents`].
     pub(crate) keeps_parents: bool,

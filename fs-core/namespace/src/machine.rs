@@ -180,7 +180,9 @@ impl Machine for Namespace {
             let least = if command.keeps_parents { crate::VERSION_2 } else { crate::VERSION_1 };
             let is_recorded = !command.appends.is_empty() && changes_range(&command.action);
             let least = if is_recorded { crate::VERSION_6 } else { least };
-            command.action.required_version().max(if command.windows_rules {
+            command.action.required_version().max(if command.earliest.is_some() {
+                crate::VERSION_13
+            } else if command.windows_rules {
                 crate::VERSION_7
             } else {
                 least
@@ -230,7 +232,9 @@ impl Machine for Namespace {
         let below: &dyn OrderedMap = map;
         let mut overlay = Overlay::new(below, &mut changes);
         let home = command.home();
-        let Command { now, cred, fs, action, appends, places, keeps_parents, windows_rules, .. } = command;
+        let Command {
+            now, cred, fs, action, appends, places, keeps_parents, windows_rules, earliest, ..
+        } = command;
         if appends.len() > APPENDS_PER_COMMAND
             || !(appends.is_empty() || matches!(action, Action::Commit { .. }) || changes_range(&action))
         {
@@ -248,6 +252,7 @@ impl Machine for Namespace {
             meter,
             fs,
             now,
+            earliest,
             cred: if windows_rules { cred } else { cred.with_traverse_bypass(false) },
             keeps_parents,
             windows_rules,

@@ -26,6 +26,8 @@ const EXTENDED_COMMAND_VERSION: u8 = 4;
 const EXTENDED_OUTCOME_VERSION: u8 = 2;
 /// The layout of version 4, with [`Command::windows_rules`]. It has the number of its cluster version.
 const WINDOWS_COMMAND_VERSION: u8 = 7;
+/// Version 7 with [`Command::earliest`] before all other fields.
+const DOUBTED_COMMAND_VERSION: u8 = 13;
 
 /// A value, or why the bytes are not one.
 type Decoded<T> = Result<T, String>;
@@ -45,9 +47,14 @@ fn command_version(is_extended: bool, windows_rules: bool) -> u8 {
 }
 
 pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
-    let Command { now, cred, request, fs, action, appends, places, keeps_parents, windows_rules } = command;
-    let is_extended = *keeps_parents || *windows_rules || action.is_extended();
+    let Command { now, cred, request, fs, action, appends, places, keeps_parents, windows_rules, earliest } =
+        command;
+    let is_extended = *keeps_parents || *windows_rules || earliest.is_some() || action.is_extended();
     let mut out = vec![command_version(is_extended, *windows_rules)];
+    if let Some(earliest) = earliest {
+        out[0] = DOUBTED_COMMAND_VERSION;
+        earliest.write(&mut out);
+    }
     now.write(&mut out);
     cred.write(&mut out);
     request.write(&mut out);
@@ -69,8 +76,11 @@ pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
 pub(crate) fn decode_command(bytes: &[u8]) -> Decoded<Command> {
     let keeps_parents = bytes.first() > Some(&COMMAND_VERSION);
     let windows_rules = bytes.first() > Some(&EXTENDED_COMMAND_VERSION);
-    let version = command_version(keeps_parents, windows_rules);
+    let is_doubted = bytes.first() == Some(&DOUBTED_COMMAND_VERSION);
+    let version =
+        if is_doubted { DOUBTED_COMMAND_VERSION } else { command_version(keeps_parents, windows_rules) };
     versioned("command", version, bytes, |input| {
+        let earliest = if is_doubted { Some(Stored::read(input)?) } else { None };
         let (now, cred) = Stored::read(input)?;
         let (request, fs) = Stored::read(input)?;
         let mut action: Action = Stored::read(input)?;
@@ -82,7 +92,18 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Decoded<Command> {
         let appends: Vec<Append> = if input.is_empty() { Vec::new() } else { Stored::read(input)? };
         let places =
             if input.is_empty() { [Place::Whole; 2] } else { [Place::read(input)?, Place::read(input)?] };
-        Ok(Command { now, cred, request, fs, action, appends, places, keeps_parents, windows_rules })
+        Ok(Command {
+            now,
+            cred,
+            request,
+            fs,
+            action,
+            appends,
+            places,
+            keeps_parents,
+            windows_rules,
+            earliest,
+        })
     })
 }
 

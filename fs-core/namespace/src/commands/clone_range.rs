@@ -43,7 +43,7 @@ pub(crate) fn clone_range(work: &mut Work<'_>, args: &CloneRange) -> Step<Reply>
     let mut target = work.read().inode(to)?;
     let before = target.change;
     target.as_file()?;
-    retention::refuse(&target, work.now)?;
+    retention::refuse(&target, work.lock_time())?;
     super::drain::refuse_cut(&target, target_range.end)?;
     work.spill_inline(to, &mut target)?;
 

@@ -29,7 +29,7 @@ pub(crate) fn commit(work: &mut Work<'_>, action: Action) -> Step<Reply> {
     let before = inode.change;
     inode.as_file()?;
     if written.is_some() || drop_privileges {
-        retention::refuse_retained(&inode, work.now)?;
+        retention::refuse_retained(&inode, work.lock_time())?;
     }
     if size_at_least > FILE_BYTES_MAX {
         return Err(FsError::FileTooLarge.into());

@@ -50,7 +50,7 @@ fn check(work: &Work<'_>, put: &Put, dir: &Inode, old: Option<&Inode>) -> Step<(
     if let Some(old) = old {
         work.allow_removal(dir, old)?;
         if put.aside.is_none() {
-            retention::refuse(old, work.now)?;
+            retention::refuse(old, work.lock_time())?;
         }
         if old.kind == FileKind::Directory {
             return Err(FsError::IsDirectory.into());

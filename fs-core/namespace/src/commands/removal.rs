@@ -31,7 +31,10 @@ pub(crate) fn remove(work: &mut Work<'_>, id: FsId, retained: bool) -> Step<Repl
     work.fs = id;
     crate::snapshots::allow_removal(work)?;
     // The root is on the way to all that is retained.
-    if !retained && !filesystem.is_retired() && work.read().inode(InodeId::ROOT)?.guard().stands(work.now) {
+    if !retained
+        && !filesystem.is_retired()
+        && work.read().inode(InodeId::ROOT)?.guard().stands(work.lock_time())
+    {
         return Err(FsError::NotPermitted.into());
     }
     crate::replica::before_removal(work)?;

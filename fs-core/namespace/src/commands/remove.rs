@@ -24,7 +24,7 @@ pub(crate) fn remove(
     }
     let mut inode = work.read().inode(entry.ino)?;
     work.allow_removal(&dir, &inode)?;
-    retention::refuse(&inode, work.now)?;
+    retention::refuse(&inode, work.lock_time())?;
     match (directory, inode.kind == FileKind::Directory) {
         (true, false) => return Err(FsError::NotDirectory.into()),
         (false, true) => return Err(FsError::IsDirectory.into()),

@@ -20,9 +20,16 @@ pub(crate) fn refuse_retained(inode: &Inode, now: Time) -> Step<()> {
 
 /// Fails where the directory may not lose its name, or its place: with something in it, or ever.
 pub(crate) fn refuse_move(work: &Work<'_>, ino: InodeId, inode: &Inode) -> Step<()> {
-    let (guard, now) = (inode.guard(), work.now);
+    let (guard, now) = (inode.guard(), work.lock_time());
     let refused = guard.stands(now) && (guard.itself || work.read().has_entries(ino, inode)?);
     if refused { Err(FsError::NotPermitted.into()) } else { refuse(inode, now) }
+}
+
+impl Work<'_> {
+    /// The time by which locks and retention end.
+    pub(crate) fn lock_time(&self) -> Time {
+        self.earliest.unwrap_or(self.now)
+    }
 }
 
 impl Inode {
@@ -52,7 +59,9 @@ pub(crate) fn retain(
     if inode.kind != FileKind::File || retention.until < 0 {
         return Err(FsError::Invalid.into());
     }
-    if !access::owns(&work.cred, inode.uid) || !retention.may_follow(&inode.retention(), work.now, bypass) {
+    if !access::owns(&work.cred, inode.uid)
+        || !retention.may_follow(&inode.retention(), work.lock_time(), bypass)
+    {
         return Err(FsError::NotPermitted.into());
     }
     if seen.is_some_and(|seen| seen != inode.retention()) {

@@ -55,7 +55,7 @@ fn change(
     if *set != SetAttr::default() {
         // Whoever reads leaves a time behind.
         if *set != (SetAttr { atime: set.atime, ..SetAttr::default() }) {
-            retention::refuse_retained(&inode, work.now)?;
+            retention::refuse_retained(&inode, work.lock_time())?;
         }
         if *set != (SetAttr { flags: set.flags, ..SetAttr::default() }) {
             // As on Linux, the times of an append-only file may be set to the present.

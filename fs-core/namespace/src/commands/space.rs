@@ -20,7 +20,7 @@ pub(crate) fn space(
     let mut inode = work.read().inode(ino)?;
     let before = inode.change;
     inode.as_file()?;
-    retention::refuse(&inode, work.now)?;
+    retention::refuse(&inode, work.lock_time())?;
     if range.is_empty() {
         return Err(FsError::Invalid.into());
     }

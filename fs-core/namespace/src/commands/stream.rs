@@ -104,7 +104,7 @@ fn changeable(work: &Work<'_>, ino: InodeId) -> Step<Inode> {
     if !matches!(inode.kind, FileKind::File | FileKind::Directory) {
         return Err(FsError::WrongKind.into());
     }
-    retention::refuse(&inode, work.now)?;
+    retention::refuse(&inode, work.lock_time())?;
     Ok(inode)
 }
 

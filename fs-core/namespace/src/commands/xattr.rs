@@ -21,7 +21,7 @@ pub(crate) fn set(
     let mut inode = work.read().inode(ino)?;
     let before = inode.change;
     queries::xattr::allow_change(&work.cred, &inode, name)?;
-    retention::refuse(&inode, work.now)?;
+    retention::refuse(&inode, work.lock_time())?;
     if value.as_ref().is_some_and(|value| value.len() > XATTR_VALUE_BYTES_MAX) {
         return Err(FsError::AttributeTooLarge.into());
     }

@@ -119,7 +119,7 @@ pub(super) fn lock(work: &mut Work<'_>, number: u32, until: i64) -> Step<Reply> 
 pub(super) fn delete(work: &mut Work<'_>, number: u32) -> Step<Reply> {
     let catalog = load(work)?;
     let snapshot = catalog.kept().find(|(other, _)| *other == number).ok_or(FsError::NotFound)?.1.clone();
-    if snapshot.is_locked(work.now) {
+    if snapshot.is_locked(work.lock_time()) {
         return Err(FsError::NotPermitted.into());
     }
     if catalog.state.restore.is_some() || catalog.state.replication.needs(number) {
@@ -189,7 +189,7 @@ pub(super) fn thaw(work: &mut Work<'_>, number: u32, complete: bool) -> Step<Rep
 /// Refuses the removal of a filesystem that has a locked snapshot ([`FsError::ReadOnly`]) or is being restored.
 pub(crate) fn allow_removal(work: &Work<'_>) -> Step<()> {
     let catalog = catalog(work.map, work.fs)?;
-    if catalog.existing().any(|(_, snapshot)| snapshot.is_locked(work.now)) {
+    if catalog.existing().any(|(_, snapshot)| snapshot.is_locked(work.lock_time())) {
         return Err(FsError::ReadOnly.into());
     }
     if catalog.state.restore.is_some() { Err(FsError::Busy.into()) } else { Ok(()) }

@@ -551,6 +551,19 @@ fn a_command_that_does_not_decode_is_an_error_and_not_a_reply() {
 }
 
 #[test]
+fn the_earliest_time_is_frozen_and_needs_cluster_version_13() {
+    use map::Machine;
+    let mut command = Command::new(Time::default(), Cred::root(), FsId(1), Action::MakeSystem);
+    command.windows_rules = true;
+    let plain = encode_command(&command);
+    command.earliest = Some(Time { seconds: -2, nanoseconds: 5 });
+    let bytes = encode_command(&command);
+    assert_eq!(bytes, [&[13, 3, 5], &plain[1..]].concat());
+    assert_eq!(decode_command(&bytes).unwrap().earliest, command.earliest);
+    assert_eq!(crate::Namespace.required_version(&bytes.into()), Ok(crate::VERSION_13));
+}
+
+#[test]
 fn stream_actions_are_frozen() {
     let (ino, seen, name, to) = (InodeId(2), InodeId(3), Name::new("a").unwrap(), Name::new("b").unwrap());
     frozen(Action::CreateStream { ino, name: name.clone() }, "50020161");
