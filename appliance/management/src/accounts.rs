@@ -239,11 +239,11 @@ impl Accounts {
 
     pub(super) fn token_holder(&self, secret: &str, now: i64) -> Option<Session> {
         let digest = sha256(secret);
-        let Token { name, role, expires, .. } =
+        let Token { name, role, created, expires, .. } =
             self.tokens.rows().into_iter().find(|row| row.sha256 == digest)?;
         let holder =
             Session { name: format!("token:{name}"), role, tenant: tenant_of(&name), expires, cookie: None };
-        expires.is_none_or(|expires| now < expires).then_some(holder)
+        expires.is_none_or(|expires| now < expires && !env::steady::is_future(created, now)).then_some(holder)
     }
 
     pub(super) async fn create_token(&self, request: CreateApiToken) -> Result<ApiToken, ControlError> {
@@ -252,7 +252,7 @@ impl Accounts {
         if days == Some(0) {
             return Err(invalid("a token lasts at least one day"));
         }
-        let (secret, created) = (format!("plexus_{}", random_text(52)), unix_now());
+        let (secret, created) = (format!("plexus_{}", random_text(52)), crate::clock::latest());
         let expires = days.map(|days| created + i64::from(days) * DAY_SECONDS);
         let token = Token { name, role, created, expires, sha256: sha256(&secret) };
         let report = ApiToken { token: Some(Password(secret)), ..token.clone().report() };

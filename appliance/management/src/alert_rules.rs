@@ -18,6 +18,7 @@ pub(super) const KINDS: &[&str] = &[
     "archive_failed",
     "audit_sink_down",
     "certificate_expiring",
+    "clock_jump",
     "clock_skew",
     "damage_found",
     "data_lost",
@@ -80,7 +81,7 @@ impl Rule {
 /// The subject as alerts have it. Other commands name a node or drive by its bare id, which would match no alert.
 fn full_subject(kind: &str, subject: String) -> Result<String, ControlError> {
     let noun = match kind {
-        "clock_skew" | "node_down" | "node_flapping" => "node",
+        "clock_jump" | "clock_skew" | "node_down" | "node_flapping" => "node",
         _ if kind.starts_with("drive_") => "drive",
         _ => return Ok(subject),
     };
@@ -91,7 +92,10 @@ fn full_subject(kind: &str, subject: String) -> Result<String, ControlError> {
 
 /// Drops the silences that have ended, and takes out the one of this kind and subject.
 fn take_silence(rows: &mut Vec<Rule>, kind: &str, subject: Option<&str>, now: i64) -> Option<AlertSilence> {
-    rows.retain(|row| row.silence().is_none_or(|it| now < it.until));
+    rows.retain(|row| {
+        row.silence()
+            .is_none_or(|it| env::steady::earliest(now) < it.until && !env::steady::is_future(it.since, now))
+    });
     let is_same =
         |row: &Rule| row.silence().is_some_and(|it| it.kind == kind && it.subject.as_deref() == subject);
     let at = rows.iter().position(is_same)?;
@@ -130,7 +134,13 @@ impl AlertRules {
     }
 
     pub(super) fn silences(&self, now: i64) -> Vec<AlertSilence> {
-        self.0.rows().iter().filter_map(Rule::silence).filter(|it| now < it.until).cloned().collect()
+        self.0
+            .rows()
+            .iter()
+            .filter_map(Rule::silence)
+            .filter(|it| env::steady::latest(now) < it.until && !env::steady::is_future(it.since, now))
+            .cloned()
+            .collect()
     }
 
     pub(super) async fn silence(
@@ -149,8 +159,9 @@ impl AlertRules {
             return Err(invalid(format!("a subject or comment has between 1 and {TEXT_BYTES_MAX} bytes")));
         }
         let subject = subject.map(|it| full_subject(&kind, it)).transpose()?;
-        let until = now.saturating_add_unsigned(seconds);
-        let new = AlertSilence { kind, subject, since: now, until, warnings_only, comment };
+        let since = env::steady::latest(now);
+        let until = since.saturating_add_unsigned(seconds);
+        let new = AlertSilence { kind, subject, since, until, warnings_only, comment };
         let add = move |rows: &mut Vec<Rule>| {
             take_silence(rows, &new.kind, new.subject.as_deref(), now);
             if rows.iter().filter_map(Rule::silence).count() >= SILENCES_MAX {

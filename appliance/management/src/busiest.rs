@@ -37,7 +37,9 @@ impl RecentActivity {
         let mut all = self.0.lock();
         let new = activity::take();
         for (steps, (step, span)) in all.iter_mut().zip(RESOLUTIONS) {
-            steps.retain(|start, _| (now - start).abs() < span + step);
+            steps.retain(|start, _| {
+                [now, env::steady::time(now)].iter().any(|time| (time - start).abs() < span + step)
+            });
             steps.entry(now - now.rem_euclid(step)).or_default().merge(&new);
         }
     }
@@ -45,7 +47,10 @@ impl RecentActivity {
     pub(super) fn read(&self, since: i64, by_hour: bool, now: i64) -> NodeActivity {
         self.collect(now);
         let mut sum = Activity::default();
-        self.0.lock()[usize::from(by_hour)].range(since..).for_each(|(_, step)| sum.merge(step));
+        self.0.lock()[usize::from(by_hour)]
+            .range(since..)
+            .filter(|(start, _)| !env::steady::is_future(**start, now))
+            .for_each(|(_, step)| sum.merge(step));
         NodeActivity { actors: sum.actors.rows().collect(), files: sum.files.rows().collect() }
     }
 }

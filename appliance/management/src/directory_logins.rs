@@ -115,7 +115,7 @@ impl DirectoryLogins {
             self.failures.lock().clear(&user_name);
         }
         let UserExplanation { name, uid, role, .. } = checked.map_err(refusal)?;
-        let (secret, expires) = (random_text(52), unix_now() + SESSION_SECONDS);
+        let (secret, expires) = (random_text(52), crate::clock::latest() + SESSION_SECONDS);
         let row =
             Row { sha256: sha256(&secret), tenant, name, uid, role: role.ok_or_else(wrong_login)?, expires };
         let session = Session { cookie: Some(secret), ..row.session() };
@@ -163,7 +163,7 @@ pub(super) async fn review(front: Front) {
     let sessions = &front.state.directory_logins.sessions;
     loop {
         tokio::time::sleep(REVIEW_INTERVAL).await;
-        sessions.lock().retain(|row| unix_now() < row.expires);
+        sessions.lock().retain(|row| env::steady::earliest(unix_now()) < row.expires);
         let users: BTreeSet<_> =
             sessions.lock().iter().map(|row| (row.tenant.clone(), row.name.clone())).collect();
         let mut answers = JoinSet::new();

@@ -101,7 +101,16 @@ fn tail(path: &Path, limit: usize) -> io::Result<Vec<Entry>> {
     };
     let entries =
         bytes.rsplit(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice::<Entry>(line).ok());
-    Ok(entries.filter(|entry| entry.version == VERSION).take(limit).collect())
+    let mut entries: Vec<Entry> = entries.filter(|entry| entry.version == VERSION).take(limit).collect();
+    // Entries from a clock that was ahead must not stay on top, where they would hide newer ones.
+    let mut next = i64::MAX;
+    for entry in &mut entries {
+        let seconds = entry.order / 1_000_000;
+        let ahead = (seconds - env::steady::dated(seconds)).max(0);
+        entry.order = entry.order.saturating_sub(ahead.saturating_mul(1_000_000)).min(next);
+        next = entry.order;
+    }
+    Ok(entries)
 }
 
 #[cfg(test)]

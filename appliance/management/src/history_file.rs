@@ -73,8 +73,9 @@ fn lines<T: DeserializeOwned>(path: &Path) -> impl Iterator<Item = Line<T>> + us
 
 fn append<T: Serialize>(path: &Path, line: &Line<T>) -> io::Result<()> {
     let first = lines::<serde::de::IgnoredAny>(path).next();
-    if first.is_some_and(|first| line.time.saturating_sub(first.time) > MONTH_SECONDS)
-        || fs::metadata(path).is_ok_and(|it| it.len() >= FILE_BYTES_MAX)
+    if first.is_some_and(|first| {
+        env::steady::earliest(line.time).saturating_sub(env::steady::dated(first.time)) > MONTH_SECONDS
+    }) || fs::metadata(path).is_ok_and(|it| it.len() >= FILE_BYTES_MAX)
     {
         fs::rename(path, path.with_extension("1"))?;
     }

@@ -12,6 +12,7 @@ mod backup_schedules;
 mod bundle;
 mod busiest;
 mod certificate;
+mod clock;
 mod conditions;
 mod console_port;
 mod directory_join;
@@ -168,6 +169,7 @@ impl Management {
             let _service = state.peers.as_ref().map(|peers| peers.serve(state.clone()));
             let front = Front { state: state.clone(), daemon };
             let mut background = JoinSet::new();
+            background.spawn_boxed(clock::follow_majority(state.clone()));
             background.spawn_boxed(monitor::run(front.clone()));
             background.spawn_boxed(directory_logins::review(front.clone()));
             background.spawn_boxed(options::follow(state.clone()));
@@ -229,7 +231,8 @@ impl State {
 
     async fn log(&self, event: Event) {
         let event = Event { node: self.node().map(|node| node.id()), time: self.now(), ..event };
-        self.events.append(self.now_us(), event).await;
+        let behind = env::steady::latest(event.time) - event.time;
+        self.events.append(self.now_us().saturating_add(behind.saturating_mul(1_000_000)), event).await;
     }
 
     /// The answers of the other nodes, and the nodes that gave none.
@@ -243,15 +246,20 @@ impl State {
 
 impl Gate for State {
     fn token(&self, secret: &str) -> Option<Session> {
-        self.accounts.token_holder(secret, admin::unix_now())
+        self.accounts.token_holder(secret, clock::latest())
     }
 
     fn session(&self, secret: &str) -> Option<Session> {
-        let now = admin::unix_now();
+        let now = clock::latest();
         self.logins
             .session_holder(secret, now)
             .or_else(|| self.directory_logins.session_holder(secret, now, &self.tenants))
             .or_else(|| self.oidc.session_holder(secret, now, &self.tenants))
+            .filter(|session| {
+                !session.expires.is_some_and(|end| {
+                    env::steady::is_future(end.saturating_sub(logins::SESSION_SECONDS), now)
+                })
+            })
     }
 
     fn record(&self, mut event: Event) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {

@@ -166,7 +166,8 @@ impl Logins {
 
     /// The local administrator whose browser session makes the request. Others may have the same name.
     pub(super) fn caller(&self) -> Result<Account, ControlError> {
-        let session = admin::caller().and_then(|caller| self.session_holder(&caller.cookie?, unix_now()));
+        let session =
+            admin::caller().and_then(|caller| self.session_holder(&caller.cookie?, crate::clock::latest()));
         let account = session.and_then(|session| self.accounts.find(&session.name));
         account.ok_or_else(|| conflict("this needs the browser session of a local administrator"))
     }
@@ -232,11 +233,11 @@ impl Logins {
 
     async fn begin_session(&self, account: Account) -> Result<Session, ControlError> {
         let password = account.credentials_digest();
-        let (Account { name, role, .. }, secret, now) = (account, random_text(52), unix_now());
+        let (Account { name, role, .. }, secret, now) = (account, random_text(52), crate::clock::latest());
         let expires = now + SESSION_SECONDS;
         let row = Row { sha256: sha256(&secret), name: name.clone(), password, expires };
         let add = move |rows: &mut Vec<Row>| {
-            rows.retain(|other| now < other.expires);
+            rows.retain(|other| env::steady::earliest(now) < other.expires);
             let own: Vec<usize> = (0..rows.len()).filter(|at| rows[*at].name == row.name).collect();
             if own.len() >= SESSIONS_MAX {
                 rows.remove(own[0]);

@@ -153,6 +153,7 @@ fn local_alerts(state: &State) -> Vec<Alert> {
     let mut alerts: Vec<Alert> = raised.collect();
     alerts.extend(crate::options::report::alerts(state));
     let node = state.node();
+    alerts.extend(crate::clock::alert(node.map_or(1, |node| node.id())));
     let expiries = [
         ("administration", state.console.port.address().and(state.console.certificate.expiry())),
         ("S3", crate::options::uploads::s3_expiry(&state.options)),
@@ -164,7 +165,9 @@ fn local_alerts(state: &State) -> Vec<Alert> {
     }
     for (name, expiry) in expiries {
         let subject = format!("{name} certificate{of_node}");
-        alerts.extend(expiry.and_then(|expiry| conditions::certificate(&subject, expiry, state.now())));
+        alerts.extend(
+            expiry.and_then(|expiry| conditions::certificate(&subject, expiry, crate::clock::latest())),
+        );
     }
     if let Some(node) = node {
         let (cluster, own) = (node.clock().now(), env::SystemClock::new().now());
@@ -305,7 +308,7 @@ impl Monitor {
             Err(_) => return Err("the request timed out".to_owned()),
         };
         let is_up = |id| state.node().is_none_or(|node| node.is_up(id));
-        findings.storage = self.rules.check(&status, state.now());
+        findings.storage = self.rules.check(&status, env::BootClock.monotonic().as_secs().cast_signed());
         findings.storage.extend(conditions::drives(&drives.drives, &health.drives, is_up));
         Ok(())
     }

@@ -69,7 +69,7 @@ async fn has_locked_snapshot(front: &Front) -> Result<bool, ControlError> {
     };
     for filesystem in filesystems {
         let (_, snapshots) = backup_schedules::of(&front.daemon, &filesystem.name).await?;
-        if snapshots.iter().any(|it| it.locked_until > Some(front.state.now())) {
+        if snapshots.iter().any(|it| it.locked_until > Some(env::steady::earliest(front.state.now()))) {
             return Ok(true);
         }
     }

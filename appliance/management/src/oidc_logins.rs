@@ -151,7 +151,7 @@ impl OidcLogins {
             // No local administrator has a slash in the name.
             name: format!("oidc/{name}"),
             claims: matched.map(|rule| (rule.claim.clone(), rule.value.clone())).collect(),
-            expires: now + SESSION_SECONDS,
+            expires: crate::clock::latest() + SESSION_SECONDS,
             logout_url,
         };
         let no_role = || {
@@ -168,7 +168,7 @@ impl OidcLogins {
 
     fn add(&self, entry: Entry, now: i64) -> Result<(), ControlError> {
         let mut sessions = self.sessions.lock();
-        sessions.retain(|other| now < other.expires);
+        sessions.retain(|other| env::steady::earliest(now) < other.expires);
         if sessions.iter().any(|other| other.state == entry.state) {
             return Err(stale_login());
         }

@@ -50,6 +50,8 @@ pub(super) enum Question {
     CheckSettings {
         options: BTreeMap<String, String>,
     },
+    /// The node's steady time. From cluster version 13.
+    SteadyTime,
 }
 
 impl Query for Question {}
@@ -135,6 +137,7 @@ impl Handler<Question, Reply> for State {
             Question::LoadHistory { since, step } => {
                 serde_json::to_string(&self.load_history.read(since, step).await).ok()
             }
+            Question::SteadyTime => Some(env::steady::time(self.now()).to_string()),
             Question::SpaceHistory => serde_json::to_string(&growth::own_samples(self).await).ok(),
             Question::Activity { since, by_hour } => {
                 serde_json::to_string(&self.activity.read(since, by_hour, self.now())).ok()

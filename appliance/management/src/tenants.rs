@@ -244,7 +244,10 @@ impl Front {
     ) -> Result<(), ControlError> {
         let name = &filesystem.name;
         let snapshots = self.daemon.snapshots(name.clone()).await?.snapshots;
-        if snapshots.iter().any(|snapshot| snapshot.locked_until > Some(admin::unix_now())) {
+        if snapshots
+            .iter()
+            .any(|snapshot| snapshot.locked_until > Some(env::steady::earliest(env::steady::wall())))
+        {
             return Err(conflict(format!(
                 "{name} has a locked snapshot, and cannot be deleted before its date"
             )));

@@ -406,7 +406,8 @@ impl NodeHandler for NodeAdmin {
         let (topology, owner, shards) = (node.topology(), node.owner(), node.shards_by_node());
         let maintenance =
             node.get(MAINTENANCE_DOCUMENT).and_then(|it| control::snapshot::decode(&it.content).ok());
-        let (Maintenance(ends), now) = (maintenance.unwrap_or_default(), node.clock().now().seconds);
+        let (Maintenance(ends), now) =
+            (maintenance.unwrap_or_default(), env::steady::time(node.clock().now().seconds));
         let report = |member: &NodeRecord| NodeReport {
             id: member.id,
             address: member.address.ip().to_string(),

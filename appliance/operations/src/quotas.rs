@@ -5,7 +5,6 @@ use admin::{
     AllQuotas, ControlError, ErrorKind, FilesystemQuotas, QuotaHandler, QuotaKind, QuotaLimits, QuotaList,
     QuotaReport, QuotaState, QuotaUsage, SetQuota,
 };
-use env::{Clock, SystemClock};
 use frontend::{Frontend, QuotaInfo, QuotaLimit, QuotaTarget, TENANT_QUOTAS};
 use server::Coherent;
 use std::collections::BTreeMap;
@@ -94,7 +93,7 @@ fn report(QuotaInfo { target, name, limits, used, grace_ends }: QuotaInfo) -> Qu
         let QuotaLimit { hard, soft } = limits.both()[at];
         QuotaUsage { used: used.both()[at], hard, soft, grace_ends: grace_ends[at] }
     });
-    let now = SystemClock::new().now().seconds;
+    let now = env::steady::earliest(env::steady::wall());
     let state = state(&bytes, now).max(state(&files, now));
     QuotaReport { kind, name, bytes, files, grace_seconds: limits.grace_seconds, state }
 }

@@ -226,7 +226,8 @@ impl RecycleBinHandler for RecycleBinAdmin {
         let (begun, mut total) = (self.0.files.recycle_bins().now(), DeletedTotal::default());
         while let Some((_, entry)) = selection.next_entry().await? {
             // Clocks of owners differ by less than a second. What is deleted later than that stays.
-            let is_due = entry.deleted.seconds <= begun.seconds + 1;
+            let is_due = entry.deleted.seconds <= env::steady::latest(begun.seconds) + 1
+                || env::steady::is_future(entry.deleted.seconds, env::steady::wall());
             if is_due && self.0.purge(&entry).await.map_err(unavailable)? && !entry.names.is_empty() {
                 count(&mut total, &entry);
             }

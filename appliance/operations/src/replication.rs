@@ -99,7 +99,7 @@ impl Site {
     }
 
     fn now(&self) -> i64 {
-        self.local.node.clock().now().seconds
+        self.local.node.clock().latest().seconds
     }
 
     fn is_read_only(&self, fs: FsId) -> bool {

@@ -5,7 +5,6 @@ use admin::{
     ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot, RestoreSnapshot,
     SetSnapshotSchedule, SnapshotDiff, SnapshotHandler, SnapshotList, SnapshotReport, SnapshotSchedule,
 };
-use env::{Clock, SystemClock};
 use frontend::{ChangeKind, Frontend, PathChange, RestoreError, SnapshotInfo};
 use server::Coherent;
 use settings::snapshots::{LOCK_SECONDS_MAX, NAME_RULE, check_schedule};
@@ -60,7 +59,8 @@ pub(crate) async fn origin(files: &Frontend, fs: FsId) -> Option<admin::CloneOri
 }
 
 fn check_lock(until: i64) -> Result<(), ControlError> {
-    let ahead = until.saturating_sub(SystemClock::new().now().seconds);
+    // A client on a server whose clock is behind would ask for a lock that ends when the clock is corrected.
+    let ahead = until.saturating_sub(env::steady::time(env::steady::wall()));
     if ahead > 0 && ahead.unsigned_abs() <= LOCK_SECONDS_MAX {
         return Ok(());
     }

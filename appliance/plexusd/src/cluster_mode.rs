@@ -112,6 +112,8 @@ pub(crate) async fn run(
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let node_start::Started { node, live, standalone, object_stores, prepared } =
         Box::pin(node_start::start(&mut config, &options, random.clone())).await?;
+    // Only now is the data directory locked.
+    env::spawn(env::steady::keep());
     // Roles divide the work among several nodes.
     let (starts_alone, roles) = (standalone.is_some(), config.cluster_roles);
     let (has_api, has_metrics) = (starts_alone || roles.management, starts_alone || roles.telemetry);

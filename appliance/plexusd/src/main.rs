@@ -132,6 +132,7 @@ async fn run(
     if !Box::pin(setup::complete(&mut config, &options)).await? {
         return Ok(Ending::Exit);
     }
+    env::steady::load(&config.data);
     operations::location::init(&config.data);
     env::spawn(disks::smart::watch(config.data.clone()));
     let (stop, mut stopped) = serve::shutdown();
@@ -139,6 +140,7 @@ async fn run(
         env::spawn(disks::copies::keep(config.data.clone(), Box::pin(async move { stopped.fired().await })));
     let registered = signals.take().map_or_else(Signals::register, Ok)?;
     let ending = Box::pin(cluster_mode::run(config, options, signals.insert(registered))).await?;
+    env::steady::save().await;
     stop.fire();
     copies.await?;
     Ok(ending)

@@ -70,7 +70,8 @@ impl NodeOptions {
             None => table_file::open(&config.data, TABLE, Vec::new())?,
         };
         let row = table.rows().pop().unwrap_or_default();
-        let (started, _) = config.with_settings(&row.values_at(clock.now().seconds).options, &given);
+        let (started, _) =
+            config.with_settings(&row.values_at(env::steady::time(clock.now().seconds)).options, &given);
         Ok(Arc::new(NodeOptions {
             table,
             file: Mutex::new(std::mem::replace(config, started.clone())),
@@ -91,7 +92,7 @@ impl NodeOptions {
 
     /// The time by which trials end, in seconds since 1970.
     pub fn now(&self) -> i64 {
-        self.clock.now().seconds
+        env::steady::time(self.clock.now().seconds)
     }
 
     /// The settings that apply now.

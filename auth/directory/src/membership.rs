@@ -180,7 +180,7 @@ impl Machine {
     /// Whether the password is old enough to be changed, or a change is unfinished.
     #[must_use]
     pub fn is_rotation_due(&self) -> bool {
-        self.rotating || crate::unix_now() >= self.rotated.saturating_add(ROTATION_SECONDS)
+        self.rotating || crate::unix_now().abs_diff(self.rotated) >= ROTATION_SECONDS.unsigned_abs()
     }
 
     /// Draws the next password, unless a change is unfinished. Store the result before

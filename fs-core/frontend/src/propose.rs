@@ -90,12 +90,16 @@ impl Frontend {
         if !windows_rules && action.needs_windows_rules() {
             return Err(FsError::NotSupported);
         }
+        let now = self.clock.now();
+        let earliest = Some(types::Time { seconds: env::steady::earliest(now.seconds), ..now })
+            .filter(|earliest| *earliest != now && self.cluster_version() >= namespace::VERSION_13);
         let command = Command {
             request,
             appends,
             keeps_parents,
             windows_rules,
-            ..Command::new(self.clock.now(), cred, fs, action)
+            earliest,
+            ..Command::new(now, cred, fs, action)
         };
         match command.action.names() {
             [None, _] => self.submit(&command, again).await,

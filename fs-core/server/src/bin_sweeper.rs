@@ -40,8 +40,11 @@ async fn poll(weak: &WeakSweeper) -> Option<BinSweeper> {
 
 /// An age in milliseconds, rounded down to 8 significant bits, so that a table by age is bounded.
 fn age_class(now: Time, deleted: Time) -> u64 {
-    let millis =
-        |it: Time| it.seconds.saturating_mul(1000).saturating_add(i64::from(it.nanoseconds / 1_000_000));
+    let millis = |it: Time| {
+        env::steady::dated(it.seconds)
+            .saturating_mul(1000)
+            .saturating_add(i64::from(it.nanoseconds / 1_000_000))
+    };
     let age = u64::try_from(millis(now).saturating_sub(millis(deleted))).unwrap_or(0);
     let dropped = (u64::BITS - age.leading_zeros()).saturating_sub(8);
     (age >> dropped) << dropped
@@ -148,7 +151,9 @@ impl BinSweeper {
                 // A directory's project changes without a request.
                 recycle::refresh(&self.shared, entry.origin, false).await;
                 self.purge(&entry).await?;
-            } else if entry.deleted.seconds.saturating_add_unsigned(keep_seconds) < bins.now().seconds {
+            } else if env::steady::dated(entry.deleted.seconds).saturating_add_unsigned(keep_seconds)
+                < env::steady::earliest(bins.now().seconds)
+            {
                 self.purge(&entry).await?;
             }
         }

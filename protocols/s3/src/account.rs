@@ -140,7 +140,11 @@ impl Accounts {
         if !self.0.roles.read().get(&fields.role).is_some_and(|role| role.is_session_token(id, token)) {
             return Err(s3_error!(InvalidToken, "The session token is missing, or belongs to another key."));
         }
-        if now >= fields.expires {
+        // No role issues a key for longer, unless the clock was ahead.
+        const LIFETIME_SECONDS_MAX: i64 = 12 * 3600;
+        if env::steady::latest(now) >= fields.expires
+            || env::steady::is_future(fields.expires.saturating_sub(LIFETIME_SECONDS_MAX), now)
+        {
             return Err(s3_error!(ExpiredToken, "The provided token has expired."));
         }
         Ok(())

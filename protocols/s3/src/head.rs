@@ -137,6 +137,11 @@ impl Head {
         self.0.clock.now()
     }
 
+    /// The time by which locks end and objects expire, in seconds since 1970.
+    pub(crate) fn earliest(&self) -> i64 {
+        self.0.clock.earliest().seconds
+    }
+
     /// Bits that nobody can guess.
     pub(crate) fn random(&self) -> u64 {
         self.0.random.next()

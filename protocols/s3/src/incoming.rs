@@ -281,12 +281,12 @@ fn lock_of(
     let retention = match (mode, until) {
         (Some(mode), Some(until)) => {
             let until = crate::object::seconds(until);
-            if until <= now {
+            if until <= env::steady::earliest(now) {
                 return Err(s3_error!(InvalidArgument, "The retain until date must be in the future!"));
             }
             Some((until, crate::lock::is_compliance(mode.as_str())?))
         }
-        (None, None) => crate::lock::default_retention(bucket, now),
+        (None, None) => crate::lock::default_retention(bucket, env::steady::latest(now)),
         _ => {
             return Err(s3_error!(
                 InvalidArgument,

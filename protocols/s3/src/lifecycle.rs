@@ -17,6 +17,7 @@ use crate::ops::delete_object::mark;
 use crate::records::{UploadRecord, Versioning, decode, name, of_bucket, of_object};
 use crate::versions::{key_and_order, time_of};
 use crate::walk::{Found, Walk};
+use env::steady::dated;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use serve::Shutdown;
 use std::time::Duration;
@@ -65,7 +66,7 @@ async fn all_buckets(head: &Head) -> S3Result<()> {
 
 async fn one_bucket(head: &Head, bucket: Bucket) {
     let (name, rules) = (bucket.name.clone(), valid_rules(head, &bucket).await);
-    let pass = Pass { head, bucket, rules, now: head.now().seconds };
+    let pass = Pass { head, bucket, rules, now: head.earliest() };
     for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await] {
         if let Err(error) = result {
             tracing::warn!(bucket = name, %error, "lifecycle pass of a bucket failed; the next one tries again");
@@ -93,7 +94,7 @@ async fn last_move(files: &Files, bucket: &Bucket, path: &ObjectPath) -> S3Resul
     for name in &path.dirs {
         let Some(attr) = files.find(dir, name).await? else { break };
         if attr.ctime != attr.mtime {
-            latest = latest.max(attr.ctime.seconds);
+            latest = latest.max(dated(attr.ctime.seconds));
         }
         dir = attr.file;
     }
@@ -150,7 +151,7 @@ impl Pass<'_> {
         }
         let mut walk = Walk::new(self.head.acting(&self.bucket)?, self.bucket.dir, None, b"", 1000);
         while let Some(found) = walk.next().await? {
-            let since = found.entry.attr.ctime.seconds;
+            let since = dated(found.entry.attr.ctime.seconds);
             let may_apply =
                 |rule: &Rule| found.path.starts_with(&rule.prefix) && self.has_expired(rule, since);
             if !found.is_directory() && self.rules.iter().any(may_apply) {
@@ -168,7 +169,7 @@ impl Pass<'_> {
             return Ok(());
         }
         let Some(object) = files.object(bucket.dir, &text).await? else { return Ok(()) };
-        let since = object.attr.ctime.seconds.max(last_move(&files, bucket, &path).await?);
+        let since = dated(object.attr.ctime.seconds).max(last_move(&files, bucket, &path).await?);
         let applies = |rule: &Rule| self.has_expired(rule, since) && rule.selects(key, &object);
         if !self.rules.iter().any(applies) {
             return Ok(());
@@ -195,7 +196,7 @@ impl Pass<'_> {
         let mut walk = Walk::new(self.head.files(Cred::root()), versions, None, b"", 1000);
         while let Some(found) = walk.next().await? {
             let Some((key, order)) = key_and_order(&found) else { continue };
-            let since = found.entry.attr.ctime.seconds;
+            let since = dated(found.entry.attr.ctime.seconds);
             let may_apply = |rule: &Rule| {
                 let of_marker =
                     found.entry.attr.size == 0 && (rule.expired_markers || self.has_expired(rule, since));
@@ -225,7 +226,7 @@ impl Pass<'_> {
         let retained_max = self.rules.iter().map(|rule| rule.retained_versions).max().unwrap_or(0);
         let newest = head.old_versions(bucket, &path, "", retained_max + 2).await?;
         let newer: Vec<_> = newest.iter().take_while(|(other, ..)| other.as_str() < order).collect();
-        let since = object.attr.ctime.seconds;
+        let since = dated(object.attr.ctime.seconds);
         let applies = |rule: &Rule| match (&current, newer.len()) {
             // Without a file at the key, the newest entry is the current version.
             (None, 0) => {
@@ -237,8 +238,8 @@ impl Pass<'_> {
                 // Setting a version aside sets its ctime. A marker stays where it is, so its successor tells the time.
                 let successor = newer
                     .last()
-                    .map(|(order, ..)| time_of(order))
-                    .or(current.as_ref().map(|current| current.attr.ctime.seconds));
+                    .map(|(order, ..)| dated(time_of(order)))
+                    .or(current.as_ref().map(|current| dated(current.attr.ctime.seconds)));
                 let since = since.max(successor.filter(|_| object.is_marker()).unwrap_or(0));
                 count - usize::from(current.is_none()) >= rule.retained_versions
                     && self.is_due(since, rule.noncurrent_days)
@@ -268,10 +269,11 @@ impl Pass<'_> {
             }
             let key = crate::key::bytes_of(&record.key).unwrap_or_default();
             let applies = |rule: &Rule| {
-                key.starts_with(&rule.prefix) && self.is_due(record.begun / 1_000_000_000, rule.upload_days)
+                key.starts_with(&rule.prefix)
+                    && self.is_due(dated(record.begun / 1_000_000_000), rule.upload_days)
             };
             let is_over = match &record.done {
-                Some(done) => done.at + COMPLETED_UPLOAD_SECONDS <= self.now,
+                Some(done) => dated(done.at) + COMPLETED_UPLOAD_SECONDS <= self.now,
                 None => self.rules.iter().any(applies) && self.is_unchanged().await?,
             };
             if is_over {

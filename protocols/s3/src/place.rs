@@ -164,7 +164,7 @@ impl Head {
             let dir = make_dirs(files, bucket.dir, &path.dirs).await?;
             let there = files.object_of(dir).await?.filter(|there| there.record.is_some());
             conditions.check(there.as_ref())?;
-            if there.as_ref().is_some_and(|there| there.lock().holds(self.now().seconds, false)) {
+            if there.as_ref().is_some_and(|there| there.lock().holds(self.earliest(), false)) {
                 return Err(access_denied());
             }
             let mut values = vec![(name(of_object::RECORD), Some(encode(&new.record)))];

@@ -111,8 +111,8 @@ pub(crate) fn version_of<'a>(order: &'a str, record: Option<&'a ObjectRecord>) -
 }
 
 impl Head {
-    /// A new version id, which sorts before (is newer than) `current` whatever the clock says. In a cluster, where the
-    /// clocks of heads differ, it also sorts before the key's noncurrent versions and delete markers.
+    /// A new version id, which sorts before (is newer than) `current` and the key's noncurrent versions and delete
+    /// markers, whatever the clock says.
     pub(crate) async fn new_version(
         &self,
         bucket: &Bucket,
@@ -122,10 +122,11 @@ impl Head {
         let now = self.now();
         let seconds = u64::try_from(now.seconds).unwrap_or(0);
         let mut order = backwards(seconds.saturating_mul(1_000_000_000) + u64::from(now.nanoseconds));
-        if let Some(current) = current.and_then(|object| time_digits(&object.record.as_ref()?.version)) {
+        let current = current.and_then(|object| time_digits(&object.record.as_ref()?.version));
+        if let Some(current) = current {
             order = order.min(current.saturating_sub(1));
         }
-        if self.is_clustered()
+        if (self.is_clustered() || current.is_none())
             && bucket.record.versioning != Versioning::Never
             && let Some((newest, ..)) = self.old_versions(bucket, path, "", 1).await?.pop()
             && let Some(newest) = time_digits(&newest)

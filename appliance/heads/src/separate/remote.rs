@@ -105,6 +105,7 @@ impl RemoteNode {
     pub(super) fn install(&self, update: Update) {
         let Update { state, revision, documents, audited_filesystems, nodes_up, .. } = update;
         *self.nodes_up.lock() = nodes_up;
+        env::steady::set_correction(state.clock_ahead_ms / 1000);
         *self.state.lock() = (state, Instant::now());
         audit::forward::collect_for(audited_filesystems);
         if !documents.is_empty() {

@@ -80,7 +80,7 @@ impl OwnerAdmin {
             let mut add =
                 |kind: &str, message| conditions.push(NodeCondition { node, kind: kind.to_owned(), message });
             if let Some(until) = maintenance.0.get(&node) {
-                let minutes = until.abs_diff(own.clock().now().seconds).div_ceil(60);
+                let minutes = until.abs_diff(env::steady::time(own.clock().now().seconds)).div_ceil(60);
                 add(
                     "maintenance",
                     format!("is in maintenance, and is not replaced for another {minutes} min"),

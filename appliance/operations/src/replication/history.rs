@@ -81,7 +81,7 @@ pub(super) fn expired<'a>(all: &'a [SnapshotInfo], row: &ReplicaRow, now: i64) -
     let day = |time: i64| time.div_euclid(DAY as i64);
     let (mut next, mut found) = (None, Vec::new());
     for snapshot in all.iter().rev().filter(|it| arrival(it).is_some() || is_own(it, REGULAR)) {
-        let arrived = arrival(snapshot);
+        let arrived = arrival(snapshot).map(env::steady::dated);
         if let Some(replaced) = next {
             let ends_a_day = arrived.is_some_and(|arrived| day(arrived) != day(replaced));
             let keep = row.keep_seconds.max(if ends_a_day { row.keep_daily_seconds } else { 0 });

@@ -20,7 +20,7 @@ pub(super) async fn reports(site: &Site) -> Result<Vec<ReplicationReport>, Contr
 fn report(site: &Site, filesystem: String, fs: FsId) -> Option<ReplicationReport> {
     let (replica, is_read_only) = (site.local.replica(fs), site.is_read_only(fs));
     let policy = replica.as_ref().map(|row| row.policy());
-    let age = |time: i64| site.now().saturating_sub(time).max(0).unsigned_abs();
+    let age = |time: i64| site.now().abs_diff(env::steady::dated(time).min(time));
     if let Some(row) = site.local.source(fs) {
         let source = source::report(site, &row);
         let has_sent_all = source.pending.is_empty()
@@ -122,7 +122,7 @@ pub(super) async fn run(site: Arc<Site>) {
 /// A few snapshots of each filesystem to delete, so that a revocation or a longer retention soon takes effect.
 fn obsolete(site: &Site) -> Vec<(FsId, String)> {
     const STEP: usize = 8;
-    let (now, mut found) = (site.now(), Vec::new());
+    let (now, mut found) = (env::steady::earliest(env::steady::wall()), Vec::new());
     let mut add = |fs: FsId, snapshots: Vec<&frontend::SnapshotInfo>| {
         let unlocked = snapshots.into_iter().filter(|it| it.locked_until < Some(now));
         found.extend(unlocked.take(STEP).map(|it| (fs, it.name.clone())));

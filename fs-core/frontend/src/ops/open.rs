@@ -111,7 +111,7 @@ async fn open_found(
         if !created {
             may_open(&ctx.cred, &inode, request, size.is_some())?;
             if request.access.write || size.is_some() {
-                answer(inode::refuse_retained(&inode, fe.clock.now()))?;
+                answer(inode::refuse_retained(&inode, fe.clock.earliest()))?;
             }
         }
         // A truncation is a write, also with `O_RDONLY`.

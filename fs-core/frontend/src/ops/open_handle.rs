@@ -117,7 +117,7 @@ async fn existing(
         let inode = fe.inode(file).await?;
         may_open(&ctx.cred, &inode, handle.mode.access, for_execution)?;
         if handle.mode.access.write {
-            answer(inode::refuse_retained(&inode, fe.clock.now()))?;
+            answer(inode::refuse_retained(&inode, fe.clock.earliest()))?;
         }
     }
     names.check()?;

@@ -258,7 +258,7 @@ fn buffer_write(
     // Again, with the state locked: a filesystem that becomes a replica writes back all that has passed here.
     fe.snapshots().writable(request.file.fs)?;
     may_use_inode(fe, ctx, (request.file, &inode), request.open, WRITE)?;
-    answer(inode::refuse_retained(&inode, fe.clock.now()))?;
+    answer(inode::refuse_retained(&inode, fe.clock.earliest()))?;
     let at_end = inode.size.max(state.end());
     let offset = offset_of(request, appended, at_end);
     if offset < at_end && appended.is_none() && inode.extension.flags.has(types::Flags::APPEND_ONLY) {

@@ -138,7 +138,7 @@ async fn admit(
     let check =
         |(inode, has_privileges, growth): (Inode, bool, Option<_>), _: &mut State| -> Result<State, Stop> {
             may_use_inode(fe, ctx, (file, &inode), open, OpenAccess { read: false, write: true })?;
-            answer(inode::refuse_retained(&inode, fe.clock.now()))?;
+            answer(inode::refuse_retained(&inode, fe.clock.earliest()))?;
             check_locks(fe, file, open, range, true)?;
             if has_privileges || inode.extension.flags.has(Flags::APPEND_ONLY) {
                 return Err(REFUSED.into());

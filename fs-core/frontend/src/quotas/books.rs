@@ -178,7 +178,9 @@ impl Book {
 pub(super) fn ceilings(quota: &Quota, now: i64) -> [u64; 2] {
     [0, 1].map(|at| {
         let (limit, grace) = (quota.limits.both()[at], quota.limits.grace_seconds);
-        let has_expired = quota.exceeded[at].is_some_and(|since| now >= since.saturating_add_unsigned(grace));
+        let has_expired = quota.exceeded[at].is_some_and(|since| {
+            env::steady::earliest(now) >= env::steady::dated(since).saturating_add_unsigned(grace)
+        });
         let soft = limit.soft.filter(|_| has_expired || grace == 0);
         soft.or(limit.hard).unwrap_or(u64::MAX)
     })

@@ -189,7 +189,7 @@ impl Quotas<'_> {
                     name: quota.name.clone().into_bytes(),
                     limits: quota.limits,
                     used: book.listed_usage(target),
-                    grace_ends: quota.exceeded.map(|since| since.map(end)),
+                    grace_ends: quota.exceeded.map(|since| since.map(env::steady::dated).map(end)),
                 });
             }
         }

@@ -54,6 +54,6 @@ impl RecycleBins<'_> {
         }
         let reads = self.state.reads.lock();
         let read = reads.newer.get(&file).or_else(|| reads.older.get(&file));
-        read.is_some_and(|read| *read > deleted && self.now().seconds - read.seconds < RECENT_SECONDS)
+        read.is_some_and(|read| *read > deleted && (self.now().seconds - read.seconds).abs() < RECENT_SECONDS)
     }
 }

@@ -98,7 +98,8 @@ impl RecycleBins<'_> {
 
     /// Whether a write that finds no space should wait for a purge.
     pub(crate) async fn will_yield(self) -> bool {
-        if self.now().seconds < self.state.futile_until.load(Ordering::Relaxed) {
+        let remaining = self.state.futile_until.load(Ordering::Relaxed).saturating_sub(self.now().seconds);
+        if (1..=FUTILE_SECONDS).contains(&remaining) {
             return false;
         }
         for fs in self.filesystems() {

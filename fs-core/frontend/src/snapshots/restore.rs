@@ -95,7 +95,7 @@ impl Snapshots<'_> {
     /// Whether a file under retention has changed since the snapshot. Renaming it or retaining it is a change,
     /// and the directories above it cannot be moved.
     async fn has_retained_changes(self, fs: FsId, number: u32) -> Result<bool, FsError> {
-        let now = self.core.clock.now();
+        let now = self.core.clock.earliest();
         for slot in self.slots_with_copies(fs, number..u32::MAX).await? {
             let mut position = Some(Bytes::new());
             while let Some(from) = position {

@@ -2,6 +2,7 @@
 
 use super::SnapshotSchedule;
 use super::Snapshots;
+use env::steady;
 use namespace::snapshots::queries::Catalog;
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -20,16 +21,23 @@ fn due(catalog: &Catalog, schedule: &str, rule: SnapshotSchedule, now: Time) -> 
     let own = catalog.existing().map(|(_, snapshot)| snapshot);
     let own: Vec<_> = own.filter(|snapshot| snapshot.schedule.as_deref() == Some(schedule)).collect();
     let period = |time: Time| time.seconds.max(0).unsigned_abs() / rule.every_seconds.max(1);
-    let expired = own.iter().rev().skip(rule.keep as usize).filter(|snapshot| !snapshot.is_locked(now));
+    // The extra snapshots that a jump of the clock causes must not push out the others.
+    let regular = own.iter().rev().filter(|snapshot| !steady::is_doubtful(snapshot.created.seconds));
+    let regular: Vec<_> = regular.take(rule.keep as usize).collect();
+    let earliest = Time { seconds: steady::earliest(now.seconds), ..now };
+    let expired = own.iter().rev().skip(rule.keep as usize).filter(|snapshot| {
+        !snapshot.is_locked(earliest) && regular.iter().all(|kept| kept.name != snapshot.name)
+    });
     let mut due: Vec<Due> = expired.map(|snapshot| Due::Delete(snapshot.name.clone())).collect();
     // Not "a later period": a clock that was once far ahead must not stop the schedule.
-    if own.last().is_none_or(|last| period(last.created) != period(now)) {
+    if own.last().into_iter().chain(regular.first().copied()).all(|last| period(last.created) != period(now))
+    {
         let format = format_description!("[year][month][day]-[hour][minute][second]");
         let stamp =
             OffsetDateTime::from_unix_timestamp(now.seconds).ok().and_then(|now| now.format(format).ok());
         let name = format!("{schedule}-{}", stamp.unwrap_or_else(|| now.seconds.to_string()));
-        let locked_until =
-            (rule.lock_seconds > 0).then(|| now.seconds.saturating_add_unsigned(rule.lock_seconds));
+        let locked_until = (rule.lock_seconds > 0)
+            .then(|| steady::latest(now.seconds).saturating_add_unsigned(rule.lock_seconds));
         due.push(Due::Create { name, locked_until, schedule: schedule.to_owned() });
     }
     due

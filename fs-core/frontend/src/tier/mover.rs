@@ -164,7 +164,7 @@ impl Tier<'_> {
                 let mut page = self.core.query_stale(|map| pending::live_in(map, slot, after, PAGE)).await?;
                 page.retain(|(at, _)| at.fs == fs);
                 after = page.get(PAGE - 1).map(|(at, _)| *at);
-                let now = self.core.clock.now().seconds;
+                let now = self.core.clock.earliest().seconds;
                 for (StripeAt { stripe, .. }, record) in page {
                     if record.is_tiered() || self.core.write_back().in_flight.has(stripe) {
                         continue;
@@ -172,7 +172,9 @@ impl Tier<'_> {
                     let written = ages.written(stripe);
                     unmarked = unmarked.max(written.is_none().then_some(stripe));
                     let read = self.state.reads.get().and_then(|reads| reads.peek(&stripe));
-                    let last_use = written.unwrap_or(now).max(read.unwrap_or(i64::MIN));
+                    let last_use = written
+                        .map_or(now, env::steady::dated)
+                        .max(read.map_or(i64::MIN, env::steady::dated));
                     let idle = u64::try_from(now.saturating_sub(last_use)).unwrap_or(0);
                     let is_old = policy.age_seconds.is_some_and(|age| idle >= age);
                     if is_old || is_pressed {

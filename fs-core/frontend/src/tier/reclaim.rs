@@ -280,7 +280,8 @@ impl Tier<'_> {
         }
         tier.damaged.lock().remove(&id);
         let is_early = matches!(object.state, ObjectState::Uploading | ObjectState::Abandoned)
-            && self.core.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
+            && self.core.clock.earliest().seconds
+                < env::steady::dated(object.created).saturating_add(UPLOAD_SECONDS_MAX);
         // In this order: a copy learns that it is one before it gets its stores.
         let store = tier.stores.get(&object.store);
         let keeps = tier.stores.is_shared(&object.store);

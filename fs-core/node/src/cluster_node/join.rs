@@ -189,7 +189,9 @@ impl ClusterNode {
         let (mut secret, now) = ([0; 32], self.clock().now().seconds);
         self.settings.random.fill(&mut secret);
         let issue = |tokens: &mut IssuedJoinTokens| {
-            tokens.issue(&secret, now).map_err(|error| NodeError::Refused(error.to_string()))
+            tokens
+                .issue(&secret, env::steady::time(now))
+                .map_err(|error| NodeError::Refused(error.to_string()))
         };
         let expires = self.update(TOKENS_DOCUMENT, issue).await?;
         let topology = self.topology();
@@ -215,7 +217,9 @@ impl ClusterNode {
         let JoinRequest { secret, applicant } = request;
         let now = self.clock().now().seconds;
         let redeem = |tokens: &mut IssuedJoinTokens| {
-            tokens.redeem(&secret, now).map_err(|error| NodeError::Refused(error.to_string()))
+            tokens
+                .redeem(&secret, env::steady::time(now))
+                .map_err(|error| NodeError::Refused(error.to_string()))
         };
         // A trial first: a stranger learns nothing of the topology, and a refused applicant keeps the token.
         redeem(&mut self.read(TOKENS_DOCUMENT)?.1)?;

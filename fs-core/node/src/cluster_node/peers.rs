@@ -377,6 +377,7 @@ impl ClusterNode {
         // Measurements jitter, and each change of the correction is a step of the clock.
         if new.abs_diff(old) > SKEW_MAX_US.unsigned_abs() / 2 {
             self.peers.correction_us.store(new, Ordering::Relaxed);
+            env::steady::set_correction(new / 1_000_000);
             match new {
                 0 => tracing::info!("this node's clock agrees with the cluster's again"),
                 _ => tracing::warn!(

@@ -241,7 +241,7 @@ async fn remove_current(
     if bucket.record.versioning != Versioning::Never && path.file.is_some() {
         return mark(head, &files, bucket, path, there).await.map(Some);
     }
-    if there.as_ref().is_some_and(|there| there.lock().holds(head.now().seconds, bypass)) {
+    if there.as_ref().is_some_and(|there| there.lock().holds(head.earliest(), bypass)) {
         return Err(access_denied());
     }
     release(head, there.as_ref(), bypass).await?;
@@ -258,7 +258,7 @@ async fn remove_current(
 
 /// What is removed by whoever may go around governance is not retained any more.
 async fn release(head: &Head, object: Option<&Object>, bypass: bool) -> S3Result<()> {
-    match object.filter(|object| bypass && object.lock().holds(head.now().seconds, false)) {
+    match object.filter(|object| bypass && object.lock().holds(head.earliest(), false)) {
         Some(object) => head.release(object).await,
         None => Ok(()),
     }
@@ -355,7 +355,7 @@ async fn remove_version(
     bypass: bool,
 ) -> S3Result<Removed> {
     let gone = |changed, marker| Removed { changed, marker, version: Some(version.to_owned()) };
-    let now = head.now().seconds;
+    let now = head.earliest();
     if let Some(there) = &there
         && there.version() == version
     {

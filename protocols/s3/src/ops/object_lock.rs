@@ -159,7 +159,7 @@ pub(crate) async fn put_object_retention(
         (Some(mode), Some(until)) => Some((seconds(until), is_compliance(mode.as_str())?)),
         _ => return Err(s3_error!(MalformedXML)),
     };
-    let now = head.now().seconds;
+    let now = head.earliest();
     if new.is_some_and(|(until, _)| until <= now) {
         return Err(s3_error!(InvalidArgument, "The retain until date must be in the future!"));
     }

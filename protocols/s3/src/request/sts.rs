@@ -157,7 +157,7 @@ impl Assumption {
         let account = head.0.accounts.account(&role.account);
         account.ok_or_else(|| s3_error!(AccessDenied, "The role's account no longer exists."))?.user()?;
         let (tenant, session) = (head.0.vfs.tenant(), self.session.as_str());
-        let expires = head.now().seconds + i64::from(seconds);
+        let expires = head.0.clock.latest().seconds + i64::from(seconds);
         let id =
             KeyId { role: role.id(), expires, session: short_digest(session), nonce: head.random(), parent }
                 .encode();

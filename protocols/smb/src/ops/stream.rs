@@ -141,7 +141,7 @@ async fn open_file(
 /// Whether object lock or `chattr` protects a file. The core does not see that when a hidden file is written.
 async fn is_protected(call: &Call<'_>, attr: &Attr) -> SmbResult<bool> {
     let stored = call.vfs.getsystem(call.ctx, vfs::GetSystem { file: attr.file }).await.map_err(status)?;
-    Ok(attr.flags.has(Flags::PROTECTING) || stored.retention.holds(call.server.clock.now()))
+    Ok(attr.flags.has(Flags::PROTECTING) || stored.retention.holds(call.server.clock.earliest()))
 }
 
 /// Creates the empty file that a new stream needs.

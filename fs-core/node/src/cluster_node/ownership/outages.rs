@@ -13,7 +13,7 @@ impl Ownership {
     /// The members that are in maintenance now.
     pub fn maintenance(&self) -> Maintenance {
         let (_, mut maintenance): (_, Maintenance) = self.node.read(MAINTENANCE_DOCUMENT).unwrap_or_default();
-        let (now, topology) = (self.node.clock().now().seconds, self.node.topology());
+        let (now, topology) = (env::steady::time(self.node.clock().now().seconds), self.node.topology());
         maintenance.0.retain(|id, until| *until > now && topology.members().any(|node| node.id == *id));
         maintenance
     }
@@ -34,7 +34,7 @@ impl Ownership {
         let _one = self.changing.lock().await;
         let (topology, mut maintenance) = (self.node.topology(), self.maintenance());
         topology.drives_of(node)?;
-        let until = self.node.clock().now().seconds.saturating_add(seconds.into());
+        let until = env::steady::time(self.node.clock().now().seconds).saturating_add(seconds.into());
         maintenance.0.insert(node, until);
         let absent: Vec<u32> = maintenance.0.keys().copied().collect();
         if !force && !topology.impact(&self.observe(&self.node.reports()).without(&absent)).is_tolerable() {
