@@ -7,6 +7,7 @@
 use super::Snapshots;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{AccessMask, Attr, Cookie, FileId, FileKind, FsError, FsId, InodeId, Name, SNAPSHOTS_NAME};
@@ -137,8 +138,10 @@ impl Snapshots<'_> {
     }
 
     async fn may_use_directory(self, ctx: &Ctx, dir: FileId, mask: AccessMask) -> Result<(), FsError> {
-        let granted = crate::ops::access(self.core, ctx, Access { file: dir, mask }).await?.granted;
-        if granted.contains(mask) { Ok(()) } else { Err(FsError::AccessDenied) }
+        let reply = crate::ops::access(self.core, ctx, Access { file: dir, mask }).await?;
+        let bypasses =
+            mask == AccessMask::EXECUTE && access::may_bypass_traverse(&ctx.cred, &(&reply.attr).into());
+        if bypasses || reply.granted.contains(mask) { Ok(()) } else { Err(FsError::AccessDenied) }
     }
 
     /// The entry of `listing` for a snapshot. If the directory did not exist then, follows its path down from the
@@ -159,6 +162,9 @@ impl Snapshots<'_> {
             names.push(name);
             dir.ino = ino;
         };
+        if !Box::pin(self.was_reachable(ctx, found.file, dir)).await? {
+            return Ok(None);
+        }
         while let Some(name) = names.pop() {
             let dir = found.file;
             let lookup = || self.core.query_across(|map| directory::lookup(map, &ctx.cred, dir, &name));
@@ -171,6 +177,33 @@ impl Snapshots<'_> {
             };
         }
         Ok(Some(found))
+    }
+
+    /// Whether the ancestors that a directory had in a snapshot admit the caller. An ancestor that also closes the
+    /// path to the `live` directory does not count: the caller's share, export or mount begins below it.
+    async fn was_reachable(self, ctx: &Ctx, version: FileId, live: FileId) -> Result<bool, FsError> {
+        if ctx.cred.uid == 0 {
+            return Ok(true);
+        }
+        let closed = self.closed_ancestors(ctx, version).await?;
+        Ok(closed.is_empty() || closed.is_subset(&self.closed_ancestors(ctx, live).await?))
+    }
+
+    /// The directories above `dir` that the caller may not search.
+    async fn closed_ancestors(self, ctx: &Ctx, mut dir: FileId) -> Result<BTreeSet<InodeId>, FsError> {
+        let (mut closed, mut parent) = (BTreeSet::new(), self.core.inode(dir).await?.parent());
+        for _ in 0..DEPTH_MAX {
+            let Some(ino) = parent.filter(|ino| *ino != dir.ino) else { return Ok(closed) };
+            dir.ino = ino;
+            let above = self.core.inode(dir).await?;
+            if inode::access(&ctx.cred, &above, AccessMask::EXECUTE) != AccessMask::EXECUTE
+                && !access::may_bypass_traverse(&ctx.cred, &above.object())
+            {
+                closed.insert(ino);
+            }
+            parent = above.parent();
+        }
+        Err(FsError::Invalid)
     }
 
     /// The attributes of a directory in a snapshot, if it existed then.

@@ -10,8 +10,8 @@ use smb_wire::{SmbResult, Status, reply};
 use std::collections::BTreeMap;
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
-use types::{Cookie, Cred, FileId, FsError};
-use vfs::{Ctx, ReadDir};
+use types::{Cookie, Cred, FileId, FsError, Name};
+use vfs::{Ctx, Lookup, ReadDir};
 
 const TOKEN: &[time::format_description::BorrowedFormatItem<'_>] =
     format_description!("@GMT-[year].[month].[day]-[hour].[minute].[second]");
@@ -22,8 +22,8 @@ const OUTPUT_BYTES_MIN: usize = 16;
 const UNITS_PER_SECOND: u64 = 10_000_000;
 const SECONDS_BEFORE_1970: i64 = 11_644_473_600;
 
-/// The share's root in each snapshot that has it, by the snapshot's time. Of several in one second, the last.
-async fn roots(call: &Call<'_>) -> SmbResult<BTreeMap<i64, FileId>> {
+/// The names of the snapshots that have the share's root, by their times. Of several in one second, the last.
+async fn roots(call: &Call<'_>) -> SmbResult<BTreeMap<i64, Name>> {
     let (root, mut roots) = (call.tree.disk()?.root, BTreeMap::new());
     // A user need not be able to list the share's root to reach files below it.
     let ctx = Ctx { cred: Cred::root(), ..call.ctx.clone() };
@@ -37,7 +37,7 @@ async fn roots(call: &Call<'_>) -> SmbResult<BTreeMap<i64, FileId>> {
         end = page.end || page.entries.is_empty();
         for entry in page.entries {
             after = entry.cookie;
-            roots.insert(entry.cookie.snapshot_seconds(), entry.file);
+            roots.insert(entry.cookie.snapshot_seconds(), entry.name);
         }
     }
     Ok(roots)
@@ -72,5 +72,10 @@ pub(super) async fn locate(call: &Call<'_>, request: &Create) -> SmbResult<Optio
         let seconds = (filetime / UNITS_PER_SECOND).cast_signed() - SECONDS_BEFORE_1970;
         root = Some(roots.get(&seconds).ok_or(Status::OBJECT_NAME_NOT_FOUND)?);
     }
-    Ok(root.map(|root| (*root, request)))
+    let Some(name) = root.cloned() else { return Ok(None) };
+    // The share's root may have been in a directory that was closed to this user.
+    let live = call.tree.disk()?.root;
+    let dir = FileId { fs: live.fs.listing(), ..live };
+    let found = call.vfs.lookup(call.ctx, Lookup { dir, name }).await.map_err(status)?;
+    Ok(Some((found.attr.file, request)))
 }
