@@ -19,7 +19,7 @@ pub use narrow::narrow_posix_acl;
 pub use posix::{PosixAcl, PosixKind, is_posix, posix_acl, set_posix_acl};
 pub use privileges::{administrator_rights, is_audited, may_bypass_traverse};
 pub use windows_rules::{inherit_permissions, with_mode_entry, with_sacl};
-pub use windows_view::{keep_creators_access, mode_shown_by, windows_entries};
+pub use windows_view::{keep_creators_access, masked_acl_shown_by, mode_shown_by, windows_entries};
 
 use types::{AccessMask, Cred, FileKind, Flags, Mode};
 

@@ -1,10 +1,11 @@
 //! The list of entries as Windows expects it, and the meaning of an edit of that list.
 
-use crate::change::derived_mode;
+use crate::change::{derived_mode, mode_only, stored};
 use crate::decision::{Matches, Object};
 use crate::entries::{DEFAULT_FLAGS, entries, trim_denials};
 use crate::posix::{PosixKind, is_posix};
-use types::{Ace, Acl, FileKind, Mode, Who, right};
+use crate::windows_rules::with_mode_entry;
+use types::{Ace, Acl, AclChange, FileKind, Mode, Who, right};
 
 /// Like [`entries`]. Where a mode governs, the right to read a file includes running it, and the order is canonical
 /// unless that would change who has access.
@@ -89,6 +90,31 @@ pub fn mode_shown_by(object: &Object<'_>, list: &[Ace]) -> Option<Mode> {
     let Mode(bits) = derived_mode(&Object { acl: Some(&acl), ..*object });
     let modes = [Mode(bits & !((bits & 0o444) >> 2)), Mode(bits)];
     modes.into_iter().find(|&mode| windows_entries(&Object { mode, acl: None, ..*object }) == acl.entries)
+}
+
+/// The mode and masked ACL for which [`windows_entries`] gives `list`, as it does for a file after a chmod.
+///
+/// The file's present entries are preferred, because they also have the rights that the mode hides.
+#[must_use]
+pub fn masked_acl_shown_by(object: &Object<'_>, list: &[Ace], control: u8) -> Option<AclChange> {
+    let by_id = |ace: Ace| match ace.who {
+        Who::Owner => Ace { who: Who::User(object.uid), ..ace },
+        Who::OwningGroup => Ace { who: Who::Group(object.gid), ..ace },
+        _ => ace,
+    };
+    let present = Acl { masked: true, control, ..object.acl.cloned().unwrap_or_else(mode_only) };
+    let mut copied = Acl { entries: list.to_vec(), masked: false, ..present.clone() };
+    let Mode(bits) = derived_mode(&Object { acl: Some(&copied), ..*object });
+    copied.masked = true;
+    copied.entries.retain(|ace| ace.flags != 0 || ![Who::User(object.uid), Who::Everyone].contains(&ace.who));
+    let mut candidates = [Mode(bits & !((bits & 0o444) >> 2)), Mode(bits)].into_iter().flat_map(|mode| {
+        let own = with_mode_entry(&Object { mode, acl: Some(&present), ..*object });
+        [own, stored(copied.clone())].map(|acl| AclChange { acl, mode })
+    });
+    candidates.find(|change| {
+        let shown = windows_entries(&Object { mode: change.mode, acl: change.acl.as_deref(), ..*object });
+        shown.into_iter().map(by_id).eq(list.iter().cloned())
+    })
 }
 
 /// Completes `list`, an edit of what a directory shows.

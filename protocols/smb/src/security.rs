@@ -132,6 +132,15 @@ fn set_dacl(mapper: &Mapper, object: &Object<'_>, new: &Descriptor) -> Option<Ac
     // The descriptor of a plain mode, copied from another file, becomes that mode.
     match access::mode_shown_by(object, &list) {
         Some(mode) => list = access::entries(&Object { mode, acl: None, ..*object }),
+        // So does that of a mode over entries. An edit of the file's own list keeps the owner's entry.
+        None if object.kind == FileKind::File => {
+            let first_allowed = dacl.iter().find(|ace| ace.allow);
+            if !shown.dacl.iter().flatten().any(|ace| Some(ace) == first_allowed)
+                && let Some(change) = access::masked_acl_shown_by(object, &list, flags)
+            {
+                return Some(change);
+            }
+        }
         None => access::keep_creators_access(object, &mut list),
     }
     access::set_entries(object, list, flags)
@@ -258,12 +267,50 @@ pub(crate) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> 
     Ok(Reply::ok(reply::query(&bytes)))
 }
 
+/// Completes the ACL that a user copies from a colleague's document to the file that replaces it.
+///
+/// A mode leaves deletion to the directory, so its descriptor shows no such right, and under another owner it cannot
+/// become that mode again. If nobody could then save the file a second time, its writers get the right to delete it.
+async fn keep_replaceable(
+    call: &Call<'_>,
+    open: &Open,
+    old: &Object<'_>,
+    set: &mut SetAttr,
+) -> SmbResult<()> {
+    let (Some(entry), Some(AclChange { acl: Some(acl), .. })) = (open.entry(), &mut set.acl) else {
+        return Ok(());
+    };
+    let is_view_of = |ace: &Ace| match ace.who {
+        Who::User(uid) if uid != old.uid => {
+            access::masked_acl_shown_by(&Object { uid, acl: None, ..*old }, &acl.entries, 0).is_some()
+        }
+        _ => false,
+    };
+    if old.kind != FileKind::File
+        || acl.masked
+        || !acl.entries.iter().find(|ace| ace.allow).is_some_and(is_view_of)
+    {
+        return Ok(());
+    }
+    let dir = getattr(call, entry.dir).await?;
+    let may_delete = |file: &Object<'_>| access::may_delete(&call.ctx.cred, &Object::from(&dir), file);
+    if may_delete(old) && !may_delete(&Object { acl: Some(&**acl), ..*old }) {
+        for ace in &mut Arc::make_mut(acl).entries {
+            if ace.allow && ace.mask & right::WRITE_DATA != 0 {
+                ace.mask |= right::DELETE;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Gives the open's inode the `parts` of `new`.
 async fn store(call: &Call<'_>, open: &Open, new: &Descriptor, parts: u32) -> SmbResult<()> {
     let attr = getattr(call, open.file).await?;
     let object = Object::from(&attr);
     let mapper = resolve(call, Some(&object), Some(new)).await?;
     let mut set = change(&mapper, &call.ctx.cred, &object, new, parts)?;
+    keep_replaceable(call, open, &object, &mut set).await?;
     let (mut system, mut ctx) = (sacl::change(&mapper, &object, new, parts)?, call.ctx.clone());
     if is_administrator(&ctx.cred) {
         ctx = privileges::superuser(&ctx);

@@ -1,6 +1,6 @@
 //! FileRenameInformation and FileLinkInformation of SET_INFO (MS-FSA 2.1.5.15).
 
-use crate::attrs::is_read_only;
+use crate::attrs::{getattr, is_read_only, maximal_access_in};
 use crate::call::Call;
 use crate::open::Open;
 use crate::path;
@@ -8,7 +8,7 @@ use crate::status::{handle_status, status};
 use smb_wire::flags::access;
 use smb_wire::set_info::Target;
 use smb_wire::{SmbResult, Status};
-use types::{FileKind, FsError};
+use types::{Attr, FileKind, FsError, right};
 use vfs::{EntryPath, FsResult, HandleOp, NameHandle};
 
 pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> SmbResult<()> {
@@ -29,7 +29,15 @@ pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> Smb
     }
     // The replacement is atomic under the stored name. The change of case after it may fail harmlessly.
     let stored = replaced.as_ref().map_or(&to, |(existing, _)| existing);
-    match give_name(call, open, Some(&from), stored, replaced.is_some()).await {
+    let mut renamed = give_name(call, open, Some(&from), stored, replaced.is_some()).await;
+    if renamed == Err(FsError::AccessDenied)
+        && handle_suffices(call, open, (&from, stored), replaced.as_ref().map(|(_, attr)| attr)).await?
+    {
+        let ctx = crate::privileges::superuser(call.ctx);
+        renamed =
+            give_name(&Call { ctx: &ctx, ..*call }, open, Some(&from), stored, replaced.is_some()).await;
+    }
+    match renamed {
         Ok(()) => {}
         // Another client has taken the new name, or renamed the file, since they were looked up.
         Err(FsError::Exists) if target.replace => return Err(Status::RETRY),
@@ -42,6 +50,31 @@ pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> Smb
         tracing::debug!(name = %stored.name, "a replaced file keeps the case of its old name");
     }
     Ok(())
+}
+
+/// Whether a rename lacks only the right to delete the file, which the handle keeps when the ACL changes.
+async fn handle_suffices(
+    call: &Call<'_>,
+    open: &Open,
+    (from, to): (&EntryPath, &EntryPath),
+    replaced: Option<&Attr>,
+) -> SmbResult<bool> {
+    let is_directory = open.kind == FileKind::Directory;
+    // A privilege ends with the membership, and a directory that gets another parent must be writable.
+    if open.ctx.cred.uid == 0 || (is_directory && from.dir != to.dir) {
+        return Ok(false);
+    }
+    // Both directories must be searchable.
+    path::find(call, from).await?;
+    path::find(call, to).await?;
+    let dir = getattr(call, to.dir).await?;
+    if let Some(replaced) = replaced
+        && maximal_access_in(call, replaced, Some(&dir))? & access::DELETE == 0
+    {
+        return Ok(false);
+    }
+    let add = if is_directory { right::APPEND_DATA } else { right::WRITE_DATA };
+    Ok(::access::rights(&call.ctx.cred, &(&dir).into()) & add != 0)
 }
 
 /// A link never replaces a name, as the core cannot do that in one step.
