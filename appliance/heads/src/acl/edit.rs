@@ -51,6 +51,7 @@ impl Permissions {
             Some(false) => list.iter_mut().for_each(|ace| ace.flags &= !Ace::INHERITED),
             None => {}
         }
+        self.complete_write_level(&mut list);
         self.keep_creators_access(&mut list);
         if inherit == Some(true) {
             list.extend(inheritable);
@@ -64,6 +65,29 @@ impl Permissions {
         list.retain(|ace| keeps_own && ace.flags & Ace::INHERITED == 0);
         list.extend(parent.passed_to(self));
         self.with_entries(list, false)
+    }
+
+    /// Adds what clients need in order to use the level "write": they read attributes and permissions, and enter
+    /// directories. The right to enter gets an entry that files do not inherit, since executing a file reads it.
+    fn complete_write_level(&self, list: &mut Vec<Ace>) {
+        const WRITE: u32 = admin::MODIFY_MASK & !admin::READ_MASK;
+        for at in (0..list.len()).rev() {
+            let ace = &mut list[at];
+            let is_bare = ace.mask & (WRITE | right::READ_ACL) == WRITE;
+            if !ace.allow || !is_bare || ace.flags & Ace::INHERITED != 0 {
+                continue;
+            }
+            ace.mask |= right::READ_ATTRIBUTES | right::READ_ACL | right::SYNCHRONIZE;
+            let is_passed_on = ace.flags & Ace::DIRECTORY_INHERIT != 0;
+            let flags = if is_passed_on { ace.flags & !Ace::FILE_INHERIT } else { 0 };
+            let enter = Ace { flags, mask: right::EXECUTE | right::SYNCHRONIZE, ..ace.clone() };
+            if self.kind == FileKind::Directory
+                && (is_passed_on || ace.is_effective())
+                && !list.contains(&enter)
+            {
+                list.insert(at + 1, enter);
+            }
+        }
     }
 
     /// Applies the rule for edits through SMB, where the owner's entry has the owner's id.
