@@ -14,7 +14,7 @@ use smb_wire::negotiate::{Cipher, Dialect, SigningAlgorithm};
 use smb_wire::{Header, Status};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 pub use crate::dos::flags as dos_flags;
 pub use crate::names::stored as stored_name;
@@ -26,6 +26,8 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const CREDITS_WANTED: usize = 32;
 /// Longer than the break of another client's lease may take.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// After an interim reply, the server may be recalling a file from a slow tier.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(900);
 const SESSION_IS_GUEST_OR_NULL: u16 = 0x3;
 const SESSION_ENCRYPTS: u16 = 0x4;
 const SHARE_ENCRYPTS: u32 = 0x8000;
@@ -202,16 +204,18 @@ impl Outbound {
             Some(keys) => keys.sign(&head, &mut message).map_err(broken)?,
         }
         write_frame(&mut self.stream, &transform, &message).await.map_err(broken)?;
-        timeout(REPLY_TIMEOUT, self.receive(head.message_id))
-            .await
-            .map_err(|_| broken("no answer within 60 s"))?
+        self.receive(head.message_id).await
     }
 
     async fn receive(&mut self, message_id: u64) -> Result<(Header, Bytes), OutboundError> {
         const FORGED: &str = "the server's reply has no valid signature";
+        let (sent, mut limit) = (Instant::now(), REPLY_TIMEOUT);
         loop {
-            let mut frame =
-                read_frame(&mut self.stream, READ_BYTES_MAX + CREDIT_BYTES).await.map_err(broken)?;
+            let read =
+                timeout_at(sent + limit, read_frame(&mut self.stream, READ_BYTES_MAX + CREDIT_BYTES)).await;
+            let mut frame = read
+                .map_err(|_| broken(format!("no answer within {} s", limit.as_secs())))?
+                .map_err(broken)?;
             let is_encrypted = frame.starts_with(&Transform::MAGIC);
             if is_encrypted {
                 let (keys, transform) =
@@ -222,10 +226,11 @@ impl Outbound {
             let message = Bytes::from(frame).slice(start..);
             let head = Header::decode(&message)?;
             self.credits += usize::from(head.credits);
-            if !head.has(header::REPLY)
-                || head.message_id != message_id
-                || Status(head.status) == Status::PENDING
-            {
+            if !head.has(header::REPLY) || head.message_id != message_id {
+                continue;
+            }
+            if Status(head.status) == Status::PENDING {
+                limit = PENDING_TIMEOUT;
                 continue;
             }
             if !is_encrypted && self.keys.as_ref().is_some_and(|keys| !keys.verify(&head, &message)) {
