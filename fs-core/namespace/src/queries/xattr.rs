@@ -78,6 +78,8 @@ pub fn list(map: &dyn OrderedMap, cred: &Cred, file: FileId) -> Answer<Vec<Xattr
     }
     let mut names = names(&read, file.ino)?;
     names.retain(|name| cred.uid == 0 || !name.as_bytes().starts_with(b"trusted."));
+    // An import's record describes this inode alone, so programs that copy attributes must not find it.
+    names.retain(|name| name.as_bytes() != b"trusted.plexus.origin.1");
     Ok(names)
 }
 
