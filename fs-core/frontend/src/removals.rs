@@ -132,6 +132,11 @@ impl RemovalState {
         self.state(fs).filter(|state| *state != RemovalProgress::Retired)
     }
 
+    /// Whether its stripes are dead. A restore or an undecided removal only hides a filesystem.
+    pub(crate) fn is_gone(&self, fs: FsId) -> bool {
+        self.state(fs) == Some(RemovalProgress::Gone)
+    }
+
     pub(crate) fn is_retired(&self, fs: FsId) -> bool {
         self.state(fs) == Some(RemovalProgress::Retired)
     }

@@ -46,7 +46,7 @@ impl Frontend {
         Ok(known.filter(|known| known.live).map(|known| known.record.group))
     }
 
-    /// The place of a live stripe on the drives; `None` also if its filesystem is being removed.
+    /// The place of a live stripe on the drives; `None` also if its filesystem has been removed.
     ///
     /// # Errors
     /// Any error from reading the metadata.
@@ -54,7 +54,7 @@ impl Frontend {
     pub async fn live_stripe(&self, stripe: types::StripeId) -> Result<Option<PlacedStripe>, FsError> {
         let slot = types::InodeId(stripe.0).slot();
         for fs in self.query_stale(|map| accounts::filesystems_in(map, slot)).await? {
-            if self.removals().of(fs).is_some() && self.knows_stripe(fs, stripe).await? {
+            if self.removals().is_gone(fs) && self.knows_stripe(fs, stripe).await? {
                 return Ok(None);
             }
         }

@@ -259,7 +259,7 @@ impl Maintenance<'_> {
     async fn is_live(self, fs: FsId, place: PlacedStripe) -> Result<bool, FsError> {
         let known = self.core.query_stale(|map| accounts::find_stripe(map, place.stripe)).await?;
         Ok(known.is_some_and(|known| known.live && known.record.group == place.group)
-            && self.core.removals().of(fs).is_none())
+            && !self.core.removals().is_gone(fs))
     }
 
     async fn note_slot(self, at: &mut Reading, every: Duration) -> Result<(), FsError> {
