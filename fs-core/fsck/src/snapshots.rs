@@ -97,7 +97,11 @@ struct Schedule {
 impl Record for Numbers {}
 impl Record for Incoming {}
 impl Record for Lane {}
-impl Record for Snapshot {}
+impl Record for Snapshot {
+    fn of_version(version: u8, fields: &[u8]) -> Result<Snapshot, Unreadable> {
+        if version == 2 { all_of::<Snapshot>(fields) } else { Err(unknown(version)) }
+    }
+}
 impl Record for State {
     fn of_version(version: u8, fields: &[u8]) -> Result<State, Unreadable> {
         if version == 3 {
@@ -165,9 +169,9 @@ impl Walk<'_> {
                     format!("the snapshot state records of filesystem {} do not match its snapshots", fs.0)
                 });
             }
-            // During a restore, as during a removal, the tree need not be consistent.
+            // During a restore the tree need not be consistent either, but a lost stripe must be reported.
             if expected.restore.is_some_and(|(_, decided)| decided) {
-                self.going.insert(fs);
+                self.retired.insert(fs);
             }
         }
         Ok(())

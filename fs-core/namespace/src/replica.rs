@@ -25,7 +25,7 @@ pub use change::{Change, FileRange};
 pub use records::{INCOMING, LANE, LANES, Mark, Replication, Role, incoming, lane_of, positions};
 pub use transfer::{has_files, last_sequence};
 
-pub(crate) use transfer::{before_removal, inode_floor};
+pub(crate) use transfer::{before_removal, forget as forget_transfer, inode_floor};
 
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;

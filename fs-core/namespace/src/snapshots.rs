@@ -9,6 +9,7 @@
 //! - `catalog`: creating, locking and deleting snapshots, and schedules.
 //! - `sweep`: drops or renumbers the copies of a deleted snapshot.
 //! - `restore`: gives live keys their values from a snapshot.
+//! - [`reconcile`]: makes the shards agree again after a recovery.
 //!
 //! The reasons are in `docs/internals/snapshots.md`, the bytes in `docs/formats/snapshots.md`.
 
@@ -17,6 +18,7 @@ mod catalog;
 pub mod keys;
 mod preserve;
 pub mod queries;
+pub mod reconcile;
 pub mod records;
 mod restore;
 mod sweep;
@@ -112,6 +114,11 @@ pub enum SnapshotAction {
         /// Whether the proposer has completed the restore.
         complete: bool,
     },
+    /// Makes the shards agree on the filesystem after a recovery. The reply is [`Reply::Drained`].
+    Reconcile {
+        /// The merged findings of all shards.
+        findings: reconcile::Findings,
+    },
 }
 
 impl SnapshotAction {
@@ -124,8 +131,8 @@ impl SnapshotAction {
 
     /// Whether it usually changes the state records of all shards.
     pub(crate) fn crosses(&self) -> bool {
-        use SnapshotAction::{Create, Decide, Freeze, Thaw};
-        matches!(self, Create { .. } | Freeze { .. } | Decide { .. } | Thaw { .. })
+        use SnapshotAction::{Create, Decide, Freeze, Reconcile, Thaw};
+        matches!(self, Create { .. } | Freeze { .. } | Decide { .. } | Thaw { .. } | Reconcile { .. })
     }
 
     /// Whether it adds something, so that it is refused while metadata space is low.
@@ -156,5 +163,6 @@ pub(crate) fn run(work: &mut Work<'_>, action: SnapshotAction) -> Step<Reply> {
         SnapshotAction::Decide { number } => catalog::decide(work, number),
         SnapshotAction::Restore { slot, number, from } => restore::restore(work, slot, number, &from),
         SnapshotAction::Thaw { number, complete } => catalog::thaw(work, number, complete),
+        SnapshotAction::Reconcile { findings } => reconcile::run(work, &findings),
     }
 }

@@ -40,6 +40,7 @@ impl Action {
             Action::ReserveInExisting { .. } => VERSION_11,
             Action::Create(crate::Create { node: crate::NodeSpec::DirectoryIn(_), .. }) => VERSION_12,
             Action::Clone(_) | Action::SetArchive { .. } => VERSION_3,
+            Action::Snapshot(crate::snapshots::SnapshotAction::Reconcile { .. }) => VERSION_13,
             Action::Snapshot(_) => VERSION_2,
             Action::Arrival(_) => VERSION_5,
             Action::Replica { action, .. } if action.marks_missing() => VERSION_13,

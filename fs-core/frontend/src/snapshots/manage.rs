@@ -161,6 +161,13 @@ impl Snapshots<'_> {
         self.change_catalog(fs, SnapshotAction::Schedule { name: name.to_owned(), schedule }).await.map(drop)
     }
 
+    /// Whether a recovery has changed the snapshot with this ID. It is no base for an increment, a clone or a restore.
+    #[must_use]
+    pub fn is_damaged(self, snapshot: FsId) -> bool {
+        let found = self.state.live_of(snapshot).ok().zip(snapshot.snapshot_number());
+        found.is_some_and(|(fs, number)| self.state.catalog(fs).is_damaged(number))
+    }
+
     /// The snapshots of a filesystem, from memory.
     #[must_use]
     pub fn list(self, fs: FsId) -> SnapshotList {

@@ -24,6 +24,9 @@ pub(super) fn create(work: &mut Work<'_>, number: u32, name: String) -> Step<Rep
     if !catalog.existing().any(|(other, _)| other == number) {
         return Err(FsError::NotFound.into());
     }
+    if catalog.is_damaged(number) {
+        return Err(FsError::Io.into());
+    }
     if work.map.get(&crate::keys::filesystem_name(&name))?.is_some() {
         return Err(FsError::Exists.into());
     }

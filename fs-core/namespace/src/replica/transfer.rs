@@ -34,7 +34,7 @@ pub(super) fn transition(work: &mut Work<'_>, transition: Transition) -> Step<Re
         (Transition::Show { name }, Role::Closing) => {
             require(name.as_deref().is_none_or(is_name))?;
             let (name, created) = (name.unwrap_or_default(), work.now);
-            let snapshot = Snapshot { name, created, locked_until: 0, schedule: None, deleted: false };
+            let snapshot = Snapshot::new(name, created, 0, None);
             now.shown = snapshots::add(work, &catalog, &snapshot)?;
             Role::Idle
         }
@@ -64,7 +64,7 @@ pub(super) fn transition(work: &mut Work<'_>, transition: Transition) -> Step<Re
                 sum = sum.wrapping_add(lane.balance);
             }
             require(sum == 0 && locked_until >= 0 && schedule.as_deref().is_none_or(is_name))?;
-            let snapshot = Snapshot { name, created, locked_until, schedule, deleted: false };
+            let snapshot = Snapshot::new(name, created, locked_until, schedule);
             now.shown = snapshots::add(work, &catalog, &snapshot)?;
             forget(work);
             Role::Idle
@@ -106,7 +106,7 @@ fn begin(work: &mut Work<'_>, catalog: &Catalog, incoming: &Mark, base: u32, key
     Ok(())
 }
 
-fn forget(work: &mut Work<'_>) {
+pub(crate) fn forget(work: &mut Work<'_>) {
     work.map.delete(&incoming_key(work.fs));
     for slot in state_slots() {
         work.map.delete(&lane_key(work.fs, slot));

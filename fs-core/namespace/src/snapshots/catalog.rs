@@ -84,7 +84,7 @@ pub(super) fn create(
     if catalog.state.restore.is_some() || catalog.state.replication.is_staging() {
         return Err(FsError::Busy.into());
     }
-    let snapshot = Snapshot { name, created: work.now, locked_until, schedule, deleted: false };
+    let snapshot = Snapshot::new(name, work.now, locked_until, schedule);
     let number = add(work, &catalog, &snapshot)?;
     publish(work, None)?;
     Ok(Reply::Filesystem(FsId::snapshot(number)))
@@ -161,6 +161,9 @@ pub(super) fn schedule(work: &mut Work<'_>, name: &str, schedule: Option<Schedul
 pub(super) fn freeze(work: &mut Work<'_>, number: u32) -> Step<Reply> {
     let catalog = load(work)?;
     existing(&catalog, number)?;
+    if catalog.is_damaged(number) {
+        return Err(FsError::Io.into());
+    }
     if catalog.state.replication.role != Role::Writable {
         return Err(FsError::ReadOnly.into());
     }

@@ -36,6 +36,12 @@ impl Catalog {
         self.kept().filter(|(_, snapshot)| !snapshot.name.is_empty() && !self.state.retired)
     }
 
+    /// Whether a recovery has marked the snapshot as damaged.
+    #[must_use]
+    pub fn is_damaged(&self, number: u32) -> bool {
+        self.kept().any(|(other, snapshot)| other == number && snapshot.damaged)
+    }
+
     /// The clones of a snapshot.
     pub fn clones_of(&self, number: u32) -> impl Iterator<Item = FsId> {
         self.clones.iter().filter(move |(of, _)| *of == number).map(|(_, clone)| *clone)

@@ -27,9 +27,16 @@ pub struct Snapshot {
     pub schedule: Option<String>,
     /// It is unreachable, and its copies are being swept.
     pub deleted: bool,
+    /// A shard did not preserve it when the cluster was recovered, so its content may have changed.
+    #[serde(skip)]
+    pub damaged: bool,
 }
 
 impl Snapshot {
+    pub(crate) fn new(name: String, created: Time, locked_until: i64, schedule: Option<String>) -> Snapshot {
+        Snapshot { name, created, locked_until, schedule, deleted: false, damaged: false }
+    }
+
     /// Whether it is locked at `now`.
     #[must_use]
     pub fn is_locked(&self, now: Time) -> bool {
@@ -91,7 +98,18 @@ pub struct Schedule {
 }
 
 impl Record for Numbers {}
-impl Record for Snapshot {}
+impl Record for Snapshot {
+    /// Version 2 has the same fields, and marks a damaged snapshot.
+    fn encode(&self) -> Bytes {
+        encode_as(if self.damaged { 2 } else { Self::VERSION }, self)
+    }
+
+    fn decode(value: &[u8]) -> Result<Snapshot, MapError> {
+        let damaged = value.first() == Some(&2);
+        decode_as(if damaged { 2 } else { Self::VERSION }, value)
+            .map(|it: Snapshot| Snapshot { damaged, ..it })
+    }
+}
 impl Record for State {
     /// Version 2 appends `shared` and `retired`, and is written only if one of them is set. So does version 3
     /// with `replication`.

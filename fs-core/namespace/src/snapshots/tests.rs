@@ -33,7 +33,9 @@ fn records_are_frozen() {
         assert_eq!(R::decode(&record.encode()).as_ref(), Ok(record));
     }
     let (name, created, schedule) = ("a".into(), Time { seconds: 1, nanoseconds: 2 }, Some("b".into()));
-    frozen(&Snapshot { name, created, locked_until: 3, schedule, deleted: true }, "01016102020601016201");
+    let snapshot = Snapshot { deleted: true, ..Snapshot::new(name, created, 3, schedule) };
+    frozen(&snapshot, "01016102020601016201");
+    frozen(&Snapshot { damaged: true, ..snapshot }, "02016102020601016201");
     frozen(
         &State {
             newest: 1,
@@ -54,6 +56,14 @@ fn records_are_frozen() {
 #[test]
 fn commands_are_frozen() {
     use SnapshotAction as Do;
+    let findings = super::reconcile::Findings {
+        newest: 1,
+        copied: vec![2],
+        first_epoch: 3,
+        last_epoch: (4, true),
+        floor: 5,
+        projects: (None, Some(true)),
+    };
     let schedule = Some(Schedule { every_seconds: 1, keep: 2, lock_seconds: 3 });
     for (action, expected) in [
         (Do::Create { name: "a".into(), locked_until: 1, schedule: Some("b".into()) }, "00016102010162"),
@@ -66,6 +76,7 @@ fn commands_are_frozen() {
         (Do::Decide { number: 1 }, "0701"),
         (Do::Restore { slot: Slot(1), number: 2, from: "a".into() }, "0801020161"),
         (Do::Thaw { number: 1, complete: true }, "090101"),
+        (Do::Reconcile { findings }, "0a01010203040105000101"),
     ] {
         let command = Command::new(Time::default(), Cred::root(), FS, Action::Snapshot(action.clone()));
         let bytes = command.encode().unwrap_or_default();

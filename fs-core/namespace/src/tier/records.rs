@@ -49,7 +49,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    pub(super) fn key(range: Slot, fs: FsId) -> Vec<u8> {
+    pub(crate) fn key(range: Slot, fs: FsId) -> Vec<u8> {
         key(range, POLICY, &fs.0.to_be_bytes())
     }
 }

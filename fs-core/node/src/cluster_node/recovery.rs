@@ -4,7 +4,7 @@
 //!
 //! 1. The node makes its voter the only one of all shards. They form one group, so it gets one tenure.
 //! 2. [`restore_documents`] removes the lost nodes and skips the revision and the epochs.
-//! 3. [`finish`] skips the ids of the metadata shards and deletes the file. Only then does the tenure serve.
+//! 3. [`finish`] skips the ids of the metadata shards, reconciles them, and deletes the file. Only then does the tenure serve.
 //!
 //! A cluster with voters for each group has no voter of all shards, and recovers as in [`separate`].
 
@@ -12,6 +12,7 @@ pub(super) mod separate;
 
 use super::claims::EPOCH_DOCUMENT;
 use super::{ClusterNode, NodeError, topology_of, witness};
+use crate::shards::Shards;
 use cluster::SlotTable;
 use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
 use control::record_file;
@@ -19,9 +20,11 @@ use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
 use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
 use control::topology::{self, Layout, Topology, Voter, node_of_drive};
 use env::Clock;
-use metadata::{LeaderShard, Locking, Member, ShardProgress, Tenure};
+use metadata::{Course, LeaderShard, Locking, Member, ShardProgress, Tenure};
 use namespace::quotas::QuotaAction;
-use namespace::{Action, Command, VERSION_6, VERSION_7, VERSION_9};
+use namespace::snapshots::SnapshotAction;
+use namespace::snapshots::reconcile::{self, Findings};
+use namespace::{Action, Command, Reply, VERSION_6, VERSION_7, VERSION_9, VERSION_13};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -288,7 +291,7 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
 }
 
 fn failed(why: &dyn std::fmt::Debug) -> NodeError {
-    NodeError::Failed(format!("cannot skip the ids of a shard: {why:?}"))
+    NodeError::Failed(format!("cannot recover a shard: {why:?}"))
 }
 
 /// The commands that skip the ids of the block that begins at `slot`.
@@ -307,8 +310,55 @@ fn check_skipped(reply: &[u8]) -> Result<(), NodeError> {
     namespace::reply_of(reply).map_err(|why| failed(&why))?.map(drop).map_err(|why| failed(&why))
 }
 
+/// Makes the shards agree on each filesystem. `ask` runs [`reconcile::survey`] in one shard.
+async fn reconcile_shards<F: Future<Output = Result<BTreeMap<FsId, Findings>, NodeError>>>(
+    node: &ClusterNode,
+    shards: &Shards,
+    slots: &SlotTable,
+    ask: impl Fn(ShardId, Slot, Vec<FsId>) -> F,
+) -> Result<(), NodeError> {
+    if node.cluster_version() < VERSION_13 {
+        return Ok(());
+    }
+    if !shards.settled().await {
+        tracing::warn!("transactions are still pending; an intact snapshot may be marked as damaged");
+    }
+    let (runs, mut all) = (Vec::from_iter(slots.runs()), BTreeMap::<FsId, Findings>::new());
+    for (first, _, shard) in runs {
+        let filesystems: Vec<FsId> = all.keys().copied().collect();
+        for (fs, findings) in ask(shard, first, filesystems).await? {
+            all.entry(fs).or_insert_with(|| findings.clone()).merge(findings);
+        }
+    }
+    for (fs, findings) in all {
+        let action = Action::Snapshot(SnapshotAction::Reconcile { findings });
+        let command = Command::new(node.clock().now(), Cred::root(), fs, action)
+            .encode()
+            .map_err(|why| failed(&why))?;
+        loop {
+            let reply = shards.submit(Slot(0), command.clone(), Course::Across).await?;
+            match namespace::reply_of(&reply).map_err(|why| failed(&why))? {
+                Ok(Reply::Drained { more: true }) => {}
+                Ok(_) => break,
+                // One damaged filesystem must not keep the others from being served.
+                Err(failure) => {
+                    tracing::error!(fs = fs.0, ?failure, "cannot reconcile a filesystem; run `plexus fsck`");
+                    break;
+                }
+            }
+        }
+    }
+    shards.settled().await;
+    Ok(())
+}
+
 /// Call when a tenure has resolved all transactions, before it gives out any id.
-pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTable) -> Result<(), NodeError> {
+pub(super) async fn finish(
+    node: &ClusterNode,
+    tenure: &Tenure,
+    set: &Shards,
+    slots: &SlotTable,
+) -> Result<(), NodeError> {
     if node.recovery.get().is_none() {
         return Ok(());
     }
@@ -325,6 +375,13 @@ pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTabl
             check_skipped(&shard.submit(command, false).await?)?;
         }
     }
+    let ask = |id: ShardId, first: Slot, filesystems: Vec<FsId>| async move {
+        let shard = tenure.member(id).ok_or_else(|| failed(&"this node does not lead it"))?;
+        let view = shard.view(Locking::Nobody)?;
+        let found = node.blocking(move || reconcile::survey(&view, first, filesystems)).await;
+        found.map_err(NodeError::failed)?.map_err(|why| failed(&why))
+    };
+    reconcile_shards(node, set, slots, ask).await?;
     let path = node.directory.path.join(FILE);
     if path.exists() {
         std::fs::remove_file(&path).map_err(NodeError::failed)?;

@@ -8,6 +8,7 @@ use map::{MapError, OrderedMap, Visit};
 use metadata::split::{Page, Pull, State, Step};
 use metadata::{Locking, Member, View};
 use namespace::Namespace;
+use namespace::snapshots::reconcile::{Findings, survey};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
-use types::{ShardId, Slot};
+use types::{FsId, ShardId, Slot};
 
 const SERVICE: &str = "stores/1";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +36,8 @@ pub(super) enum Question {
     Pin,
     Get(Bytes),
     Scan(Span),
+    /// What the shard, whose first slot this is, knows of these filesystems. From cluster version 13.
+    Survey(Slot, Vec<FsId>),
 }
 
 /// The keys from `from` to before `to`, and how many of them the next page is to have.
@@ -76,6 +79,7 @@ pub(super) enum Answer {
     Value(Option<Bytes>),
     /// With whether the range may have more.
     Rows(Vec<(Bytes, Bytes)>, bool),
+    Survey(BTreeMap<FsId, Findings>),
 }
 
 type Reply = Result<Answer, String>;
@@ -245,6 +249,9 @@ fn answer(view: &View, question: Question) -> Result<Answer, NodeError> {
         Question::State => Answer::State(State::read(store)?),
         Question::Floor(first) => Answer::Floor(
             namespace::id_floor::plan(view, first).map_err(|why| NodeError::Failed(format!("{why:?}")))?,
+        ),
+        Question::Survey(first, filesystems) => Answer::Survey(
+            survey(view, first, filesystems).map_err(|why| NodeError::Failed(format!("{why:?}")))?,
         ),
         Question::Pin => Answer::Pinned,
         Question::Get(key) => Answer::Value(store.get(&key).map_err(NodeError::failed)?),

@@ -78,7 +78,7 @@ pub(super) async fn start(
         tasks.spawn_boxed(super::upgrade::follow_switch(node.clone(), shards.clone()));
     }
     if let Some(registrar) = registrar.as_ref().filter(|_| owners.is_alone()) {
-        super::recovery::finish(node, tenure, slots).await?;
+        super::recovery::finish(node, tenure, &shards, slots).await?;
         // A new cluster gets its groups before it has clients.
         if epoch < FOUNDING_EPOCH && registrar.regroup(tenure, true).await? {
             return Err(make_way(tenure).await);

@@ -1,6 +1,7 @@
 //! The layout of the commands about snapshots.
 
 use crate::snapshots::SnapshotAction;
+use crate::snapshots::reconcile::Findings;
 use crate::snapshots::records::Schedule;
 use crate::stored::{Decoded, Stored};
 use bytes::Bytes;
@@ -8,6 +9,10 @@ use types::Slot;
 
 structs! {
     Schedule { every_seconds: u64, keep: u32, lock_seconds: u64 }
+    Findings {
+        newest: u32, copied: Vec<u32>, first_epoch: u64, last_epoch: (u64, bool), floor: u64,
+        projects: (Option<bool>, Option<bool>),
+    }
 }
 
 enums! {
@@ -22,5 +27,6 @@ enums! {
         7 => Decide { number: u32 },
         8 => Restore { slot: Slot, number: u32, from: Bytes },
         9 => Thaw { number: u32, complete: bool },
+        10 => Reconcile { findings: Findings },
     }
 }

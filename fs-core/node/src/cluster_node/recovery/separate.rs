@@ -5,7 +5,7 @@
 //!
 //! 1. Each survivor's node saves the documents, and makes its voter the only one.
 //! 2. [`restore_documents`] puts them into the control shard.
-//! 3. [`finish`] skips the ids of all shards. No owner serves before, since any may create an inode in any slot.
+//! 3. [`finish`] skips the ids of all shards, and reconciles them. No owner serves before, since any may create an inode in any slot.
 
 use super::{POLL_INTERVAL, RecoveryPlan, check_skipped, lost_stripe_groups, refuse, skip_commands};
 use crate::cluster_node::claims::EPOCH_DOCUMENT;
@@ -20,7 +20,7 @@ use control::topology::{self, Topology, Voter, node_of_voter};
 use metadata::{Course, LeaderShard, Locking, Member, ShardProgress, Tenure};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::sleep;
-use types::Slot;
+use types::{FsId, ShardId, Slot};
 
 /// Whether a recovery has been decided, and the ids have not been skipped yet.
 pub(super) fn is_pending(topology: &Topology) -> bool {
@@ -192,6 +192,13 @@ pub(in crate::cluster_node) async fn finish(ownership: &Ownership) -> Result<(),
             check_skipped(&ownership.shards().submit(slot, command, Course::Home).await?)?;
         }
     }
+    let ask = |shard: ShardId, first: Slot, filesystems: Vec<FsId>| async move {
+        match shard_service::ask(node, shard, Question::Survey(first, filesystems)).await? {
+            Answer::Survey(findings) => Ok(findings),
+            _ => Err(NodeError::failed("unexpected reply of a shard's owner")),
+        }
+    };
+    super::reconcile_shards(node, ownership.shards(), ownership.slots(), ask).await?;
     let finished = ownership.change(|topology, _| {
         let own = topology.groups.iter_mut().filter(|layout| layout.generation == ownership.generation());
         own.for_each(|layout| layout.forced.clear());
