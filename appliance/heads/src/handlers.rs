@@ -55,7 +55,7 @@ impl Heads {
 
     /// Adds a user that has come with a replica.
     pub async fn adopt_user(&self, user: CarriedUser) -> Result<(), ControlError> {
-        self.keys.delete_orphans(&self.users, &user.name).await?;
+        self.clear_user_name(&user.name).await?;
         self.users.adopt(user).await
     }
 
@@ -135,7 +135,7 @@ impl HeadsHandler for Heads {
 
     async fn kerberos_map(&self, rule: admin::KerberosRule) -> Result<(), ControlError> {
         self.users.refresh();
-        self.kerberos.map(rule).await
+        self.kerberos.map(rule, (self.cluster_version)()).await
     }
 
     async fn kerberos_unmap(&self, principal: String) -> Result<(), ControlError> {
@@ -209,7 +209,7 @@ impl HeadsHandler for Heads {
 
     async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
         settings::users::check_name_version(&request.name, (self.cluster_version)())?;
-        self.keys.delete_orphans(&self.users, &request.name).await?;
+        self.clear_user_name(&request.name).await?;
         self.users.create(request).await
     }
 
@@ -218,6 +218,7 @@ impl HeadsHandler for Heads {
     }
 
     async fn user_delete(&self, name: String) -> Result<(), ControlError> {
+        self.retire_user(&name).await?;
         self.users.delete(name, (self.cluster_version)()).await
     }
 
@@ -330,10 +331,12 @@ impl HeadsHandler for Heads {
 
     async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
         settings::users::check_name_version(&request.name, (self.cluster_version)())?;
+        self.check_group_name(&request)?;
         self.users.create_group(request).await
     }
 
     async fn group_delete(&self, name: String) -> Result<(), ControlError> {
+        self.retire_group(&name).await?;
         self.users.delete_group(&name, (self.cluster_version)()).await
     }
 
@@ -380,6 +383,13 @@ impl HeadsHandler for Heads {
 
     async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
         self.users.refresh();
+        let mut request = request;
+        // The read and write lists spell a group this way, and no group's name begins with it.
+        for group in request.groups.iter_mut().flatten().chain(&mut request.force_group) {
+            if group.len() > 1 && group.starts_with('@') {
+                group.remove(0);
+            }
+        }
         self.check_admitted(&request).await?;
         if let Some(directory) = request.create_directory.clone() {
             return self.acls().share_new_directory(&self.shares, request, directory).await;

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod acl;
 pub mod clients;
 mod data_servers;
@@ -105,7 +106,9 @@ pub struct Heads {
     pub(crate) shares: Arc<ShareStore>,
     buckets: settings::buckets::BucketStore,
     audits: audit::AuditStore,
-    kerberos: settings::kerberos_store::KerberosStore,
+    kerberos: Arc<settings::kerberos_store::KerberosStore>,
+    tenant: &'static str,
+    tenants: Arc<settings::tenants::Tenants>,
     clients: Arc<ClientDirectory>,
     _nfs_clients: Arc<dyn Source>,
     nfs_server: nfs::Server,
@@ -187,7 +190,9 @@ impl Listeners {
             S3Config { published: buckets.table.clone(), ..s3_config(config, self.webhooks, identity) };
         let mut heads = Heads {
             audits,
-            kerberos,
+            kerberos: Arc::new(kerberos),
+            tenant: identity.tenancy.name(),
+            tenants: identity.tenants.clone(),
             cluster_version: identity.cluster_version.clone(),
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
@@ -202,6 +207,7 @@ impl Listeners {
             shares,
             buckets,
         };
+        heads.keep_accounts_pinned();
         if let Some(default) = &self.default {
             // It takes the S3 requests that have one of its own keys.
             heads.s3_server = heads.s3_server.clone().joined_with(&default.s3_server);

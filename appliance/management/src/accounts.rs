@@ -63,6 +63,9 @@ pub(super) struct Token {
     created: i64,
     expires: Option<i64>,
     sha256: String,
+    /// The local administrator with whom the token ends. From cluster version 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    creator: Option<String>,
 }
 
 impl Token {
@@ -195,7 +198,25 @@ impl Accounts {
     }
 
     pub(super) async fn delete(&self, name: String) -> Result<(), ControlError> {
+        // The tokens go first, so that an interrupted deletion can be repeated.
+        let mut rows = self.administrators.rows();
+        let (had_admin, at) = (has_admin(&rows), position(&rows, &name)?);
+        let creator = Some(rows.remove(at).name);
+        if has_admin(&rows) || !had_admin {
+            let revoke = move |tokens: &mut Vec<Token>| {
+                tokens.retain(|token| token.creator != creator);
+                Ok(())
+            };
+            self.tokens.update(revoke).await?;
+        }
         self.change(name, |rows, at| drop(rows.remove(at))).await
+    }
+
+    /// The creator of the API token that makes the request.
+    pub(super) fn creator_of_caller(&self) -> Option<String> {
+        let caller = admin::caller().filter(|caller| caller.cookie.is_none())?;
+        let name = caller.name.strip_prefix("token:")?;
+        self.tokens.rows().into_iter().find(|token| token.name == name)?.creator
     }
 
     /// Applies `change` to the position of `name`, unless that would leave no admin.
@@ -246,7 +267,11 @@ impl Accounts {
         expires.is_none_or(|expires| now < expires && !env::steady::is_future(created, now)).then_some(holder)
     }
 
-    pub(super) async fn create_token(&self, request: CreateApiToken) -> Result<ApiToken, ControlError> {
+    pub(super) async fn create_token(
+        &self,
+        request: CreateApiToken,
+        creator: Option<String>,
+    ) -> Result<ApiToken, ControlError> {
         let CreateApiToken { name, role, days } = request;
         check_name(vfs::tenant::local(&name))?;
         if days == Some(0) {
@@ -254,7 +279,7 @@ impl Accounts {
         }
         let (secret, created) = (format!("plexus_{}", random_text(52)), crate::clock::latest());
         let expires = days.map(|days| created + i64::from(days) * DAY_SECONDS);
-        let token = Token { name, role, created, expires, sha256: sha256(&secret) };
+        let token = Token { name, role, created, expires, sha256: sha256(&secret), creator };
         let report = ApiToken { token: Some(Password(secret)), ..token.clone().report() };
         let add = move |rows: &mut Vec<Token>| {
             if rows.iter().any(|row| row.name == token.name) {
@@ -338,7 +363,7 @@ pub(super) mod tests {
         let data = tempfile::tempdir().unwrap();
         let accounts = accounts(data.path());
         let request = CreateApiToken { name: "ci".into(), role: Role::ReadOnly, days: Some(1) };
-        let ApiToken { token, created, .. } = accounts.create_token(request).await.unwrap();
+        let ApiToken { token, created, .. } = accounts.create_token(request, None).await.unwrap();
         let secret = token.unwrap().0;
         assert!(!std::fs::read_to_string(data.path().join(TOKENS)).unwrap().contains(&secret));
         assert_eq!(accounts.token_holder(&secret, created + DAY_SECONDS - 1).unwrap().name, "token:ci");

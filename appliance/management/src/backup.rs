@@ -139,6 +139,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             "{name} was encrypted: create it first, with `plexus filesystem create --encrypted`"
         )));
     }
+    let dropped_users = crate::backup_accounts::fit(front, &mut tables).await.map_err(refused)?;
     let mut checked = Vec::new();
     for (name, text) in tables {
         // A tenant's table may not be open yet, but has the format of the tenant `default`'s.
@@ -201,6 +202,9 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             .filesystem_create(CreateFilesystem { name: name.clone(), compression, ..Default::default() })
             .await
             .map_err(partly)?;
+    }
+    for (tenant, uids) in dropped_users {
+        front.state.tenants.revoke_mounts(&tenant, uids).await.map_err(partly)?;
     }
     for (name, text) in checked {
         open_table(&name).map_err(partly)?.replace(text).await.map_err(partly)?;

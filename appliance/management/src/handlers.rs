@@ -258,7 +258,13 @@ impl ManagementHandler for Front {
         &self,
         request: admin::CreateApiToken,
     ) -> Result<admin::ApiToken, ControlError> {
-        self.state.accounts.create_token(request).await
+        let accounts = &self.state.accounts;
+        let mut creator =
+            self.state.logins.caller().ok().map(|it| it.name).or_else(|| accounts.creator_of_caller());
+        if creator.is_some() && self.daemon.upgrade_status().await?.version < namespace::VERSION_13 {
+            creator = None;
+        }
+        accounts.create_token(request, creator).await
     }
 
     async fn api_token_revoke(&self, name: String) -> Result<(), ControlError> {

@@ -8,6 +8,7 @@
 mod accounts;
 mod alert_rules;
 mod backup;
+mod backup_accounts;
 mod backup_schedules;
 mod bundle;
 mod busiest;

@@ -107,6 +107,10 @@ impl MountTokenStore {
         store.rows.publish_to(move |rows| {
             *grants.lock() = rows.iter().map(|row| (row.hash, Arc::new(row.grant()))).collect();
         });
+        let rows = Arc::downgrade(&store.rows);
+        store.tenants.revoke_mounts_with(Box::new(move |tenant, uids| {
+            Box::pin(revoke_users(rows.upgrade(), tenant, uids))
+        }));
         Ok(store)
     }
 
@@ -223,6 +227,22 @@ impl MountTokens for MountTokenStore {
     fn changes(&self) -> watch::Receiver<u64> {
         Documents::changes(&*self.node)
     }
+}
+
+async fn revoke_users(
+    table: Option<Arc<Table<Row>>>,
+    tenant: String,
+    uids: Vec<u32>,
+) -> Result<(), ControlError> {
+    let table = table.ok_or_else(|| ControlError::new(ErrorKind::Unavailable, "the node is stopping"))?;
+    let remove = move |rows: &mut Vec<Row>| {
+        rows.retain(|row| {
+            vfs::tenant::of(&row.filesystem) != tenant
+                || !matches!(row.users, Users::Fixed { uid, .. } if uids.contains(&uid))
+        });
+        Ok(())
+    };
+    table.update(remove).await
 }
 
 fn users(request: &CreateMountToken) -> Result<Users, ControlError> {

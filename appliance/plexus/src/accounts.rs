@@ -30,20 +30,31 @@ fn unknown(what: &str, name: &str) -> Failure {
     io::Error::other(printable(&message)).into()
 }
 
+/// As for `chown`, digits are a name if an account has that name, and `+N` is always a number.
+async fn id(
+    what: &str,
+    name: &str,
+    lookup: impl Future<Output = Result<Option<u32>, ClientError>>,
+) -> Result<u32, Failure> {
+    match name.parse() {
+        Ok(id) if name.starts_with('+') => Ok(id),
+        Ok(id) => match lookup.await {
+            // A number works while the directory is down.
+            Err(ClientError::Refused(error)) if error.kind == ErrorKind::Unavailable => Ok(id),
+            found => Ok(found?.unwrap_or(id)),
+        },
+        Err(_) => lookup.await?.ok_or_else(|| unknown(what, name)),
+    }
+}
+
 /// The id of a user that is given by number or name.
 pub(crate) async fn uid(client: &Client, name: &str) -> Result<u32, Failure> {
-    match name.parse() {
-        Ok(uid) => Ok(uid),
-        Err(_) => Ok(user(client, name).await?.ok_or_else(|| unknown("user", name))?.uid),
-    }
+    id("user", name, async { user(client, name).await.map(|found| found.map(|it| it.uid)) }).await
 }
 
 /// The id of a group that is given by number or name.
 pub(crate) async fn gid(client: &Client, name: &str) -> Result<u32, Failure> {
-    match name.parse() {
-        Ok(gid) => Ok(gid),
-        Err(_) => Ok(group(client, name).await?.ok_or_else(|| unknown("group", name))?.gid),
-    }
+    id("group", name, async { group(client, name).await.map(|found| found.map(|it| it.gid)) }).await
 }
 
 /// Warns of the users and groups of a share that admit nobody. The daemon accepts them, because they may be created
@@ -54,6 +65,7 @@ pub(crate) async fn warn_of_unmatched(client: &Client, request: &SetShare) {
         warn("user", name, user.map(|user| user.name));
     }
     for name in request.groups.as_deref().unwrap_or_default() {
+        let name = name.strip_prefix('@').unwrap_or(name);
         let is_built_in =
             matches!(name.to_lowercase().as_str(), "administrators" | "builtin\\administrators");
         if !is_built_in && name.parse::<u32>().is_err() {

@@ -20,7 +20,7 @@ pub(crate) enum S3RoleCommand {
         /// The S3 account as which the temporary keys act
         #[arg(long)]
         account: String,
-        /// An S3 account that may call AssumeRole; can be repeated
+        /// The S3 accounts that may call AssumeRole, separated by commas; can be repeated
         #[arg(long, value_name = "ACCOUNT")]
         trust: Vec<String>,
         /// The OpenID Connect issuer whose tokens AssumeRoleWithWebIdentity accepts
@@ -60,9 +60,17 @@ pub(crate) async fn run(command: S3RoleCommand, client: &Client, out: &Output) -
             if claims.len() < claim.len() {
                 return Err(io::Error::other("a role takes one value for each claim").into());
             }
+            // An account's own name may have a comma.
+            let keys = client.s3_keys().await?.keys;
+            let split = |given: String| {
+                if keys.iter().any(|key| key.name == given) {
+                    return vec![given];
+                }
+                given.split(',').map(|name| name.trim().to_owned()).collect()
+            };
             let role = S3Role {
                 account,
-                trusted_accounts: trust,
+                trusted_accounts: trust.into_iter().flat_map(split).collect(),
                 issuer,
                 audience,
                 claims,

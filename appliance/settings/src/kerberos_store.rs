@@ -1,6 +1,6 @@
 //! Kerberos settings: imported keys, mapping rules and the NFSv4 domain.
 
-use crate::table::{Table, TableError};
+use crate::table::{Format, Table, TableError};
 use crate::table_file;
 use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, ImportKeytab, KerberosKey, KerberosReport, KerberosRule, SetKerberos};
@@ -23,8 +23,20 @@ const NONE: &str = "none";
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
 enum Row {
-    Key { realm: String, components: Vec<String>, version: u32, enctype: u16, key: Vec<u8> },
-    Rule { principal: String, user: Option<String> },
+    Key {
+        realm: String,
+        components: Vec<String>,
+        version: u32,
+        enctype: u16,
+        key: Vec<u8>,
+    },
+    Rule {
+        principal: String,
+        user: Option<String>,
+        /// Only in version 2.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pin: Option<identity::Pin>,
+    },
     NfsDomain(String),
 }
 
@@ -43,6 +55,18 @@ impl Row {
     }
 }
 
+/// Version 2 is written only while a row needs it.
+fn format() -> Format<Row> {
+    Format {
+        encode: |name, rows: &[Row]| {
+            let has_pins = rows.iter().any(|row| matches!(row, Row::Rule { pin: Some(_), .. }));
+            table_file::encode_as(name, if has_pins { 2 } else { 1 }, rows)
+        },
+        decode: |name, text| table_file::decode_up_to(name, 2, text),
+        ..table_file::format(NAME)
+    }
+}
+
 fn settings(rows: &[Row]) -> kerberos::Settings {
     let mut settings = kerberos::Settings::default();
     for row in rows.iter().cloned() {
@@ -50,7 +74,7 @@ fn settings(rows: &[Row]) -> kerberos::Settings {
             Row::Key { realm, components, version, enctype, key } => {
                 settings.keys.push(ServiceKey { realm, components, version, enctype, key });
             }
-            Row::Rule { principal, user } => settings.rules.push(Rule { principal, user }),
+            Row::Rule { principal, user, pin } => settings.rules.push(Rule { principal, user, pin }),
             Row::NfsDomain(domain) => settings.nfs_domain = Some(domain),
         }
     }
@@ -67,7 +91,7 @@ pub struct KerberosStore {
 impl KerberosStore {
     /// The settings of a single node.
     pub fn open(data: &Path, users: Arc<LocalUsers>) -> Result<KerberosStore, TableError> {
-        Ok(KerberosStore::new(table_file::open(data, NAME, Vec::new())?, users))
+        Ok(KerberosStore::new(table_file::open_as(data, format(), Vec::new())?, users))
     }
 
     /// The settings of a cluster.
@@ -75,7 +99,7 @@ impl KerberosStore {
         documents: Arc<dyn Documents>,
         users: Arc<LocalUsers>,
     ) -> Result<KerberosStore, TableError> {
-        Ok(KerberosStore::new(Table::replicated(documents, table_file::format(NAME), Vec::new())?, users))
+        Ok(KerberosStore::new(Table::replicated(documents, format(), Vec::new())?, users))
     }
 
     fn new(rows: Arc<Table<Row>>, users: Arc<LocalUsers>) -> KerberosStore {
@@ -146,7 +170,7 @@ impl KerberosStore {
     }
 
     /// Adds a rule, or replaces the one for the same principal.
-    pub async fn map(&self, rule: KerberosRule) -> Result<(), ControlError> {
+    pub async fn map(&self, rule: KerberosRule, cluster_version: u32) -> Result<(), ControlError> {
         let KerberosRule { principal, user } = rule;
         let (name, realm) = principal.split_once('@').unwrap_or_default();
         let is_part =
@@ -172,8 +196,37 @@ impl KerberosStore {
                 }
             }
         }
-        let row = Row::Rule { principal: principal.clone(), user };
+        let pin = match user.as_deref().filter(|_| cluster_version >= namespace::VERSION_13) {
+            Some(user) => users.pin(user, false).await.map_err(crate::directories::unavailable)?,
+            None => None,
+        };
+        let row = Row::Rule { principal: principal.clone(), user, pin };
         self.replace(move |row| row.is_rule_for(&principal), vec![row]).await
+    }
+
+    /// Pins the directory's users in the rules from before cluster version 13.
+    #[env::boxed]
+    pub async fn pin_accounts(&self) -> Result<(), ControlError> {
+        for old in self.rows.rows() {
+            if let Row::Rule { principal, user: Some(user), pin: None } = old.clone()
+                && let Ok(pin @ Some(_)) = self.service.users().pin(&user, false).await
+            {
+                self.rows.replace_row(old, Row::Rule { principal, user: Some(user), pin }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the rules for a local user map to no user. Without its rule, a principal could match that of its realm.
+    pub async fn retire_user(&self, name: String) -> Result<(), ControlError> {
+        let retire = move |row: &mut Row| {
+            if let Row::Rule { user: Some(user), pin: None, .. } = row
+                && identity::same_name(user, &name)
+            {
+                *user = identity::tombstone(user);
+            }
+        };
+        self.rows.update_each(retire).await
     }
 
     /// Removes the rule for a principal.

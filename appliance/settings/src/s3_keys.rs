@@ -1,6 +1,7 @@
 //! Access keys of S3 clients: validation, storage, and the accounts that the S3 server reads.
 
 mod directory_users;
+mod former_accounts;
 mod roles;
 
 pub use roles::restored_roles;
@@ -32,6 +33,8 @@ const VERSION_WITH_USERS: u32 = 2;
 const VERSION_WITH_DIRECTORY: u32 = 3;
 /// Adds `directory_entry`, likewise.
 const VERSION_WITH_ENTRIES: u32 = 4;
+/// Adds `former_uid`, likewise.
+const VERSION_WITH_FORMER: u32 = 5;
 const KEYS_MAX: usize = 10_000;
 const NAME_CHARS_MAX: usize = 64;
 /// The default user of an account: nobody and nogroup.
@@ -94,6 +97,9 @@ struct Key {
     directory_entry: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     email: Option<String>,
+    /// The row is no key. It records the uid that the account's user had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former_uid: Option<u32>,
 }
 
 /// The stored keys, and the accounts that are in force.
@@ -209,7 +215,7 @@ impl S3Keys {
         keys.rows.publish_to(move |keys| {
             // The name service may be slow, so each user is looked up once.
             let (mut creds, mut resolved) = (std::collections::HashMap::new(), Vec::new());
-            for key in keys {
+            for key in keys.iter().filter(|key| key.is_key()) {
                 let cred = creds.entry((&key.user, key.plexus_user, Holder::of(key)));
                 resolved
                     .push(resolver.access_key(key, cred.or_insert_with(|| resolver.cred_of(key)).clone()));
@@ -252,7 +258,7 @@ impl S3Keys {
     ) -> Result<(), ControlError> {
         let (users, name) = (users.clone(), name.to_owned());
         let is_orphan = move |key: &Key| {
-            key.plexus_user && identity::same_name(&key.user, &name) && {
+            key.is_key() && key.plexus_user && identity::same_name(&key.user, &name) && {
                 users.refresh();
                 users.table.get(&name).is_none()
             }
@@ -260,7 +266,9 @@ impl S3Keys {
         if !self.rows.rows().iter().any(&is_orphan) {
             return Ok(());
         }
+        let resolver = self.resolver.clone();
         let delete = move |keys: &mut Vec<Key>| {
+            resolver.record_accounts(keys, &is_orphan);
             keys.retain(|key| !is_orphan(key));
             Ok(())
         };
@@ -309,7 +317,8 @@ impl S3Keys {
 
     /// All keys, without secrets.
     pub async fn list(&self) -> Vec<S3KeyReport> {
-        let mut keys: Vec<_> = self.rows.rows().iter().map(|key| self.report(key, false)).collect();
+        let mut keys: Vec<_> =
+            self.rows.rows().iter().filter(|key| key.is_key()).map(|key| self.report(key, false)).collect();
         keys.sort_by(|a, b| (&a.name, &a.access_key).cmp(&(&b.name, &b.access_key)));
         keys
     }
@@ -343,9 +352,10 @@ impl S3Keys {
         let user = holder.as_ref().map(|it| it.name.clone()).or(user);
         let (access_key, secret_key, resolver) =
             (draw(&*self.random, 20), draw(&*self.random, 40), self.resolver.clone());
+        let is_uid_given = user.as_ref().is_some_and(|user| user.parse::<u32>().is_ok());
         let role = self.role_that_names(&name);
         let add = move |keys: &mut Vec<Key>| {
-            let known = keys.iter().find(|key| key.name == name);
+            let known = keys.iter().find(|key| key.is_key() && key.name == name);
             if let (None, Some(role)) = (known, &role) {
                 let why =
                     format!("the role {role} names a former account {name}; change or remove the role first");
@@ -361,6 +371,14 @@ impl S3Keys {
                 );
                 return Err(ControlError::new(ErrorKind::Conflict, why));
             }
+            if let (Some(known), Some(local)) =
+                (known, user.as_ref().and_then(|user| resolver.plexus_cred(user)))
+                && resolver.cred_of(known).is_some_and(|cred| cred.uid != local.uid)
+            {
+                let why =
+                    format!("the account {name} belongs to another user than the local user {}", known.user);
+                return Err(ControlError::new(ErrorKind::Conflict, why));
+            }
             let is_plexus_user = |user: &String| resolver.plexus_cred(user).is_some();
             let plexus_user = known
                 .map_or(holder.is_none() && user.as_ref().is_some_and(is_plexus_user), |known| {
@@ -368,7 +386,7 @@ impl S3Keys {
                 });
             let user =
                 known.map(|known| known.user.clone()).or(user.clone()).unwrap_or_else(|| NOBODY.to_string());
-            if keys.len() >= KEYS_MAX {
+            if keys.iter().filter(|key| key.is_key()).count() >= KEYS_MAX {
                 let why = "the limit of 10,000 keys is reached; delete unused keys";
                 return Err(ControlError::new(ErrorKind::Conflict, why));
             }
@@ -382,6 +400,7 @@ impl S3Keys {
                 directory_user: holder.as_ref().map(|it| it.subject.clone()),
                 directory_entry: holder.and_then(|it| it.entry),
                 email: email.clone().or(known.and_then(|known| known.email.clone())),
+                former_uid: None,
             };
             if resolver.cred_of(&key).is_none() {
                 let why = match resolver.ignores_host.load(Ordering::Relaxed) {
@@ -390,6 +409,7 @@ impl S3Keys {
                 };
                 return Err(ControlError::new(ErrorKind::NotFound, why));
             }
+            resolver.reopen_account(keys, &key, is_uid_given)?;
             keys.push(key.clone());
             Ok(key)
         };
@@ -399,11 +419,12 @@ impl S3Keys {
 
     /// Deletes a key.
     pub async fn delete(&self, access_key: &str) -> Result<(), ControlError> {
-        let access_key = access_key.to_owned();
+        let (access_key, resolver) = (access_key.to_owned(), self.resolver.clone());
         let delete = move |keys: &mut Vec<Key>| {
-            if !keys.iter().any(|key| key.access_key == access_key) {
+            if !keys.iter().any(|key| key.is_key() && key.access_key == access_key) {
                 return Err(ControlError::new(ErrorKind::NotFound, format!("there is no key {access_key}")));
             }
+            resolver.record_accounts(keys, |key| key.access_key == access_key);
             keys.retain(|key| key.access_key != access_key);
             Ok(())
         };
@@ -420,6 +441,7 @@ fn draw(random: &dyn Random, length: usize) -> String {
 
 fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
     let version_of = |key: &Key| match key {
+        Key { former_uid: Some(_), .. } => VERSION_WITH_FORMER,
         Key { directory_entry: Some(_), .. } => VERSION_WITH_ENTRIES,
         Key { directory_user: Some(_), .. } => VERSION_WITH_DIRECTORY,
         Key { plexus_user: true, .. } => VERSION_WITH_USERS,
@@ -432,7 +454,7 @@ fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
 
 fn decode(_name: &str, text: &str) -> Result<Vec<Key>, String> {
     let file: KeyFile = toml::from_str(text).map_err(|error| error.message().to_owned())?;
-    if !matches!(file.version, VERSION..=VERSION_WITH_ENTRIES) {
+    if !matches!(file.version, VERSION..=VERSION_WITH_FORMER) {
         return Err(format!("version {}", file.version));
     }
     Ok(file.key)
@@ -529,7 +551,7 @@ mod tests {
     fn a_file_of_another_version_is_refused() {
         let data = tempfile::tempdir().unwrap();
         for (text, why) in [
-            ("version = 5\n", "version 5"),
+            ("version = 6\n", "version 6"),
             ("version = 1\nmore = 1\n", "unknown field"),
             ("", "missing field"),
         ] {

@@ -2,9 +2,10 @@
 
 use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, SetShare};
-use identity::LocalUsers;
+use identity::{LocalUsers, Pin, Unavailable, is_tombstone, tombstone};
 use serde::{Deserialize, Serialize};
 use serve::{ClientRule, ShareOptions};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Entries in each list.
 const ENTRIES_MAX: usize = 256;
@@ -26,6 +27,9 @@ pub(crate) struct StoredOptions {
     /// Only in version 3 of the table.
     #[serde(default, skip_serializing_if = "Extended::is_default")]
     extended: Extended,
+    /// Only in version 4. See [`pin_key`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pins: BTreeMap<String, Pin>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -41,6 +45,10 @@ struct Extended {
     homes: bool,
     follow_links: bool,
     bypass_traverse: bool,
+}
+
+fn pin_key(name: &str, is_group: bool) -> String {
+    if is_group { format!("@{name}") } else { name.to_owned() }
 }
 
 fn list(what: &str, new: &Option<Vec<String>>, old: &[String]) -> Result<Vec<String>, ControlError> {
@@ -78,11 +86,16 @@ fn mask(new: Option<&str>, old: Option<u16>, owner: u16) -> Result<Option<u16>, 
 }
 
 /// Fails unless the users and groups in the read list, write list and forced group of `request` exist. A mistyped name
-/// in a read list would leave its user free to write.
-pub(crate) async fn check_accounts(users: &LocalUsers, request: &SetShare) -> Result<(), ControlError> {
+/// in a read list would leave its user free to write. The names in `pins` are bound already, and may have been renamed.
+pub(crate) async fn check_accounts(
+    users: &LocalUsers,
+    request: &SetShare,
+    pins: &BTreeMap<String, Pin>,
+) -> Result<(), ControlError> {
     for entries in [&request.read_list, &request.write_list] {
         for entry in entries.as_deref().unwrap_or_default() {
             match entry.strip_prefix('@') {
+                _ if pins.contains_key(entry) => {}
                 Some(group) if users.names_administrators(group) => {}
                 Some(group) => check_account(users, group, true).await?,
                 None => check_account(users, entry, false).await?,
@@ -91,12 +104,14 @@ pub(crate) async fn check_accounts(users: &LocalUsers, request: &SetShare) -> Re
     }
     match request.force_group.as_deref() {
         None | Some("") => Ok(()),
+        Some(group) if pins.contains_key(&pin_key(group, true)) => Ok(()),
         Some(group) => check_account(users, group, true).await,
     }
 }
 
 async fn check_account(users: &LocalUsers, name: &str, is_group: bool) -> Result<(), ControlError> {
     let exists = match is_group {
+        _ if is_tombstone(name) => Ok(true),
         true if users.group(name).is_some() || name.parse::<u32>().is_ok_and(|gid| gid != u32::MAX) => {
             Ok(true)
         }
@@ -151,6 +166,7 @@ impl StoredOptions {
     pub(crate) fn table_version(&self) -> u32 {
         match (self.is_default(), self.extended.is_default()) {
             (true, _) => 1,
+            _ if !self.pins.is_empty() => 4,
             (false, true) => 2,
             (false, false) => 3,
         }
@@ -164,7 +180,7 @@ impl StoredOptions {
                 "{bad:?} is no client: give an address, a network like 10.0.0.0/8, or *"
             )));
         }
-        Ok(StoredOptions {
+        let mut changed = StoredOptions {
             users: list("users", &request.users, &self.users)?,
             groups: list("groups", &request.groups, &self.groups)?,
             clients,
@@ -177,7 +193,75 @@ impl StoredOptions {
             time_machine: request.time_machine.unwrap_or(self.time_machine),
             continuously_available: request.continuously_available.unwrap_or(self.continuously_available),
             extended: self.extended.changed_by(request)?,
-        })
+            pins: self.pins.clone(),
+        };
+        let keys: Vec<_> =
+            changed.accounts().iter().map(|(name, is_group)| pin_key(name, *is_group)).collect();
+        changed.pins.retain(|key, _| keys.contains(key));
+        Ok(changed)
+    }
+
+    /// Passes each name of an account to `new_name`, with whether it is a group's, and stores the name that is returned.
+    pub(crate) fn rename(&mut self, mut new_name: impl FnMut(&str, bool) -> Option<String>) {
+        let Extended { read_list, write_list, force_group, .. } = &mut self.extended;
+        let users = self.users.iter_mut().map(|entry| (entry, 0, false));
+        let groups = self.groups.iter_mut().chain([force_group]).map(|entry| (entry, 0, true));
+        let mixed = read_list.iter_mut().chain(write_list).map(|entry| {
+            let is_group = entry.starts_with('@');
+            (entry, usize::from(is_group), is_group)
+        });
+        for (entry, start, is_group) in users.chain(groups).chain(mixed) {
+            if !entry.is_empty()
+                && let Some(name) = new_name(&entry[start..], is_group)
+            {
+                entry.replace_range(start.., &name);
+            }
+        }
+    }
+
+    /// All names of accounts, each with whether it is a group's.
+    pub(crate) fn accounts(&self) -> BTreeSet<(String, bool)> {
+        let mut all = BTreeSet::new();
+        self.clone().rename(|name, is_group| {
+            all.insert((name.to_owned(), is_group));
+            None
+        });
+        all
+    }
+
+    /// Pins the directory's accounts, as far as the directory answers.
+    pub(crate) async fn pin_accounts(&mut self, users: &LocalUsers) {
+        for (name, is_group) in self.accounts() {
+            if let Err(error) = self.pin_account(users, &name, is_group).await {
+                tracing::debug!(name, %error, "cannot look up an account of a share");
+            }
+        }
+    }
+
+    /// A name that has passed to another account leaves the lists, so that the administrator can add that account.
+    async fn pin_account(
+        &mut self,
+        users: &LocalUsers,
+        name: &str,
+        is_group: bool,
+    ) -> Result<(), Unavailable> {
+        let Some(present) = users.pin(name, is_group).await? else { return Ok(()) };
+        let pin = self.pins.entry(pin_key(name, is_group)).or_insert_with(|| present.clone()).clone();
+        if pin == present {
+            return Ok(());
+        }
+        let new_name = match users.directory().pinned(name, &pin, is_group).await? {
+            Some((_, id)) if id == present.0 => return Ok(()),
+            Some((renamed, _)) if self.pins.contains_key(&pin_key(&renamed, is_group)) => return Ok(()),
+            Some((renamed, _)) => {
+                self.pins.insert(pin_key(&renamed, is_group), pin);
+                renamed
+            }
+            None => tombstone(name),
+        };
+        self.pins.remove(&pin_key(name, is_group));
+        self.rename(|other, of_group| (other == name && of_group == is_group).then(|| new_name.clone()));
+        Ok(())
     }
 
     /// `None` if a client rule cannot be read: leaving it out could admit everybody.
@@ -203,6 +287,7 @@ impl StoredOptions {
             homes: extended.homes,
             follow_links: extended.follow_links,
             bypass_traverse: extended.bypass_traverse,
+            pins: self.pins.clone(),
         })
     }
 }

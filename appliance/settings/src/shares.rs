@@ -20,6 +20,8 @@ const SHARES_MAX: usize = 4096;
 const NAME_UNITS_MAX: usize = 80;
 const NAME_FORBIDDEN: &str = "\"\\/[]:|<>+=;,*?";
 const PATH_BYTES_MAX: usize = 4096;
+/// A change does not wait longer for the directory, so that access can be taken away during an outage.
+const PIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A share as stored. Format: docs/formats/users-and-shares.md.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -60,7 +62,7 @@ fn format() -> Format<Row> {
             let version = rows.iter().map(|row| row.options.table_version()).max().unwrap_or(1);
             table_file::encode_as(name, version, rows)
         },
-        decode: |name, text| table_file::decode_up_to(name, 3, text),
+        decode: |name, text| table_file::decode_up_to(name, 4, text),
         ..table_file::format(NAME)
     }
 }
@@ -122,19 +124,27 @@ impl ShareStore {
             let message = "these share options need format 8: run `plexus upgrade finish` first";
             return Err(ControlError::new(ErrorKind::Conflict, message.to_owned()));
         }
-        check_accounts(users, &request).await?;
+        let pins = self.table.get(&request.name).map(|old| old.options.pins).unwrap_or_default();
+        check_accounts(users, &request, &pins).await?;
+        let pin_with = (cluster_version >= namespace::VERSION_13).then_some(users);
         loop {
-            if let Some(report) = self.try_set(files, request.clone()).await? {
+            if let Some(report) = self.try_set(files, pin_with, request.clone()).await? {
                 return Ok(report);
             }
         }
     }
 
     /// Returns `None` if the share was changed while its path was being resolved.
-    async fn try_set(&self, files: &dyn Vfs, request: SetShare) -> Result<Option<ShareReport>, ControlError> {
+    async fn try_set(
+        &self,
+        files: &dyn Vfs,
+        pin_with: Option<&LocalUsers>,
+        request: SetShare,
+    ) -> Result<Option<ShareReport>, ControlError> {
         let before = find(&self.rows.rows(), &request.name).cloned();
         let old = before.as_ref();
-        let options = old.map(|old| old.options.clone()).unwrap_or_default().changed_by(&request)?;
+        let options = pinned(old.map(|old| old.options.clone()).unwrap_or_default(), pin_with).await;
+        let options = pinned(options.changed_by(&request)?, pin_with).await;
         if !options.is_default() {
             require_format_3(files, "share options").await?;
         }
@@ -165,6 +175,37 @@ impl ShareStore {
         self.rows.update(store).await
     }
 
+    /// Pins the directory's accounts in all shares. It needs cluster version 13.
+    #[env::boxed]
+    pub async fn pin_accounts(&self, users: &LocalUsers) -> Result<(), ControlError> {
+        for old in self.rows.rows() {
+            let mut new = old.clone();
+            new.options.pin_accounts(users).await;
+            if new != old {
+                self.rows.replace_row(old, new).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a tombstone in place of each name that `is_retired` selects. Its second argument is true for a group.
+    pub async fn retire(
+        &self,
+        is_retired: impl Fn(&str, bool) -> bool + Send + 'static,
+    ) -> Result<(), ControlError> {
+        let retire = move |row: &mut Row| {
+            row.options
+                .rename(|name, is_group| is_retired(name, is_group).then(|| identity::tombstone(name)));
+        };
+        self.rows.update_each(retire).await
+    }
+
+    /// A share that has exactly this entry for a group.
+    pub fn with_group(&self, entry: &str) -> Option<String> {
+        let wanted = (entry.to_owned(), true);
+        self.rows.rows().into_iter().find(|row| row.options.accounts().contains(&wanted)).map(|row| row.name)
+    }
+
     /// Removes a share.
     pub async fn remove(&self, name: &str) -> Result<(), ControlError> {
         let name = name.to_owned();
@@ -185,6 +226,14 @@ impl ShareStore {
         };
         self.rows.update(remove).await
     }
+}
+
+async fn pinned(mut options: StoredOptions, users: Option<&LocalUsers>) -> StoredOptions {
+    if let Some(users) = users {
+        // The periodic `ShareStore::pin_accounts` does the rest.
+        let _ = tokio::time::timeout(PIN_TIMEOUT, Box::pin(options.pin_accounts(users))).await;
+    }
+    options
 }
 
 /// The share of this name, ignoring case as [`Shares::get`] does.

@@ -189,6 +189,28 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
         result.ok_or_else(|| self.write_failed(ErrorKind::Failed, &"the change did not run"))
     }
 
+    /// Applies `change` to every row.
+    pub(crate) async fn update_each(
+        self: &Arc<Self>,
+        change: impl Fn(&mut R) + Send + 'static,
+    ) -> Result<(), ControlError> {
+        let each = move |rows: &mut Vec<R>| {
+            rows.iter_mut().for_each(&change);
+            Ok(())
+        };
+        self.update(each).await
+    }
+
+    /// Replaces a row, unless it has changed since it was read.
+    pub(crate) async fn replace_row(self: &Arc<Self>, old: R, new: R) -> Result<(), ControlError> {
+        let replace = move |row: &mut R| {
+            if *row == old {
+                row.clone_from(&new);
+            }
+        };
+        self.update_each(replace).await
+    }
+
     /// The part of [`Table::update`] that is compiled once for each table, not for each change.
     #[env::boxed]
     async fn apply(self: &Arc<Self>, change: Change<R>) -> Result<(), ControlError> {

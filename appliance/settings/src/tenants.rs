@@ -29,6 +29,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// The result of a call to [`Servers`].
 pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, ControlError>> + Send>>;
 
+/// Revokes the mount tokens of a tenant that act as one of these uids.
+pub type RevokeMounts = Box<dyn Fn(String, Vec<u32>) -> Pending<()> + Send + Sync>;
+
 /// One tenant.
 #[derive(Clone)]
 pub struct Tenant {
@@ -69,6 +72,7 @@ pub struct Tenants {
     current: watch::Sender<Arc<[Tenant]>>,
     default: Arc<Tenancy>,
     servers: watch::Sender<Option<Weak<dyn Servers>>>,
+    revoke_mounts: parking_lot::Mutex<Option<RevokeMounts>>,
 }
 
 impl Tenants {
@@ -82,7 +86,34 @@ impl Tenants {
         let published = current.clone();
         rows.publish_to(move |rows| published.send_modify(|current| *current = follow(current, rows)));
         let default = Tenancy::new(vfs::tenant::DEFAULT, None);
-        Ok(Arc::new(Tenants { rows, documents, current, default, servers: watch::Sender::new(None) }))
+        Ok(Arc::new(Tenants {
+            rows,
+            documents,
+            current,
+            default,
+            servers: watch::Sender::new(None),
+            revoke_mounts: Default::default(),
+        }))
+    }
+
+    /// Connects the table of mount tokens, which all tenants share.
+    pub fn revoke_mounts_with(&self, revoke: RevokeMounts) {
+        *self.revoke_mounts.lock() = Some(revoke);
+    }
+
+    /// Revokes the mount tokens that act as deleted users of a tenant.
+    pub async fn revoke_mounts(&self, tenant: &str, mut uids: Vec<u32>) -> Result<(), ControlError> {
+        uids.retain(|uid| !crate::users::SYSTEM_UIDS.contains(uid));
+        let revoking = self
+            .revoke_mounts
+            .lock()
+            .as_ref()
+            .filter(|_| !uids.is_empty())
+            .map(|revoke| revoke(tenant.to_owned(), uids));
+        match revoking {
+            Some(revoking) => revoking.await,
+            None => Ok(()),
+        }
     }
 
     /// All but `default`, by name.

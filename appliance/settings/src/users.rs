@@ -5,9 +5,12 @@ mod carried;
 mod free_id;
 mod groups;
 mod names;
+mod sites;
 
 pub use carried::CarriedUser;
+pub use free_id::{dropped_uids, restored_groups};
 pub use names::check_name_version;
+pub use sites::{SiteAccounts, SiteComparison};
 
 use crate::directories::DirectoryStore;
 use crate::table::{Format, Table, TableError};
@@ -24,6 +27,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 const NAME: &str = "users";
+/// Root and nobody outlive a local user that has their uid.
+pub(crate) const SYSTEM_UIDS: [u32; 2] = [0, 65_534];
 const USERS_MAX: usize = 10_000;
 const GROUPS_MAX: usize = 256;
 const PASSWORD_CHARS_MAX: usize = 256;

@@ -288,7 +288,7 @@ impl Directory {
         self.source()?.machine_account()
     }
 
-    fn name_key(&self, text: &str) -> Option<Key> {
+    pub(crate) fn name_key(&self, text: &str) -> Option<Key> {
         Some(Key::Name(self.domain()?.key_name(text)?))
     }
 

@@ -6,6 +6,7 @@ mod directory;
 mod host_users;
 mod local_users;
 mod mapper;
+mod references;
 
 pub use directory::{
     Answer, Directory, DirectoryGroup, DirectorySource, DirectoryUser, Domain, DomainLogon, Key, LogonError,
@@ -17,3 +18,4 @@ pub use local_users::{
     LocalUsers, same_name,
 };
 pub use mapper::{Account, Mapper};
+pub use references::{Pin, is_tombstone, tombstone};

@@ -20,6 +20,8 @@ pub struct Rule {
     pub principal: String,
     /// A local user, or `name@domain` of the directory. `None` with `*`: the user of the principal's name.
     pub user: Option<String>,
+    /// Identifies a user of the directory.
+    pub pin: Option<identity::Pin>,
 }
 
 /// The user that a client acts as.
@@ -121,15 +123,16 @@ impl Kerberos {
         let (settings, unknown) = (self.settings(), || Unidentified::Unknown(client.principal.clone()));
         let rules = if client.is_named_as_its_account() { &settings.rules[..] } else { &[] };
         let rule = |principal: &str| rules.iter().find(|rule| rule.principal == principal);
-        if let Some(Rule { user: Some(user), .. }) = rule(&client.principal) {
-            return self.named(user).await?.ok_or_else(unknown);
+        if let Some(Rule { user: Some(user), pin, .. }) = rule(&client.principal) {
+            return self.named(user, pin.as_ref()).await?.ok_or_else(unknown);
         }
         if let Some(identity) = self.in_directory(client).await? {
             return Ok(identity);
         }
         let (name, realm) = client.plain_name().ok_or_else(unknown)?;
-        let identity = match &rule(&format!("*@{realm}")).ok_or_else(unknown)?.user {
-            Some(user) => self.named(user).await?,
+        let of_realm = rule(&format!("*@{realm}")).ok_or_else(unknown)?;
+        let identity = match &of_realm.user {
+            Some(user) => self.named(user, of_realm.pin.as_ref()).await?,
             None => self.of_same_name(name, client).await?,
         };
         identity.ok_or_else(unknown)
@@ -180,7 +183,13 @@ impl Kerberos {
         Ok(identity.filter(|it| it.cred.uid != 0 && it.name.split('@').next() == Some(name)))
     }
 
-    async fn named(&self, name: &str) -> Result<Option<Identity>, Unidentified> {
+    async fn named(&self, name: &str, pin: Option<&identity::Pin>) -> Result<Option<Identity>, Unidentified> {
+        if let Some(pin) = pin {
+            let Some((name, uid)) = self.users.directory().pinned(name, pin, false).await? else {
+                return Ok(None);
+            };
+            return Ok(self.directory_user(&name).await?.filter(|it| it.cred.uid == uid));
+        }
         match self.local(name) {
             None if name.contains('@') => self.directory_user(name).await,
             local => Ok(local),

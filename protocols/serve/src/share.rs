@@ -60,6 +60,8 @@ pub struct ShareOptions {
     pub follow_links: bool,
     /// Whether users may pass through directories with a Windows ACL without the right to traverse them.
     pub bypass_traverse: bool,
+    /// The id and the unique id of each `USER` and `@GROUP` of a directory that the options name.
+    pub pins: BTreeMap<String, (u32, Option<String>)>,
 }
 
 /// The current shares, shared with the SMB server and updated in place.

@@ -9,7 +9,7 @@
 
 use crate::config::SmbConfig;
 use identity::LocalUser;
-use serve::Share;
+use serve::{Share, ShareOptions};
 use smb_wire::{SmbResult, Status};
 use std::net::IpAddr;
 use types::Cred;
@@ -25,6 +25,10 @@ pub(crate) fn admits_address(share: &Share, address: IpAddr) -> bool {
 
 fn is_qualified(name: &str) -> bool {
     name.contains(['@', '\\'])
+}
+
+fn group_pin<'a>(options: &'a ShareOptions, group: &str) -> Option<&'a identity::Pin> {
+    if is_qualified(group) { options.pins.get(&format!("@{group}")) } else { None }
 }
 
 impl SmbConfig {
@@ -52,9 +56,8 @@ impl SmbConfig {
             return Err(Status::ACCESS_DENIED);
         }
         let (options, mut share) = (&definition.options, definition.clone());
-        share.read_only = (definition.read_only
-            || self.is_restricted(&options.read_list, user, cred).await?)
-            && !self.is_listed(&options.write_list, user, cred).await?;
+        share.read_only = (definition.read_only || self.is_restricted(options, user, cred).await?)
+            && !self.is_listed(options, &options.write_list, user, cred).await?;
         if options.homes {
             if user.starts_with('.') || user.contains('/') {
                 return Err(Status::ACCESS_DENIED);
@@ -71,33 +74,38 @@ impl SmbConfig {
             return Ok(options.guest && !options.homes);
         }
         let is_local = !self.is_directory_user(user);
-        if (is_local && options.users.is_empty() && options.groups.is_empty())
-            || options.users.iter().any(|name| self.names_user(name, user))
-        {
+        if is_local && options.users.is_empty() && options.groups.is_empty() {
             return Ok(true);
         }
+        let users: Vec<&str> = options.users.iter().map(String::as_str).collect();
         let mut groups: Vec<&str> = options.groups.iter().map(String::as_str).collect();
-        groups.retain(|group| is_local || self.local_gid(group).is_none());
-        self.is_in_any(&groups, user, cred).await
+        groups.retain(|group| is_local || self.users.gid(group).is_none());
+        self.is_among(options, &users, &groups, user, cred).await
     }
 
     /// Whether a list of users and `@groups` includes the user.
-    async fn is_listed(&self, list: &[String], user: &str, cred: &Cred) -> SmbResult<bool> {
+    async fn is_listed(
+        &self,
+        options: &ShareOptions,
+        list: &[String],
+        user: &str,
+        cred: &Cred,
+    ) -> SmbResult<bool> {
         let groups: Vec<&str> = list.iter().filter_map(|entry| entry.strip_prefix('@')).collect();
-        let is_named = list.iter().any(|entry| !entry.starts_with('@') && self.names_user(entry, user));
-        Ok(is_named || self.is_in_any(&groups, user, cred).await?)
+        let users: Vec<&str> = list.iter().map(String::as_str).filter(|it| !it.starts_with('@')).collect();
+        self.is_among(options, &users, &groups, user, cred).await
     }
 
-    /// Whether a read list applies to the user. A group that was deleted or renamed may have had any member.
-    async fn is_restricted(&self, list: &[String], user: &str, cred: &Cred) -> SmbResult<bool> {
-        if self.is_listed(list, user, cred).await? {
+    /// Whether the read list applies to the user. A group that is no longer found may have had any member.
+    async fn is_restricted(&self, options: &ShareOptions, user: &str, cred: &Cred) -> SmbResult<bool> {
+        if self.is_listed(options, &options.read_list, user, cred).await? {
             return Ok(true);
         }
-        for entry in list {
+        for entry in &options.read_list {
             if let Some(group) = entry.strip_prefix('@')
                 && !self.users.names_administrators(group)
                 && (!is_qualified(group) || self.is_directory_user(user))
-                && Box::pin(self.gid(group)).await?.is_none()
+                && Box::pin(self.gid(options, group)).await?.is_none()
             {
                 return Ok(true);
             }
@@ -105,45 +113,80 @@ impl SmbConfig {
         Ok(false)
     }
 
-    fn names_user(&self, name: &str, user: &str) -> bool {
+    async fn names_user(&self, options: &ShareOptions, name: &str, user: &str, uid: u32) -> SmbResult<bool> {
+        let (directory, pin) = (self.users.directory(), options.pins.get(name));
         if !self.is_directory_user(user) {
-            return identity::same_name(name, user);
+            return Ok(pin.is_none() && identity::same_name(name, user));
         }
-        let Some(domain) = self.users.directory().domain() else { return false };
-        is_qualified(name) && domain.key_name(user).is_some_and(|key| domain.key_name(name) == Some(key))
+        let Some(domain) = directory.domain() else { return Ok(false) };
+        let is_user =
+            |name: &str| domain.key_name(user).is_some_and(|key| domain.key_name(name) == Some(key));
+        let has_name = is_qualified(name) && is_user(name);
+        // The directory is asked only if the name and the id disagree.
+        let Some(pin) = pin.filter(|pin| has_name != (pin.0 == uid)) else { return Ok(has_name) };
+        let found = Box::pin(directory.pinned(name, pin, false)).await.map_err(|_| Status::RETRY)?;
+        Ok(found.is_some_and(|(name, id)| id == uid && is_user(&name)))
     }
 
-    /// One membership is enough, even if other groups cannot be looked up.
-    async fn is_in_any(&self, groups: &[&str], user: &str, cred: &Cred) -> SmbResult<bool> {
+    /// One match is enough, even if other entries cannot be looked up.
+    async fn is_among(
+        &self,
+        options: &ShareOptions,
+        users: &[&str],
+        groups: &[&str],
+        user: &str,
+        cred: &Cred,
+    ) -> SmbResult<bool> {
         let mut answer = Ok(false);
-        for group in groups {
-            match Box::pin(self.is_member(group, user, cred)).await {
-                Ok(true) => return Ok(true),
-                Ok(false) => {}
-                Err(status) => answer = Err(status),
+        for (names, are_groups) in [(users, false), (groups, true)] {
+            for name in names {
+                let matches = if are_groups {
+                    Box::pin(self.is_member(options, name, user, cred)).await
+                } else {
+                    self.names_user(options, name, user, cred.uid).await
+                };
+                match matches {
+                    Ok(true) => return Ok(true),
+                    Ok(false) => {}
+                    Err(status) => answer = Err(status),
+                }
             }
         }
         answer
     }
 
-    async fn is_member(&self, group: &str, user: &str, cred: &Cred) -> SmbResult<bool> {
+    async fn is_member(
+        &self,
+        options: &ShareOptions,
+        group: &str,
+        user: &str,
+        cred: &Cred,
+    ) -> SmbResult<bool> {
         if self.users.names_administrators(group) {
             return self.users.check_administrator(cred).await.map_err(|_| Status::RETRY);
         }
-        let gid = if self.is_directory_user(user) { self.gid(group).await? } else { self.local_gid(group) };
+        let gid = if self.is_directory_user(user) {
+            self.gid(options, group).await?
+        } else {
+            self.users.gid(group).filter(|_| group_pin(options, group).is_none())
+        };
         Ok(gid.is_some_and(|gid| cred.in_group(gid)))
     }
 
-    fn local_gid(&self, group: &str) -> Option<u32> {
-        group.parse().ok().or_else(|| self.users.group(group).map(|group| group.gid))
-    }
-
-    async fn gid(&self, group: &str) -> SmbResult<Option<u32>> {
-        let local = self.local_gid(group);
+    async fn gid(&self, options: &ShareOptions, group: &str) -> SmbResult<Option<u32>> {
+        let directory = self.users.directory();
+        if let Some(pin) = group_pin(options, group) {
+            return Ok(directory
+                .pinned(group, pin, true)
+                .await
+                .map_err(|_| Status::RETRY)?
+                .map(|(_, gid)| gid));
+        }
+        let local = self.users.gid(group);
         if local.is_some() || !is_qualified(group) {
             return Ok(local);
         }
-        Ok(self.users.directory().group(group).await.map_err(|_| Status::RETRY)?.map(|group| group.gid))
+        Ok(directory.group(group).await.map_err(|_| Status::RETRY)?.map(|group| group.gid))
     }
 
     /// The credentials with which a user acts in a share.
@@ -156,7 +199,9 @@ impl SmbConfig {
         if share.options.force_group.is_empty() {
             return Ok(cred);
         }
-        let forced = Box::pin(self.gid(&share.options.force_group)).await?.ok_or(Status::ACCESS_DENIED)?;
+        let forced = Box::pin(self.gid(&share.options, &share.options.force_group))
+            .await?
+            .ok_or(Status::ACCESS_DENIED)?;
         let own = std::mem::replace(&mut cred.gid, forced);
         if !cred.in_group(own) {
             cred.groups = cred.groups.iter().copied().filter(|gid| *gid != forced).chain([own]).collect();

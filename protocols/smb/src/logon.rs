@@ -12,12 +12,12 @@ use std::sync::Arc;
 /// What a session's user has shown. It is checked again at each request.
 #[derive(Clone)]
 pub(crate) enum Proof {
-    /// The hash of a local user's password.
-    Password([u8; 16]),
+    /// The uid of a local user, and the hash of the password. A later user may have the same name and password.
+    Password(u32, [u8; 16]),
     /// An NTLM response that a domain controller has verified.
     Domain(Arc<identity::DomainLogon>),
-    /// A Kerberos ticket.
-    Ticket(Arc<Client>),
+    /// A Kerberos ticket, with the uid that it was mapped to.
+    Ticket(u32, Arc<Client>),
 }
 
 /// A completed logon.
@@ -39,7 +39,7 @@ impl Logon {
         (!config.require_encryption.is_on()).then(|| Logon {
             token: if request.starts_with(b"NTLMSSP") { Vec::new() } else { mechs::spnego::accepted_token() },
             user: guest.name,
-            proof: Proof::Password(guest.nt_hash),
+            proof: Proof::Password(guest.uid, guest.nt_hash),
             session_key: vec![0; 16],
         })
     }
@@ -132,7 +132,7 @@ impl Exchange {
         match (step, user.into_inner()) {
             (Step::Continue(token), _) => Ok(Progress::Continue(token)),
             (Step::Done { token, session_key, .. }, Some(user)) => {
-                let (proof, session_key) = (Proof::Password(user.nt_hash), session_key.to_vec());
+                let (proof, session_key) = (Proof::Password(user.uid, user.nt_hash), session_key.to_vec());
                 Ok(Progress::Done(Logon { token, user: user.name, proof, session_key }))
             }
             (Step::Done { user, .. }, None) => Err(AuthError::UnknownUser(user).into()),
@@ -179,7 +179,7 @@ impl Exchange {
             token: negotiation.reply(true, &reply, mic.as_deref()),
             user: identity.name.to_string(),
             session_key: protection.session_key().to_vec(),
-            proof: Proof::Ticket(context.client),
+            proof: Proof::Ticket(identity.cred.uid, context.client),
         }))
     }
 }

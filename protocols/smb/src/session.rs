@@ -45,14 +45,17 @@ impl Session {
     pub(crate) async fn cred(&self, config: &SmbConfig) -> SmbResult<Cred> {
         let proof = self.proof.lock().clone();
         let cred = match proof {
-            Proof::Password(nt_hash) => {
-                let user = config.logon_user(&self.user).filter(|user| user.nt_hash == nt_hash);
+            Proof::Password(uid, nt_hash) => {
+                let user =
+                    config.logon_user(&self.user).filter(|user| user.uid == uid && user.nt_hash == nt_hash);
                 user.map(|user| Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
             }
             Proof::Domain(logon) => Box::pin(config.domain_cred(&logon)).await?,
-            Proof::Ticket(client) => match config.kerberos.identify(&client).await {
+            Proof::Ticket(uid, client) => match config.kerberos.identify(&client).await {
                 Err(Unidentified::Unavailable(_)) => return Err(Status::RETRY),
-                identity => identity.ok().filter(|it| *it.name == *self.user).map(|it| it.cred),
+                identity => {
+                    identity.ok().filter(|it| it.cred.uid == uid && *it.name == *self.user).map(|it| it.cred)
+                }
             },
         };
         cred.filter(|cred| !config.is_shadowed(&self.user, cred.uid)).ok_or(Status::USER_SESSION_DELETED)
@@ -60,7 +63,7 @@ impl Session {
 
     /// Whether the client must authenticate again, because its ticket has expired.
     pub(crate) fn is_expired(&self) -> bool {
-        matches!(&*self.proof.lock(), Proof::Ticket(client) if client.is_expired())
+        matches!(&*self.proof.lock(), Proof::Ticket(_, client) if client.is_expired())
     }
 
     /// True once: only the first refused request of a session is logged.

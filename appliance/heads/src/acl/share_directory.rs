@@ -63,7 +63,7 @@ impl Acls<'_> {
                 }
                 Who::Group(gid) => {
                     is_needed |= is_qualified && self.users.group_name(gid).is_none();
-                    groups.push(name.unwrap_or_else(|| gid.to_string()));
+                    groups.push(name.unwrap_or_else(|| format!("+{gid}")));
                 }
                 _ => {}
             }

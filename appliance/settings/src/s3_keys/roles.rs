@@ -100,7 +100,7 @@ impl S3Keys {
         settings.max_seconds = settings.max_seconds.or(Some(SECONDS_DEFAULT));
         let keys = self.rows.rows();
         for account in settings.trusted_accounts.iter().chain([&settings.account]) {
-            if !keys.iter().any(|key| key.name == *account) {
+            if !keys.iter().any(|key| key.is_key() && key.name == *account) {
                 let why = format!("there is no S3 account {account:?}; `plexus s3 key create` creates one");
                 return Err(ControlError::new(ErrorKind::NotFound, why));
             }

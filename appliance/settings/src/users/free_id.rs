@@ -2,34 +2,74 @@
 
 use super::{GroupRow, Row, UserStore};
 use admin::ControlError;
-use admin::errors::conflict;
+use admin::errors::{conflict, invalid};
 use std::ops::Range;
 
 /// As `useradd` has it. Higher ids belong to `nobody` and to directories.
-const IDS: Range<u32> = 1000..60_000;
+pub(super) const IDS: Range<u32> = 1000..60_000;
 
 impl UserStore {
     /// Keeps `ids` from becoming defaults. It precedes the deletion, so that a crash cannot free them.
-    pub(super) async fn retire_ids(&self, ids: Vec<u32>, cluster_version: u32) -> Result<(), ControlError> {
+    pub async fn retire_ids(&self, ids: Vec<u32>, cluster_version: u32) -> Result<(), ControlError> {
         let highest = ids.into_iter().filter(|id| IDS.contains(id)).max();
         // An older release cannot read the row.
         let Some(gid) = highest.filter(|_| cluster_version >= namespace::VERSION_8) else { return Ok(()) };
         let raise = move |rows: &mut Vec<GroupRow>| {
-            match rows.iter().position(|row| row.retired) {
-                Some(at) => rows[at].gid = rows[at].gid.max(gid),
-                None => rows.push(GroupRow { name: String::new(), gid, members: Vec::new(), retired: true }),
-            }
+            retire(rows, gid);
             Ok(())
         };
         self.groups.update(raise).await
     }
+
+    /// The highest default id that a user or group has or had.
+    pub(super) fn highest_id(&self) -> Option<u32> {
+        highest_id(&self.rows.rows(), &self.groups.rows())
+    }
+}
+
+fn retire(rows: &mut Vec<GroupRow>, gid: u32) {
+    match rows.iter().position(|row| row.retired) {
+        Some(at) => rows[at].gid = rows[at].gid.max(gid),
+        None => rows.push(GroupRow { name: String::new(), gid, members: Vec::new(), retired: true }),
+    }
+}
+
+fn highest_id(users: &[Row], groups: &[GroupRow]) -> Option<u32> {
+    let of_users = users.iter().flat_map(|user| user.groups.iter().copied().chain([user.uid, user.gid]));
+    of_users.chain(groups.iter().map(|group| group.gid)).filter(|id| IDS.contains(id)).max()
+}
+
+fn decode<R>(format: &crate::table::Format<R>, text: &str) -> Result<Vec<R>, ControlError> {
+    (format.decode)(format.name, text).map_err(invalid)
+}
+
+/// The groups of a backup, with the ids retired that have been given out since. Each argument has the texts of the
+/// users and the groups. It needs cluster version 8.
+pub fn restored_groups(present: [&str; 2], backup: [&str; 2]) -> Result<String, ControlError> {
+    let (users, groups) = (super::format(), super::groups::format());
+    let mut rows = decode(&groups, backup[1])?;
+    let restored = highest_id(&decode(&users, backup[0])?, &rows);
+    let highest = highest_id(&decode(&users, present[0])?, &decode(&groups, present[1])?);
+    if let Some(id) = highest.filter(|_| highest > restored) {
+        retire(&mut rows, id);
+    }
+    (groups.encode)(groups.name, &rows)
+}
+
+/// The uids that a restore of the table of users leaves without a user.
+pub fn dropped_uids(present: &str, backup: &str) -> Result<Vec<u32>, ControlError> {
+    let kept: std::collections::BTreeSet<u32> =
+        decode(&super::format(), backup)?.iter().map(|row| row.uid).collect();
+    Ok(decode(&super::format(), present)?
+        .iter()
+        .map(|row| row.uid)
+        .filter(|uid| !kept.contains(uid))
+        .collect())
 }
 
 /// The number after all user and group ids, retired ones too, so that it inherits no files and no rights.
 pub(super) fn free_id(users: &[Row], groups: &[GroupRow]) -> Result<u32, ControlError> {
-    let of_users = users.iter().flat_map(|user| user.groups.iter().copied().chain([user.uid, user.gid]));
-    let highest = of_users.chain(groups.iter().map(|group| group.gid)).filter(|id| IDS.contains(id)).max();
-    let next = highest.map_or(IDS.start, |id| id + 1);
+    let next = highest_id(users, groups).map_or(IDS.start, |id| id + 1);
     if next == IDS.end {
         return Err(conflict(format!("the ids up to {} are used up: give an id", IDS.end - 1)));
     }

@@ -100,6 +100,14 @@ impl UserStore {
         Ok(created.unwrap_or(GroupReport { name, gid, members: Vec::new() }))
     }
 
+    /// The gid of a group, unless its deletion would be refused.
+    pub fn deletable_group(&self, name: &str) -> Result<u32, ControlError> {
+        self.refuse_builtin(name)?;
+        let group = self.group(name)?;
+        self.rows.rows().iter().try_for_each(|user| refuse_primary(user, &group))?;
+        Ok(group.gid)
+    }
+
     /// The memberships end first, so that an interrupted deletion leaves nobody with rights of a deleted group.
     pub async fn delete_group(&self, name: &str, cluster_version: u32) -> Result<(), ControlError> {
         self.refuse_builtin(name)?;

@@ -51,6 +51,9 @@ pub(super) fn check_name(what: &str, name: &str, directory: &Directory) -> Resul
     if matches!(lower.split_once(' '), Some(("uid" | "gid", id)) if id.parse::<u32>().is_ok()) {
         return Err(invalid(format!("{name:?} is the name that an id without an account has")));
     }
+    if what == "group" && name.starts_with('+') && name.parse::<u32>().is_ok() {
+        return Err(invalid(format!("{name:?} always means a group id")));
+    }
     if name.contains('@') && directory.domain().is_some_and(|domain| domain.key_name(name).is_some()) {
         return Err(conflict(format!(
             "{name} names a {what} of the directory, so a local one cannot have that name"

@@ -36,7 +36,7 @@ pub(super) async fn reconnect(
     {
         return Err(UNKNOWN);
     }
-    if origin.user != call.session.user {
+    if !is_own(call, &open, origin) {
         return Err(Status::ACCESS_DENIED);
     }
     // A client that names no previous session may be back before its old connection is known to be dead.
@@ -60,6 +60,14 @@ pub(super) async fn reconnect(
     }
     attach(call, &open, origin).await?;
     answer(call, &open, origin, None).await
+}
+
+/// Whether the request's user has made the open, and not an earlier user of that name.
+fn is_own(call: &Call<'_>, open: &Open, origin: &Origin) -> bool {
+    let uids = [open.ctx.cred.uid, call.ctx.cred.uid];
+    // An administrator's request with backup intent runs as root.
+    origin.user == call.session.user
+        && (uids[0] == uids[1] || (uids.contains(&0) && crate::privileges::is_member(&call.ctx.cred)))
 }
 
 /// Whether a path, without its stream, is that of the open.
@@ -103,7 +111,7 @@ async fn attach(call: &Call<'_>, open: &Arc<Open>, origin: &Origin) -> SmbResult
 
 pub(super) async fn replay(call: &Call<'_>, wishes: &Wishes, open: &Arc<Open>) -> SmbResult<Reply> {
     let origin = open.continuity.origin().ok_or(Status::FILE_NOT_AVAILABLE)?;
-    if origin.user != call.session.user
+    if !is_own(call, open, origin)
         || origin.share != call.tree.disk()?.share.name
         || wishes.lease.is_some() && lease_key(origin) != asked_key(call, wishes)
     {

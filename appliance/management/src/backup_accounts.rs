@@ -1,0 +1,49 @@
+//! A restore deletes the users and groups that are newer than its backup. Their ids must not pass to others.
+
+use super::{Front, conflict};
+use admin::ControlError;
+use settings::table::registry;
+use settings::tenants::storage;
+use std::collections::BTreeMap;
+
+/// Whether a table binds names to accounts in a way that needs cluster version 13.
+fn needs_version_13(text: &str) -> bool {
+    ["plexus-shares 4 ", "plexus-kerberos 2 ", "version = 5\n"].iter().any(|header| text.starts_with(header))
+        || (text.starts_with("plexus-api-tokens ") && text.contains(r#""creator":"#))
+}
+
+/// Retires those ids in a backup's `tables`, and returns the uids that lose their users, by tenant.
+pub(super) async fn fit(
+    front: &Front,
+    tables: &mut BTreeMap<String, String>,
+) -> Result<Vec<(String, Vec<u32>)>, ControlError> {
+    let version = front.daemon.upgrade_status().await?.version;
+    if version < namespace::VERSION_13 && tables.values().any(|text| needs_version_13(text)) {
+        return Err(conflict("the backup needs cluster version 13: run `plexus upgrade finish` first"));
+    }
+    let (tenants, mut dropped) = (front.state.tenants.all(), Vec::new());
+    let prefixes: Vec<String> =
+        tables.keys().filter_map(|name| name.strip_suffix("users")).map(str::to_owned).collect();
+    for prefix in prefixes {
+        let names = [format!("{prefix}users"), format!("{prefix}groups")];
+        let present = names.each_ref().map(|name| registry::find(name).and_then(|table| table.text().ok()));
+        let backup = names.each_ref().map(|name| tables.get(name).cloned());
+        let ([Some(users), Some(groups)], [Some(old_users), Some(old_groups)]) = (present, backup) else {
+            continue;
+        };
+        // The caller reports a damaged table.
+        let Ok(restored) = settings::users::restored_groups([&users, &groups], [&old_users, &old_groups])
+        else {
+            continue;
+        };
+        let tenant = match storage::parse(&names[0]) {
+            Some((id, _)) => tenants.iter().find(|it| it.row.id == id).map(|it| it.row.name.clone()),
+            None => Some(vfs::tenant::DEFAULT.to_owned()),
+        };
+        dropped.extend(tenant.zip(Some(settings::users::dropped_uids(&users, &old_users)?)));
+        if version >= namespace::VERSION_8 {
+            tables.insert(names[1].clone(), restored);
+        }
+    }
+    Ok(dropped)
+}

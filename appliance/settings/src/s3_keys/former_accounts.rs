@@ -1,0 +1,84 @@
+//! Keeps the S3 account of a deleted user from passing to another user.
+//!
+//! Buckets, ACLs and policies refer to an account by its name, and outlive its keys. So the account of a local or
+//! directory user leaves a row without a key, which records the user.
+
+use super::{Key, Resolver, S3Keys};
+use crate::users::SYSTEM_UIDS;
+use admin::ControlError;
+use admin::errors::conflict;
+
+/// The user was gone before its uid could be recorded.
+const UNKNOWN_UID: u32 = u32::MAX;
+
+impl Key {
+    /// False for the record of an account.
+    pub(super) fn is_key(&self) -> bool {
+        self.former_uid.is_none()
+    }
+}
+
+impl Resolver {
+    fn has_version(&self, wanted: u32) -> bool {
+        self.cluster_version.get().is_some_and(|version| version() >= wanted)
+    }
+
+    /// Records the accounts of the keys that are about to end.
+    pub(super) fn record_accounts(&self, rows: &mut Vec<Key>, ends: impl Fn(&Key) -> bool) {
+        if !self.has_version(namespace::VERSION_13) {
+            return;
+        }
+        let has_user = |key: &Key| key.plexus_user || key.directory_user.is_some();
+        let ending: Vec<Key> = rows.iter().filter(|key| has_user(key) && ends(key)).cloned().collect();
+        for key in ending {
+            if rows.iter().all(|row| row.is_key() || row.name != key.name) {
+                let former_uid = Some(self.cred_of(&key).map_or(UNKNOWN_UID, |cred| cred.uid));
+                rows.push(Key { access_key: String::new(), secret_key: String::new(), former_uid, ..key });
+            }
+        }
+    }
+
+    /// Removes the record of a new key's account. Fails if the key would give a deleted user's account to another.
+    pub(super) fn reopen_account(
+        &self,
+        rows: &mut Vec<Key>,
+        new: &Key,
+        is_uid_given: bool,
+    ) -> Result<(), ControlError> {
+        let Some(at) = rows.iter().position(|row| !row.is_key() && row.name == new.name) else {
+            return Ok(());
+        };
+        let former = rows.remove(at);
+        let uid = |key: &Key| self.cred_of(key).map(|cred| cred.uid);
+        if (is_uid_given && !new.plexus_user)
+            || [uid(new), uid(&former)].contains(&former.former_uid)
+            || (former.directory_user.is_some() && uid(&former).is_some())
+        {
+            return Ok(());
+        }
+        Err(conflict(format!(
+            "the account {} belonged to the former user {}, and may still have buckets and grants: choose another name, \
+             or give the user as a uid to take them over",
+            former.name, former.user
+        )))
+    }
+}
+
+impl S3Keys {
+    /// Precedes the deletion of a local user. The keys that name it by `uid` end with it too.
+    pub async fn retire_user(&self, name: String, uid: Option<u32>) -> Result<(), ControlError> {
+        let resolver = self.resolver.clone();
+        let uid = uid.filter(|uid| !SYSTEM_UIDS.contains(uid) && resolver.has_version(namespace::VERSION_2));
+        let retire = move |rows: &mut Vec<Key>| {
+            for key in rows
+                .iter_mut()
+                .filter(|key| !key.plexus_user && uid.is_some() && key.user.parse::<u32>().ok() == uid)
+            {
+                (key.user, key.plexus_user) = (name.clone(), true);
+            }
+            resolver.record_accounts(rows, |key| key.plexus_user && identity::same_name(&key.user, &name));
+            Ok(())
+        };
+        self.rows.update(retire).await
+    }
+}
