@@ -22,6 +22,12 @@ pub struct StartImport {
     pub region: Option<String>,
     /// Certificates in PEM form to trust for S3, instead of the system's.
     pub ca_certificate: Option<String>,
+    /// The session token of temporary S3 credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<Password>,
+    /// Whether S3 requests name the bucket in the host instead of the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_hosted: bool,
     /// 3 or 4; by default the newest that serves the path.
     pub nfs_version: Option<u8>,
     /// Names that are neither copied nor deleted, in any directory.
@@ -36,7 +42,7 @@ pub struct StartImport {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImportPass {
-    /// Delete what only the target has, unless a listing fails.
+    /// Delete what this import has brought and the source no longer has.
     #[serde(default)]
     pub delete: bool,
     /// Compare the content of all files, and copy those again that differ.
@@ -102,6 +108,9 @@ pub struct ImportReport {
     pub counts: ImportCounts,
     /// Why it has failed.
     pub error: Option<String>,
+    /// What even a complete pass has not done, such as copying permissions that the source does not show.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// `plexus import list`.

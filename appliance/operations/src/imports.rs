@@ -43,6 +43,8 @@ struct Row {
     counts: ImportCounts,
     error: Option<String>,
     problems: Vec<ImportProblem>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// The imports of the cluster.
@@ -127,8 +129,10 @@ impl Importer {
 
     fn report(&self, row: Row) -> ImportReport {
         let counts = self.progress_of(&row).map_or(row.counts, |progress| counts_of(&progress));
-        let Row { id, request: StartImport { url, target, .. }, state, started, ended, error, .. } = row;
-        ImportReport { id, url, target, state, started, ended, counts, error }
+        let Row {
+            id, request: StartImport { url, target, .. }, state, started, ended, error, warnings, ..
+        } = row;
+        ImportReport { id, url, target, state, started, ended, counts, error, warnings }
     }
 
     async fn change(&self, mut change: Change) -> Result<ImportReport, ControlError> {
@@ -149,6 +153,7 @@ impl Importer {
             counts: ImportCounts::default(),
             error: None,
             problems: Vec::new(),
+            warnings: Vec::new(),
         };
         self.change(Box::new(move |rows| add(rows, new.clone()))).await
     }
@@ -164,6 +169,7 @@ impl Importer {
         new.error = error.map(|text| text.chars().take(500).collect());
         if let Some(progress) = self.progress_of(&new) {
             new.counts = counts_of(&progress);
+            new.warnings = progress.warnings();
             new.problems = progress.problems().into_iter().take(40).map(problem).collect();
             while json_bytes(&new) > json_bytes(&new.request) + RESULT_BYTES_MAX
                 && new.problems.pop().is_some()
@@ -197,6 +203,13 @@ impl ImportHandler for Importer {
     async fn import_start(&self, mut request: StartImport) -> Result<ImportReport, ControlError> {
         if json_bytes(&request) > REQUEST_BYTES_MAX {
             return Err(invalid("the settings of an import have at most 16 KiB"));
+        }
+        if (request.session_token.is_some() || request.virtual_hosted)
+            && self.node.cluster_version() < namespace::VERSION_13
+        {
+            return Err(conflict(
+                "a session token or a virtual host needs cluster version 13: run `plexus upgrade finish` first",
+            ));
         }
         request.target =
             request.target.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");

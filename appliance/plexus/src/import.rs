@@ -60,6 +60,12 @@ pub(crate) struct ImportArguments {
     /// Check the S3 server's certificate against this PEM file
     #[arg(long, value_name = "FILE", requires = "user")]
     ca_file: Option<PathBuf>,
+    /// A file with the session token of temporary S3 credentials
+    #[arg(long, value_name = "FILE", requires = "user")]
+    session_token_file: Option<PathBuf>,
+    /// Name the bucket in the host (BUCKET.HOST) instead of the path, for S3
+    #[arg(long, requires = "user")]
+    virtual_hosted: bool,
     /// 3 or 4 [default: the newest that serves the path]
     #[arg(long, value_name = "N")]
     nfs_version: Option<u8>,
@@ -73,7 +79,7 @@ pub(crate) struct ImportArguments {
 
 #[derive(Args, Debug)]
 struct PassArguments {
-    /// Delete what only the target has, unless a listing fails
+    /// Delete what this import has brought and the source no longer has
     #[arg(long)]
     delete: bool,
     /// Compare the content of all files, and copy those again that differ
@@ -173,6 +179,7 @@ async fn start(
         let password =
             arguments.password_stdin.then(|| crate::user::read_password(io::stdin().lock())).transpose()?;
         let ca_certificate = arguments.ca_file.map(crate::object_store::read_file).transpose()?;
+        let session_token = arguments.session_token_file.map(crate::object_store::read_file).transpose()?;
         let pass = ImportPass { delete, verify };
         let request = StartImport {
             url,
@@ -182,6 +189,8 @@ async fn start(
             endpoint,
             region,
             ca_certificate,
+            session_token: session_token.map(admin::Password),
+            virtual_hosted: arguments.virtual_hosted,
             nfs_version,
             exclude,
             pass,
@@ -235,6 +244,8 @@ async fn copy_directory(
     options: Options,
 ) -> Result<ImportDetails, Failure> {
     let (url, started, progress) = (source.display().to_string(), unix_now(), Arc::new(Progress::default()));
+    let address = source.canonicalize().map_err(|error| failure(format!("{url}: {error}")))?;
+    let options = options.with_source(address.display().to_string(), String::new());
     let source = LocalDirectory::open(source).map_err(|error| failure(format!("{url}: {error}")))?;
     let mut pass = import::run(Arc::new(source), target, options, progress.clone());
     let (spinner, mut interrupt) = (crate::progress::spinner("starting"), Box::pin(tokio::signal::ctrl_c()));
@@ -250,7 +261,17 @@ async fn copy_directory(
         }
     };
     let (target, ended, counts) = (name.to_owned(), Some(unix_now()), counts_of(&progress));
-    let report = ImportReport { id: 0, url, target, state, started, ended, counts, error };
+    let report = ImportReport {
+        id: 0,
+        url,
+        target,
+        state,
+        started,
+        ended,
+        counts,
+        error,
+        warnings: progress.warnings(),
+    };
     Ok(ImportDetails { report, problems: progress.problems().into_iter().map(problem).collect() })
 }
 
@@ -330,6 +351,7 @@ fn details(ImportDetails { report, problems }: &ImportDetails) -> String {
     lines.extend(
         (unlisted > 0).then(|| format!("and {unlisted} more; the next pass lists those that remain")),
     );
+    lines.extend(report.warnings.iter().map(|text| format!("warning: {text}")));
     lines.push(format!("{} to {}: {}", report.url, report.target, word(&report.state)));
     lines.extend(report.error.clone());
     lines.push(summary(&report.counts));

@@ -3,6 +3,7 @@
 //! All are compared in every pass: Samba, for one, has no time that shows a change of them.
 
 use crate::content::Content;
+use crate::origin::ORIGIN_NAME;
 use crate::pass::Pass;
 use crate::{Error, Inode, Result, Stream, Xattrs};
 use types::limits::XATTR_VALUE_BYTES_MAX;
@@ -91,6 +92,7 @@ impl Pass {
         if let Some(xattrs) = &inode.xattrs {
             has_changed |= self.set_xattrs(attr.file, xattrs, is_new, &mut omissions).await?;
         }
+        self.progress.warnings.lock().extend(inode.warnings.iter().copied());
         if !omissions.is_empty() {
             self.progress.add_problem(path, &omissions.join("; "));
         }
@@ -107,7 +109,9 @@ impl Pass {
         let (vfs, ctx) = (&self.target.vfs, &self.target.ctx);
         let present = if is_new { Vec::new() } else { vfs.listxattr(ctx, ListXattr { file }).await?.names };
         let (mut missing, mut has_changed) = (xattrs.values.clone(), false);
-        for name in present {
+        // An older release lists the record, as a source or as the target.
+        missing.remove(ORIGIN_NAME.as_bytes());
+        for name in present.into_iter().filter(|name| name.as_bytes() != ORIGIN_NAME.as_bytes()) {
             if let Some(value) = xattrs.values.get(name.as_bytes()) {
                 if vfs.getxattr(ctx, GetXattr { file, name: name.clone() }).await?.value == *value {
                     missing.remove(name.as_bytes());

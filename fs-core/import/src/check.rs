@@ -1,14 +1,15 @@
 //! The second walk, which lists what has changed since the first, deletes, and sets the times of directories.
 
-use crate::file::{has_same_content, is_temporary};
+use crate::file::{has_same_content, is_temporary, temporary_name};
 use crate::pass::{Directory, Item, Pass, Task, Tasks, retried};
-use crate::{Error, Result, digest};
+use crate::{Error, Result, Stat, digest};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use types::{Attr, FileId, FileKind, Name, SetAttr, SetTime};
+use types::{Attr, FileKind, Name, SetAttr, SetTime};
 
 const EXTRA_NAMES_MAX: usize = 4_000_000;
+const KEPT: &str = "some entries that only the target has were kept: --delete removes only the unchanged copies that this import has recorded";
 
 /// The digests of the paths that only the target had in the first walk. Only those may be deleted: an entry that has
 /// left its directory since then may have moved into one that the second walk has passed.
@@ -25,23 +26,32 @@ impl ExtraNames {
         }
     }
 
-    fn contains(&self, path: &str) -> bool {
+    pub(crate) fn contains(&self, path: &str) -> bool {
         self.0.lock().contains(&digest(path.as_bytes()))
     }
 }
 
 impl Pass {
     pub(crate) async fn check_entries(self: &Arc<Self>, dir: Arc<Directory>) -> Result<()> {
-        let (items, extra) = self.pair(&dir).await?;
+        let (items, mut extra) = self.pair(&dir).await?;
         self.progress.counts.lock().checked += items.len() as u64;
         let mut tasks = Tasks::default();
         for item in items {
             let Some(stat) = item.entry.stat else { continue };
             if stat.kind == FileKind::Directory {
                 tasks.start_directory(self, self.clone().check_directory(item)).await?;
-            } else if !item.old.as_ref().is_some_and(|old| has_same_content(&stat, old)) {
-                let checked = self.check_file(&item).await;
-                self.record(&item.path(), checked)?;
+            } else if self.is_full() {
+                // The next pass continues this partial copy.
+                extra.remove(&temporary_name(&item.name, &stat)?);
+            } else if !item.old.as_ref().is_some_and(|old| {
+                has_same_content(&stat, old) && (stat.number == 0 || stat.btime == Some(old.btime))
+            }) {
+                let pass = self.clone();
+                let check = async move {
+                    let checked = retried!(pass, pass.check_file(&item, stat));
+                    pass.record(&item.path(), checked)
+                };
+                tasks.start_file(self, Box::pin(check)).await?;
             }
         }
         tasks.finish().await?;
@@ -53,11 +63,18 @@ impl Pass {
         Ok(())
     }
 
-    /// The sizes and times in a listing of NTFS may be out of date, so this asks the file itself.
-    async fn check_file(&self, item: &Item) -> Result<()> {
+    /// A listing of NTFS may be out of date, so the file itself is asked before it counts as changed.
+    async fn check_file(&self, item: &Item, listed: Stat) -> Result<()> {
         let old = item.old.as_ref().ok_or(Error::Changed)?;
-        let stat = retried!(self, self.source.stat(&item.entry))?;
-        if has_same_content(&stat, old) { Ok(()) } else { Err(Error::Changed) }
+        let own = self.origin(old.file).await?.filter(|origin| origin.import == item.parent.import);
+        let is_copied = |stat: Stat| {
+            has_same_content(&stat, old) && own.as_ref().is_none_or(|own| own.number == stat.number)
+        };
+        if is_copied(listed) {
+            return Ok(());
+        }
+        let stat = self.source.stat(&item.entry).await?;
+        if is_copied(stat) { Ok(()) } else { Err(Error::Changed) }
     }
 
     fn check_directory(self: Arc<Self>, item: Item) -> Task {
@@ -76,7 +93,11 @@ impl Pass {
     }
 
     /// Removes temporary files, and the rest if that is allowed. Returns whether it has tried to remove anything.
-    async fn remove_extra(self: &Arc<Self>, dir: &Directory, extra: BTreeMap<Name, Attr>) -> Result<bool> {
+    async fn remove_extra(
+        self: &Arc<Self>,
+        dir: &Arc<Directory>,
+        extra: BTreeMap<Name, Attr>,
+    ) -> Result<bool> {
         // The listing of a directory that changes may lack entries that it still has.
         if self.may_delete() && !extra.is_empty() {
             let now = retried!(self, self.source.stat(&dir.entry))?;
@@ -93,47 +114,23 @@ impl Pass {
                     .add_problem(&path, "it left the source, or came to the target, during the import");
                 continue;
             }
-            if !is_own && !self.may_delete() {
+            let may_remove = is_own || self.may_delete();
+            if !may_remove && attr.kind != FileKind::Directory {
                 self.progress.counts.lock().extra += 1;
                 continue;
             }
-            let (pass, parent) = (self.clone(), dir.attr.file);
+            let (pass, dir) = (self.clone(), dir.clone());
             let remove = async move {
-                let removed = if is_own {
-                    retried!(pass, pass.target.remove(parent, &name, FileKind::File))
-                } else {
-                    retried!(pass, pass.delete(parent, &name))
-                };
-                pass.record(&path, removed)
+                let is_gone = retried!(pass, pass.prune(&dir, &name));
+                if is_gone == Ok(false) {
+                    pass.progress.counts.lock().extra += 1;
+                    pass.progress.warnings.lock().extend(pass.may_delete().then_some(KEPT));
+                }
+                pass.record(&path, is_gone.map(drop))
             };
             tasks.start_file(self, Box::pin(remove)).await?;
-            has_removed = true;
+            has_removed |= may_remove;
         }
         tasks.finish().await.map(|()| has_removed)
-    }
-
-    /// Deletes an entry with all below it. It stops at a directory that holds an excluded name.
-    pub(crate) async fn delete(&self, dir: FileId, name: &Name) -> Result<()> {
-        let Some(attr) = self.target.lookup(dir, name).await? else { return Ok(()) };
-        let mut stack = vec![(dir, name.clone(), attr, false)];
-        while let Some((dir, name, attr, is_emptied)) = stack.pop() {
-            if !self.may_delete() {
-                return Err(Error::refused("it was not deleted, because a listing has failed"));
-            }
-            if attr.kind == FileKind::Directory && !is_emptied {
-                let own = attr.file;
-                self.check_not_source(own).await?;
-                stack.push((dir, name, attr, true));
-                for (name, attr) in self.target.list(own).await? {
-                    if !self.is_excluded(name.as_bytes()) {
-                        stack.push((own, name, attr, false));
-                    }
-                }
-            } else {
-                self.target.remove(dir, &name, attr.kind).await?;
-                self.progress.counts.lock().deleted += 1;
-            }
-        }
-        Ok(())
     }
 }

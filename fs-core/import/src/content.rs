@@ -1,7 +1,7 @@
 //! Copies and compares the data of a file or stream, several blocks at a time.
 
 use crate::pass::Pass;
-use crate::{Entry, Error, Result};
+use crate::{Entry, Error, Result, Target};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use std::ops::Range;
@@ -32,6 +32,13 @@ pub(crate) struct Content<'a> {
 /// The attribute of a partial copy. Format: docs/formats/imports.md.
 fn checkpoint_name() -> Result<XattrName> {
     XattrName::new("trusted.plexus.import.1").map_err(Error::refused)
+}
+
+pub(crate) async fn remove_checkpoint(target: &Target, file: FileId) -> Result<()> {
+    match target.vfs.removexattr(&target.ctx, RemoveXattr { file, name: checkpoint_name()? }).await {
+        Ok(_) | Err(FsError::NoAttribute) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// The parts of a block to write, each in one request.
@@ -95,7 +102,7 @@ impl Content<'_> {
             }
         }
         if has_checkpoint {
-            vfs.removexattr(ctx, RemoveXattr { file, name: checkpoint_name()? }).await?;
+            remove_checkpoint(&self.pass.target, file).await?;
         }
         Ok(())
     }

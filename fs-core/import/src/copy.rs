@@ -16,6 +16,9 @@ impl Pass {
                 tasks.start_directory(self, self.clone().copy_directory(item)).await?;
                 continue;
             }
+            if self.is_full() {
+                continue;
+            }
             let pass = self.clone();
             let copy = async move {
                 let copied = retried!(pass, pass.copy_file(&item));
@@ -44,6 +47,7 @@ impl Pass {
         match &item.old {
             Some(old) if old.kind == FileKind::Directory => {
                 self.update(&item.path(), &inode, old).await?;
+                self.claim(item, &inode.stat, old.file, self.origin(old.file).await?).await?;
                 return Ok((inode.stat, old.clone()));
             }
             Some(_) => {
@@ -53,6 +57,7 @@ impl Pass {
             None => {}
         }
         let attr = self.target.mkdir(&item.parent.attr, &item.name, inode.permissions.is_some()).await?;
+        self.claim(item, &inode.stat, attr.file, None).await?;
         self.set_attributes(&item.path(), &inode, &attr, true).await?;
         self.progress.counts.lock().copied += 1;
         Ok((inode.stat, attr))
@@ -63,6 +68,11 @@ impl Pass {
         if !self.may_delete() {
             return Err(Error::refused("it is a directory on one side only, and this pass deletes nothing"));
         }
-        self.delete(item.dir(), &item.name).await
+        if self.prune(&item.parent, &item.name).await? {
+            return Ok(());
+        }
+        Err(Error::refused(
+            "it is a directory on one side only, and the target's is not this import's to delete",
+        ))
     }
 }

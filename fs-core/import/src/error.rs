@@ -23,7 +23,7 @@ pub enum Error {
     /// The pass ends.
     #[error("{0}")]
     Fatal(String),
-    /// An error of the target. The pass waits for a fail-over, and ends for lack of space.
+    /// An error of the target. The pass waits for a fail-over, and stops copying for lack of space.
     #[error("at the target: {0}")]
     Target(#[from] FsError),
 }
@@ -35,6 +35,6 @@ impl Error {
     }
 
     pub(crate) fn is_fatal(&self) -> bool {
-        matches!(self, Error::Fatal(_) | Error::Target(FsError::NoSpace | FsError::ReadOnly))
+        matches!(self, Error::Fatal(_) | Error::Target(FsError::ReadOnly))
     }
 }

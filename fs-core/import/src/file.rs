@@ -1,6 +1,7 @@
 //! Copies anything but a directory. It is built under a temporary name, and renamed when it is whole and durable.
 
 use crate::content::Content;
+use crate::origin::Origin;
 use crate::pass::{Item, Pass};
 use crate::target::first_attributes;
 use crate::{Error, Inode, Result, Stat, digest};
@@ -8,6 +9,7 @@ use env::{Clock, SystemClock};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use types::{Attr, FileId, FileKind, FsError, Name};
 use vfs::{Link, Mknod, NodeKind, ReadLink, Rename, RenameHow, Symlink};
@@ -50,7 +52,7 @@ impl HardLinks {
 }
 
 /// The same for the same version of a file, so that the next pass finds a partial copy.
-fn temporary_name(name: &Name, stat: &Stat) -> Result<Name> {
+pub(crate) fn temporary_name(name: &Name, stat: &Stat) -> Result<Name> {
     Name::new(format!("{TEMPORARY_PREFIX}{:032x}", digest(name.as_bytes()) ^ stat.fingerprint()))
         .map_err(Error::refused)
 }
@@ -77,25 +79,30 @@ impl Pass {
             return Err(Error::Vanished);
         }
         if item.old.as_ref().is_some_and(|old| old.kind == FileKind::Directory) {
+            if inode.stat.kind == FileKind::File && inode.stat.size > 0 {
+                // The directory stays if its replacement cannot be read.
+                self.source.read(&item.entry, 0, 1).await?;
+            }
             self.make_way(item).await?;
         }
         let shared = self.hard_links.copy_of(&inode.stat)?;
         let mut copy = shared.lock().await;
         let (vfs, ctx, dir) = (&self.target.vfs, &self.target.ctx, item.dir());
-        if let Some(old) = &item.old {
-            if *copy == Some(old.file) {
-                return Ok(());
-            }
-            if copy.is_none() && self.is_current(item, &inode, old).await? {
+        if let Some(old) = item.old.as_ref().filter(|old| has_same_content(&inode.stat, old)) {
+            let origin = self.origin(old.file).await?;
+            if copy.is_none() && self.is_current(item, &inode, old, origin.as_ref()).await? {
                 self.update(&item.path(), &inode, old).await?;
                 *copy = Some(old.file);
-                return Ok(());
+            }
+            if *copy == Some(old.file) {
+                return self.claim(item, &inode.stat, old.file, origin).await;
             }
         }
         let from_name = temporary_name(&item.name, &inode.stat)?;
         let file = match *copy {
             Some(file) => {
                 self.target.remove(dir, &from_name, FileKind::File).await?;
+                self.claim(item, &inode.stat, file, self.origin(file).await?).await?;
                 vfs.link(ctx, Link { file, dir, name: from_name.clone() }).await?.attr.file
             }
             None => Box::pin(self.build(item, &inode, &from_name)).await?,
@@ -107,16 +114,27 @@ impl Pass {
         Ok(())
     }
 
-    async fn is_current(&self, item: &Item, inode: &Inode, old: &Attr) -> Result<bool> {
-        if !has_same_content(&inode.stat, old) || !self.hard_links.take(&inode.stat, old) {
+    async fn is_current(
+        &self,
+        item: &Item,
+        inode: &Inode,
+        old: &Attr,
+        origin: Option<&Origin>,
+    ) -> Result<bool> {
+        if !self.hard_links.take(&inode.stat, old) {
             return Ok(false);
         }
+        // Another file may have the same size and time. A copy without a record has only its creation time to show that.
+        let is_known =
+            origin.map_or(inode.stat.btime == Some(old.btime), |origin| origin.is_version(&inode.stat));
         match old.kind {
             FileKind::Symlink => {
                 Ok(self.target.vfs.readlink(&self.target.ctx, ReadLink { file: old.file }).await?.target
                     == inode.link)
             }
-            FileKind::File if self.options.verify => self.content(item, inode, old).is_equal().await,
+            FileKind::File if self.options.verify || !is_known => {
+                self.content(item, inode, old).is_equal().await
+            }
             _ => Ok(true),
         }
     }
@@ -132,6 +150,7 @@ impl Pass {
             Err(Error::Target(FsError::Exists)) => self.resume(item, inode, name).await?,
             created => (created?, 0),
         };
+        self.claim(item, &inode.stat, attr.file, None).await?;
         let content = self.content(item, inode, &attr);
         if attr.kind == FileKind::File {
             // A second change within the same second would leave a time of whole seconds as it is.
@@ -144,7 +163,7 @@ impl Pass {
         self.set_attributes(&item.path(), inode, &attr, true).await?;
         let differs = attr.kind == FileKind::File && self.options.verify && !content.is_equal().await?;
         if self.source.stat(&item.entry).await?.fingerprint() != inode.stat.fingerprint() {
-            self.target.remove(item.dir(), name, attr.kind).await?;
+            self.discard(item.dir(), name, &attr).await?;
             return Err(Error::Changed);
         }
         if differs {
@@ -161,8 +180,9 @@ impl Pass {
             if done > 0 && attr.kind == FileKind::File && attr.links == 1 {
                 return Ok((attr, done));
             }
+            self.discard(item.dir(), name, &attr).await?;
+            self.has_freed.fetch_or(attr.size > 0, Ordering::SeqCst);
         }
-        self.target.remove(item.dir(), name, FileKind::File).await?;
         Ok((self.create(item, inode, name).await?, 0))
     }
 

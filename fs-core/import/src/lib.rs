@@ -13,9 +13,11 @@ mod copy;
 mod error;
 mod file;
 mod local;
+mod origin;
 mod pass;
 mod permissions;
 mod progress;
+mod prune;
 mod source;
 mod target;
 

@@ -3,10 +3,13 @@
 //! Each name is opened with `O_PATH | O_NOFOLLOW` in its directory's descriptor, and must be the inode that was listed.
 //! All else goes through `/proc/self/fd`, so a link, FIFO or device that is swapped in is never followed or opened.
 
+use crate::source::check_foreign_acl;
 use crate::{Entry, Error, Inode, Permissions, PosixEntry, Result, Source, Stat, Xattrs, check_listing};
 use access::PosixKind;
 use bytes::Bytes;
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, SeekFrom, Statx, StatxFlags, StatxTimestamp};
+use rustix::fs::{
+    self, AtFlags, FileType, Mode, OFlags, SeekFrom, Statx, StatxAttributes, StatxFlags, StatxTimestamp,
+};
 use rustix::io::Errno;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
@@ -15,6 +18,8 @@ use types::{Device, FileKind, Time};
 
 const POSIX_ACLS: [(&str, PosixKind); 2] =
     [("system.posix_acl_access", PosixKind::Access), ("system.posix_acl_default", PosixKind::Default)];
+/// Mounts of SMB shares and NTFS have these attributes, but do not list them.
+const WINDOWS_ACLS: [&str; 3] = ["system.cifs_acl", "system.ntfs_acl", "system.ntfs_security"];
 /// The kernel's limit on a value, and on the list of names.
 const XATTR_BYTES: usize = 64 << 10;
 
@@ -58,6 +63,7 @@ fn stat_of(status: &Statx) -> Stat {
     Stat {
         kind,
         filesystem: (u64::from(status.stx_dev_major) << 32) | u64::from(status.stx_dev_minor),
+        is_mount_root: Some(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)),
         number: status.stx_ino,
         links: status.stx_nlink,
         size: status.stx_size,
@@ -121,6 +127,7 @@ impl Pinned {
     }
 
     fn permissions(&self, kind: FileKind, names: &[&[u8]]) -> Result<Permissions> {
+        names.iter().try_for_each(|name| check_foreign_acl(name))?;
         let mut all =
             Permissions::plain(self.status.stx_uid, self.status.stx_gid, self.status.stx_mode.into());
         for (name, which) in POSIX_ACLS {
@@ -156,9 +163,19 @@ impl Pinned {
         };
         let names: Vec<&[u8]> =
             list[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()).collect();
-        inode.set_permissions(self.permissions(inode.stat.kind, &names))?;
         let xattrs = self.xattrs(&names, &mut inode.omissions);
         inode.xattrs = inode.unless_refused("extended attributes", xattrs)?;
+        inode.set_permissions(self.permissions(inode.stat.kind, &names))?;
+        if self.status.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND) {
+            inode.omissions.push("copied without its immutable or append-only flag".to_owned());
+        }
+        if inode.stat.kind == FileKind::Directory
+            && WINDOWS_ACLS.iter().any(|name| self.xattr(name.as_bytes()).is_ok())
+        {
+            inode
+                .warnings
+                .push("the mounted source has Windows ACLs, which only an import from smb:// keeps");
+        }
         if inode.stat.kind == FileKind::Symlink {
             inode.link = fs::readlinkat(&self.fd, "", Vec::<u8>::new()).map_err(failed)?.into_bytes().into();
         }

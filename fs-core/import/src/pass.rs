@@ -2,6 +2,7 @@
 
 use crate::check::ExtraNames;
 use crate::file::HardLinks;
+use crate::origin::{hash, volume_of};
 use crate::{Entry, Error, Progress, Result, Source, Stat, Target};
 use env::SpawnIn;
 use std::collections::{BTreeMap, btree_map};
@@ -10,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
 use types::{Attr, FileId, FileKind, FsError, Name};
 use vfs::BoxFuture;
 
@@ -21,11 +23,15 @@ const DEPTH_MAX: usize = 256;
 const SOURCE_PAUSE_SECONDS: [u64; 5] = [0, 1, 2, 4, 8];
 /// Longer than a grace period.
 const TARGET_WAIT_SECONDS: usize = 300;
+/// Deleted data are freed in the background.
+const SPACE_WAIT: Duration = Duration::from_secs(30);
 
 /// What a pass does beside copying.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Delete what only the target has.
+    address: String,
+    account: String,
+    /// Delete what this import has brought and the source no longer has.
     pub(crate) delete: bool,
     /// Compare the content of all files, and copy those again that differ.
     pub(crate) verify: bool,
@@ -34,7 +40,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether to delete what only the target has, whether to compare all content, and the names to leave alone.
+    /// Whether to delete what the source has lost, whether to compare all content, and the names to leave alone.
     ///
     /// # Errors
     /// A path or a pattern is excluded, which would protect nothing.
@@ -42,7 +48,13 @@ impl Options {
         if exclude.iter().any(|name| name.is_empty() || name.contains(['/', '*', '?'])) {
             return Err(Error::refused("only whole names can be excluded, without \"/\", \"*\" or \"?\""));
         }
-        Ok(Options { delete, verify, exclude })
+        Ok(Options { delete, verify, exclude, ..Options::default() })
+    }
+
+    /// Passes with the same `address` and target are one import. Another `account` may see fewer of its files.
+    #[must_use]
+    pub fn with_source(self, address: String, account: String) -> Options {
+        Options { address, account, ..self }
     }
 }
 
@@ -58,6 +70,12 @@ pub(crate) struct Pass {
     files: Arc<Semaphore>,
     directories: Arc<Semaphore>,
     has_failed_listing: AtomicBool,
+    /// The target has no space. The walks copy no more files, but go on to delete.
+    is_full: AtomicBool,
+    is_over_quota: AtomicBool,
+    pub(crate) has_freed: AtomicBool,
+    /// Until then, a lack of space is waited out.
+    space_deadline: Option<Instant>,
     /// The source's top directory and its inode number, set before the first walk.
     source_top: OnceLock<(Entry, u64)>,
 }
@@ -78,11 +96,19 @@ pub(crate) struct Directory {
     pub(crate) stat: Stat,
     pub(crate) attr: Attr,
     pub(crate) parent: Option<Arc<Directory>>,
+    /// Identifies the import, by the source's address and the target's top directory.
+    pub(crate) import: u64,
+    /// Identifies the volume of the source that has its entries.
+    pub(crate) volume: u64,
+}
+
+pub(crate) fn printable(name: &[u8]) -> String {
+    str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned)
 }
 
 impl Directory {
     pub(crate) fn path_of(&self, name: &[u8]) -> String {
-        let name = str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned);
+        let name = printable(name);
         if self.parent.is_none() { name } else { format!("{}/{name}", self.path) }
     }
 }
@@ -97,8 +123,11 @@ impl Item {
     }
 
     pub(crate) fn entered(self, stat: Stat, attr: Attr) -> Arc<Directory> {
-        let path = self.path();
-        Arc::new(Directory { path, entry: self.entry, stat, attr, parent: Some(self.parent) })
+        let (path, above) = (self.path(), &self.parent);
+        let is_same_volume = stat.is_mount_root == Some(false) && stat.filesystem == above.stat.filesystem;
+        let volume = if is_same_volume { above.volume } else { volume_of(above.volume, &stat) };
+        let import = above.import;
+        Arc::new(Directory { path, entry: self.entry, stat, attr, parent: Some(self.parent), import, volume })
     }
 }
 
@@ -138,19 +167,37 @@ pub async fn run(
     options: Options,
     progress: Arc<Progress>,
 ) -> Result<()> {
-    let pass = Arc::new(Pass {
-        source,
-        target,
-        options,
-        progress,
-        hard_links: HardLinks::default(),
-        extra_names: ExtraNames::default(),
-        blocks: Semaphore::new(BLOCKS_AT_ONCE),
-        files: Arc::new(Semaphore::new(FILES_AT_ONCE)),
-        directories: Arc::new(Semaphore::new(DIRECTORIES_AT_ONCE)),
-        has_failed_listing: AtomicBool::new(false),
-        source_top: OnceLock::new(),
-    });
+    let new = |space_deadline: Option<Instant>| {
+        Arc::new(Pass {
+            source: source.clone(),
+            target: target.clone(),
+            options: options.clone(),
+            progress: progress.clone(),
+            is_full: AtomicBool::new(false),
+            is_over_quota: AtomicBool::new(false),
+            has_freed: AtomicBool::new(false),
+            space_deadline,
+            hard_links: HardLinks::default(),
+            extra_names: ExtraNames::default(),
+            blocks: Semaphore::new(BLOCKS_AT_ONCE),
+            files: Arc::new(Semaphore::new(FILES_AT_ONCE)),
+            directories: Arc::new(Semaphore::new(DIRECTORIES_AT_ONCE)),
+            has_failed_listing: AtomicBool::new(false),
+            source_top: OnceLock::new(),
+        })
+    };
+    let mut pass = new(None);
+    walk_twice(&pass).await?;
+    // The import's own leftovers may have been in the way.
+    if pass.lacks_space() && pass.has_freed.load(Ordering::SeqCst) {
+        progress.restart();
+        pass = new(Some(Instant::now() + SPACE_WAIT));
+        walk_twice(&pass).await?;
+    }
+    if pass.is_full() { Err(FsError::NoSpace.into()) } else { Ok(()) }
+}
+
+async fn walk_twice(pass: &Arc<Pass>) -> Result<()> {
     let entry = retried!(pass, pass.source.root())?;
     let inode = retried!(pass, pass.source.inspect(&entry))?;
     if inode.stat.kind != FileKind::Directory {
@@ -166,7 +213,17 @@ pub async fn run(
     let attr = retried!(pass, pass.target.top())?;
     retried!(pass, pass.update(".", &inode, &attr))?;
     let top = |stat: Stat, attr: Attr| {
-        Arc::new(Directory { path: ".".to_owned(), entry: entry.clone(), stat, attr, parent: None })
+        let import = hash(&format!("{} {}", attr.file.ino.0, pass.options.address));
+        let volume = volume_of(hash(&pass.options.account), &stat);
+        Arc::new(Directory {
+            path: ".".to_owned(),
+            entry: entry.clone(),
+            stat,
+            attr,
+            parent: None,
+            import,
+            volume,
+        })
     };
     pass.copy_entries(top(inode.stat, attr.clone())).await?;
     let stat = retried!(pass, pass.source.stat(&entry))?;
@@ -197,6 +254,11 @@ impl Pass {
                 }
                 1
             }
+            Error::Target(FsError::NoSpace)
+                if self.space_deadline.is_some_and(|end| Instant::now() < end) =>
+            {
+                2
+            }
             _ => return Err(error),
         };
         tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -206,7 +268,13 @@ impl Pass {
     /// Lists an error, unless it ends the pass.
     pub(crate) fn record(&self, path: &str, result: Result<()>) -> Result<()> {
         match result {
+            Err(Error::Target(FsError::NoSpace)) => {
+                self.is_full.store(true, Ordering::SeqCst);
+                Ok(())
+            }
+            Err(Error::Changed) if self.is_full() => Ok(()),
             Err(error) if !error.is_fatal() => {
+                self.is_over_quota.fetch_or(error == Error::Target(FsError::QuotaExceeded), Ordering::SeqCst);
                 self.progress.add_problem(path, &error.to_string());
                 Ok(())
             }
@@ -218,6 +286,14 @@ impl Pass {
     pub(crate) fn record_listing(&self, path: &str, result: Result<()>) -> Result<()> {
         self.has_failed_listing.fetch_or(result.is_err(), Ordering::SeqCst);
         self.record(path, result)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.is_full() || self.is_over_quota.load(Ordering::SeqCst)
     }
 
     pub(crate) fn may_delete(&self) -> bool {
@@ -293,7 +369,11 @@ impl Pass {
         }
         let mut above: &Directory = &item.parent;
         for _ in 0..DEPTH_MAX {
+            // Through NFS, the roots of all btrfs subvolumes have the same numbers. SMB has paths for handles.
+            let is_other = stat.is_mount_root.is_some()
+                && (above.entry.handle != item.entry.handle || above.stat.btime != stat.btime);
             if stat.number != 0
+                && !is_other
                 && (above.stat.filesystem, above.stat.number) == (stat.filesystem, stat.number)
             {
                 return Err(Error::refused("it leads back to a directory above it"));

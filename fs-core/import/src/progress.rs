@@ -2,7 +2,7 @@
 
 use crate::digest;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 /// Further problems are only counted.
 const LIST_BYTES_MAX: usize = 8 << 20;
@@ -46,6 +46,7 @@ pub struct Problem {
 pub struct Progress {
     pub(crate) counts: Mutex<Counts>,
     list: Mutex<List>,
+    pub(crate) warnings: Mutex<BTreeSet<&'static str>>,
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +67,18 @@ impl Progress {
         let mut problems = self.list.lock().problems.clone();
         problems.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         problems
+    }
+
+    /// What an administrator should know even of a complete pass.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().iter().map(|text| (*text).to_owned()).collect()
+    }
+
+    /// Forgets what a repeat of both walks will find again.
+    pub(crate) fn restart(&self) {
+        *self.list.lock() = List::default();
+        let mut counts = self.counts.lock();
+        *counts = Counts { found: 0, checked: 0, extra: 0, problems: 0, ..*counts };
     }
 
     pub(crate) fn add_problem(&self, path: &str, reason: &str) {

@@ -49,6 +49,8 @@ pub struct Stat {
     pub kind: FileKind,
     /// The number of its file system.
     pub filesystem: u64,
+    /// Whether something is mounted here, even if `filesystem` does not change; `None` if the source hides mounts.
+    pub is_mount_root: Option<bool>,
     /// Its number there; 0 if the source has none.
     pub number: u64,
     /// The number of its names.
@@ -76,6 +78,7 @@ impl Stat {
         Stat {
             kind,
             filesystem: 0,
+            is_mount_root: None,
             number: 0,
             links: 1,
             size: 0,
@@ -113,6 +116,8 @@ pub struct Inode {
     pub streams: Option<Vec<Stream>>,
     /// What the copy will lack, and why.
     pub omissions: Vec<String>,
+    /// What the copy may lack because the source does not show it. A pass reports each text once.
+    pub warnings: Vec<&'static str>,
 }
 
 impl Inode {
@@ -120,7 +125,16 @@ impl Inode {
     #[must_use]
     pub fn new(stat: Stat) -> Inode {
         let (link, omissions) = (Bytes::new(), Vec::new());
-        Inode { stat, permissions: None, flags: None, link, xattrs: None, streams: None, omissions }
+        Inode {
+            stat,
+            permissions: None,
+            flags: None,
+            link,
+            xattrs: None,
+            streams: None,
+            omissions,
+            warnings: Vec::new(),
+        }
     }
 
     /// Turns the refusal of a `part` into an omission.
@@ -138,16 +152,37 @@ impl Inode {
     }
 
     /// Sets the permissions. A part of an ACL may allow more than the whole, so after a refusal only root has access.
+    /// Extended attributes that are set by then are searched for Samba's ACLs.
     ///
     /// # Errors
     /// Any other error of `read`.
     pub fn set_permissions(&mut self, read: Result<Permissions>) -> Result<()> {
+        let names = || self.xattrs.iter().flat_map(|xattrs| xattrs.values.keys());
+        let read = names().try_for_each(|name| check_foreign_acl(name)).and(read);
+        if names().any(|name| name == b"user.DOSATTRIB" || name.starts_with(b"user.DosStream.")) {
+            self.warnings.push("Samba serves these files: only an import from smb:// keeps their Windows ACLs, DOS attributes and streams");
+        }
         let read =
             self.unless_refused("its permissions, for root only", read.and_then(Permissions::checked))?;
         let mode = if self.stat.kind == FileKind::Directory { 0o700 } else { 0o600 };
         self.permissions = Some(read.unwrap_or(Permissions::plain(0, 0, mode)));
         Ok(())
     }
+}
+
+/// Refuses permissions that a server keeps in an extended attribute, beside a mode that may be open to everybody.
+pub(crate) fn check_foreign_acl(name: &[u8]) -> Result<()> {
+    let lower = name.to_ascii_lowercase();
+    if [".ntacl", ".nfs4acl", ".nfs4acl_ndr", ".nfs4acl_xdr"]
+        .iter()
+        .any(|end| lower.ends_with(end.as_bytes()))
+    {
+        return Err(Error::Refused(format!(
+            "Samba keeps its ACL in {}; import from smb://",
+            name.escape_ascii()
+        )));
+    }
+    Ok(())
 }
 
 /// A named stream.

@@ -9,6 +9,7 @@ use types::{AclChange, Attr, Cookie, FileId, FileKind, FsError, Mode, Name, SetA
 use vfs::{Ctx, Filesystem, GetAttr, Lookup, Mkdir, ReadDir, Rmdir, SetAttrOf, Unlink, Vfs};
 
 /// Where an import writes.
+#[derive(Clone)]
 pub struct Target {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) ctx: Ctx,

@@ -24,8 +24,8 @@ impl Objects {
             access_key,
             secret,
             ca_certificate: settings.ca_certificate,
-            session_token: None,
-            is_virtual_hosted: false,
+            session_token: settings.session_token,
+            is_virtual_hosted: settings.virtual_hosted,
             is_read_only: true,
         };
         let prefix = url.names.into_iter().map(|name| name + "/").collect();
@@ -109,7 +109,9 @@ impl Source for Objects {
         for (name, value) in &object.headers {
             xattrs.add(name.as_bytes(), value.as_bytes())?;
         }
-        Ok(Inode { xattrs: Some(xattrs), ..Inode::new(stat_of(&object)) })
+        let warnings =
+            vec!["S3 policies, ACLs and locks are not copied: the files inherit the target's permissions"];
+        Ok(Inode { xattrs: Some(xattrs), warnings, ..Inode::new(stat_of(&object)) })
     }
 
     async fn read(&self, entry: &Entry, offset: u64, length: usize) -> Result<Bytes> {

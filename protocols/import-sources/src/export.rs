@@ -1,6 +1,6 @@
 //! An NFS export as a source, read as root with AUTH_SYS. An entry's handle is its file handle.
 //!
-//! The client opens no files, and so holds no state but its sessions.
+//! The client keeps no files open, and so holds no state but its sessions.
 
 mod rpc;
 mod session;
@@ -13,11 +13,26 @@ use identity::LocalUsers;
 use import::{Entry, Error, Inode, Result, Source, Stat};
 use nfs_wire::{FileType, Status};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use types::FileKind;
 use xdr::{Decode, Decoder};
 
 /// The size of a page of a listing.
 const PAGE_BYTES: u32 = 128 << 10;
+/// How long a request waits for the server's grace period, or for its recall of a delegation or a tiered file.
+const DELAY_SECONDS_MAX: usize = 900;
+const NO_ACLS: &str =
+    "the NFS server shows no ACLs: if its files have any, the copies lack them and may admit more users";
+
+/// Pauses if the server asks for that, and returns whether to send the request again.
+async fn waits_for(status: Status, seconds: &mut usize) -> bool {
+    let waits = matches!(status, Status::Grace | Status::Delay) && *seconds < DELAY_SECONDS_MAX;
+    if waits {
+        *seconds += 1;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    waits
+}
 
 /// Finds the version at the first contact, and passes all calls to its client.
 pub(crate) struct Export {

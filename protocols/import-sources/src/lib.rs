@@ -29,8 +29,29 @@ pub struct Settings {
     pub region: Option<String>,
     /// Certificates in PEM form to trust for S3.
     pub ca_certificate: Option<String>,
+    /// The session token of temporary S3 credentials.
+    pub session_token: Option<String>,
+    /// Whether S3 requests name the bucket in the host.
+    pub virtual_hosted: bool,
     /// 3 or 4; by default the newest that serves the path.
     pub nfs_version: Option<u8>,
+}
+
+impl Settings {
+    /// The source's address in one spelling, and the account if that decides what a listing shows. Hashes of both are stored.
+    ///
+    /// # Errors
+    /// The URL is invalid.
+    pub fn identity(&self) -> Result<(String, String)> {
+        let Url { scheme, host, port, names } = Url::parse(&self.url)?;
+        let port = port.filter(|port| ![445, 2049].contains(port)).unwrap_or(0);
+        let endpoint = self.endpoint.as_deref().unwrap_or_default().trim_end_matches('/');
+        let account = self.user.as_deref().filter(|_| scheme == "smb").unwrap_or_default();
+        Ok((
+            format!("{scheme}://{}:{port}/{} {endpoint}", host.to_lowercase(), names.join("/")),
+            account.to_lowercase(),
+        ))
+    }
 }
 
 /// Checks the settings, and sends nothing yet. `users` and `mapper` give ids to the source's names and SIDs.
@@ -39,10 +60,15 @@ pub struct Settings {
 /// What is wrong with the settings.
 pub fn open(settings: Settings, users: Arc<LocalUsers>, mapper: Mapper) -> Result<Arc<dyn Source>> {
     let url = Url::parse(&settings.url)?;
-    let is_for_s3 =
-        settings.endpoint.is_some() || settings.region.is_some() || settings.ca_certificate.is_some();
+    let is_for_s3 = settings.endpoint.is_some()
+        || settings.region.is_some()
+        || settings.ca_certificate.is_some()
+        || settings.session_token.is_some()
+        || settings.virtual_hosted;
     if is_for_s3 && url.scheme != "s3" {
-        return Err(Error::refused("only an S3 source has an endpoint, a region or a CA certificate"));
+        return Err(Error::refused(
+            "only an S3 source has an endpoint, a region, a CA certificate, a session token or a virtual host",
+        ));
     }
     if settings.nfs_version.is_some_and(|version| url.scheme != "nfs" || !matches!(version, 3 | 4)) {
         return Err(Error::refused("the NFS version is 3 or 4, and needs an NFS source"));

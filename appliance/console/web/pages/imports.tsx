@@ -27,7 +27,7 @@ const PassFields = () => (
     <Check
       label="Delete what only the target has"
       name="delete"
-      hint="This includes files that users have added here."
+      hint="Only what this import has brought, and nobody has changed here."
     />
   </>
 );
@@ -167,6 +167,7 @@ export function Imports() {
                     <>
                       <Badge tone={TONES[it.state]}>{sentence(it.state)}</Badge>
                       <small>{it.error ?? dateTime(it.ended ?? it.started)}</small>
+                      {it.warnings && <small>Warning: {it.warnings.join("; ")}</small>}
                     </>
                   ),
                   "wide",

@@ -119,6 +119,8 @@ impl Importer {
             endpoint,
             region,
             ca_certificate,
+            session_token,
+            virtual_hosted,
             nfs_version,
             exclude,
             pass,
@@ -128,11 +130,21 @@ impl Importer {
         let (files, (users, mapper)) =
             found.ok_or_else(|| Error::Refused(format!("tenant {tenant} is not served")))?;
         let password = password.map(|password| password.0);
-        let settings =
-            import_sources::Settings { url, user, password, endpoint, region, ca_certificate, nfs_version };
+        let settings = import_sources::Settings {
+            url,
+            user,
+            password,
+            endpoint,
+            region,
+            ca_certificate,
+            session_token: session_token.map(|token| token.0),
+            virtual_hosted,
+            nfs_version,
+        };
+        let (address, account) = settings.identity()?;
         let (source, options) = (
             import_sources::open(settings, users, mapper)?,
-            Options::new(pass.delete, pass.verify, exclude)?,
+            Options::new(pass.delete, pass.verify, exclude)?.with_source(address, account),
         );
         // The session's own tasks must not start on the runtime of a tenure, which may end first.
         let find =

@@ -54,11 +54,12 @@ impl Session {
         Ok(true)
     }
 
+    pub(super) fn can_seek(&self) -> bool {
+        self.minor >= 2
+    }
+
     /// Returns the status, and after a success the result of the last operation. The others must have none.
     pub(super) async fn compound(&mut self, operations: Vec<(Op, Encoder)>) -> Result<(Status, Decoder)> {
-        if self.minor < 2 && operations.iter().any(|(operation, _)| *operation == Op::Seek) {
-            return Ok((Status::NotSupp, Decoder::new(bytes::Bytes::new())));
-        }
         let count = operations.len();
         let mut call = words(&[0, self.minor, count as u32 + u32::from(self.id.is_some())]);
         if let Some(id) = &self.id {

@@ -1,7 +1,7 @@
 //! NFS version 3 (RFC 1813), with POSIX ACLs through the NFSACL protocol where the server has that.
 
 use super::rpc::{Connection, NFS_PORT, not_offered, opaque, words};
-use super::{PAGE_BYTES, check, handle_of, handle_or_none, kind_of, take};
+use super::{NO_ACLS, PAGE_BYTES, check, handle_of, handle_or_none, kind_of, take, waits_for};
 use crate::pool::Pool;
 use crate::url::Url;
 use crate::{PAGES_MAX, endless};
@@ -35,6 +35,7 @@ fn stat_of(attr: &Fattr) -> Stat {
     Stat {
         kind: kind_of(attr.kind),
         filesystem: attr.fsid,
+        is_mount_root: Some(false),
         number: attr.fileid,
         links: attr.nlink,
         size: attr.size,
@@ -74,10 +75,17 @@ impl Client {
     }
 
     async fn call(&self, procedure: u32, arguments: Encoder) -> Result<Decoder> {
-        let mut reply =
-            self.send([PROGRAM, v3::VERSION, procedure], arguments).await?.ok_or_else(not_offered)?;
-        check(take(&mut reply)?)?;
-        Ok(reply)
+        let mut seconds = 0;
+        loop {
+            let mut reply = self
+                .send([PROGRAM, v3::VERSION, procedure], arguments.clone())
+                .await?
+                .ok_or_else(not_offered)?;
+            let status = take::<Status>(&mut reply)?;
+            if !waits_for(status, &mut seconds).await {
+                return check(status).map(|()| reply);
+            }
+        }
     }
 
     async fn call_port(&self, port: u16, procedure: [u32; 3], arguments: Encoder) -> Result<Decoder> {
@@ -95,18 +103,24 @@ impl Client {
         Ok(take::<Handle>(&mut self.call(LOOKUP, arguments).await?)?.0)
     }
 
-    async fn permissions(&self, entry: &Entry, attr: &Fattr) -> Result<Permissions> {
+    async fn permissions(&self, entry: &Entry, attr: &Fattr, inode: &mut Inode) -> Result<Permissions> {
         let (plain, kind) = (Permissions::plain(attr.uid, attr.gid, attr.mode), kind_of(attr.kind));
         let mut arguments = opaque(&entry.handle);
         arguments.u32(BOTH_ACLS);
-        let reply = if kind == FileKind::Symlink { None } else { self.send(GETACL, arguments).await? };
-        let Some(mut reply) = reply else { return Ok(plain) };
-        match take::<Status>(&mut reply)? {
-            Status::NotSupp => return Ok(plain),
-            status => check(status)?,
+        if kind == FileKind::Symlink {
+            return Ok(plain);
         }
+        let mut reply = self.send(GETACL, arguments).await?;
+        let status = reply.as_mut().map_or(Ok(Status::NotSupp), take::<Status>)?;
+        let Some(mut reply) = reply.filter(|_| status != Status::NotSupp) else {
+            inode.warnings.push(NO_ACLS);
+            return Ok(plain);
+        };
+        check(status)?;
         let _attributes_and_mask = (take::<PostOp>(&mut reply)?, take::<u32>(&mut reply)?);
-        let own = plain.with_posix(kind, PosixKind::Access, &acl_entries(&mut reply)?)?;
+        let entries = acl_entries(&mut reply)?;
+        inode.warnings.extend(entries.is_empty().then_some(NO_ACLS));
+        let own = plain.with_posix(kind, PosixKind::Access, &entries)?;
         own.with_posix(kind, PosixKind::Default, &acl_entries(&mut reply)?)
     }
 }
@@ -167,7 +181,8 @@ impl Source for Client {
     async fn inspect(&self, entry: &Entry) -> Result<Inode> {
         let attr = self.attr(entry).await?;
         let mut inode = Inode::new(stat_of(&attr));
-        inode.set_permissions(self.permissions(entry, &attr).await)?;
+        let permissions = self.permissions(entry, &attr, &mut inode).await;
+        inode.set_permissions(permissions)?;
         if inode.stat.kind == FileKind::Symlink {
             inode.link = take::<ReadlinkOk>(&mut self.call(READLINK, opaque(&entry.handle)).await?)?.target.0;
         }

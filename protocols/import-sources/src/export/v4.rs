@@ -1,8 +1,8 @@
 //! NFS version 4 (RFC 8881), with ACLs, and in 4.2 with holes (RFC 7862) and extended attributes (RFC 8276).
 
-use super::rpc::opaque;
+use super::rpc::{opaque, words};
 use super::session::Session;
-use super::{PAGE_BYTES, check, handle_of, handle_or_none, kind_of, take};
+use super::{NO_ACLS, PAGE_BYTES, check, handle_of, handle_or_none, kind_of, take, waits_for};
 use crate::pool::Pool;
 use crate::url::Url;
 use crate::{PAGES_MAX, endless, malformed, no_directory};
@@ -13,7 +13,6 @@ use nfs_wire::{
     Attributes, Bitmap, Component, DirList, Fattr, FileHandle, IO_BYTES_MAX, Op, Stateid, Status, attr,
 };
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use types::{Device, FileKind, Name, Time};
 use xdr::{Decoder, Encode, Encoder, Opaque};
 
@@ -34,8 +33,10 @@ const OF_INODE: [u32; 6] =
     [attr::NAMED_ATTR, attr::ACL, attr::MODE, attr::OWNER, attr::OWNER_GROUP, attr::XATTR_SUPPORT];
 const IDENTIFIER_GROUP: u32 = 0x40;
 const DENY: u32 = 1;
-/// How long a request waits for the server's grace period, or for its recall of a delegation.
-const DELAY_SECONDS_MAX: usize = 120;
+const SEEK_DATA: u32 = 0;
+const SEEK_HOLE: u32 = 1;
+const READ_WITHOUT_DELEGATION: u32 = 0x401;
+const CLAIM_FH: u32 = 4;
 
 pub(super) struct Client {
     url: Arc<Url>,
@@ -52,8 +53,8 @@ fn encoded(value: &dyn Encode) -> Encoder {
 }
 
 /// The arguments of READ and SEEK.
-fn at(offset: u64, last: u32) -> Encoder {
-    let mut arguments = encoded(&Stateid::ANONYMOUS);
+fn at(state: &Stateid, offset: u64, last: u32) -> Encoder {
+    let mut arguments = encoded(state);
     arguments.u64(offset);
     arguments.u32(last);
     arguments
@@ -65,6 +66,7 @@ fn stat_of(all: &Attributes) -> Option<Stat> {
     Some(Stat {
         kind: kind_of(all.file_type?),
         filesystem: all.fsid.as_ref().map(|id| id.major ^ id.minor.rotate_left(32))?,
+        is_mount_root: Some(false),
         number: all.fileid.unwrap_or(0),
         links: all.numlinks.unwrap_or(1),
         size,
@@ -98,20 +100,25 @@ impl Client {
         if matches!(operation, Op::Lookup | Op::Openattr) {
             operations.push((Op::Getfh, Encoder::new()));
         }
-        let (_permit, idle) = self.pool.take().await?;
-        let mut session = match idle {
-            Some(session) => session,
-            None => Session::open(&self.url).await?,
-        };
-        let mut reply = session.compound(operations.clone()).await;
-        for _ in 0..DELAY_SECONDS_MAX {
-            if matches!(reply, Ok((Status::Grace | Status::Delay, _))) {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                reply = session.compound(operations.clone()).await;
+        let mut seconds = 0;
+        loop {
+            let (permit, idle) = self.pool.take().await?;
+            let mut session = self.session(idle).await?;
+            let reply = session.compound(operations.clone()).await;
+            self.pool.give_back(session, reply.as_ref().err());
+            drop(permit);
+            let (status, reply) = reply?;
+            if !waits_for(status, &mut seconds).await {
+                return Ok((status, reply));
             }
         }
-        self.pool.give_back(session, reply.as_ref().err());
-        reply
+    }
+
+    async fn session(&self, idle: Option<Session>) -> Result<Session> {
+        match idle {
+            Some(session) => Ok(session),
+            None => Session::open(&self.url).await,
+        }
     }
 
     async fn call(&self, entry: &Entry, operation: Op, arguments: Encoder) -> Result<Decoder> {
@@ -160,6 +167,9 @@ impl Client {
         };
         let plain = Permissions::plain(self.id(&owner.0, false).await?, self.id(&group.0, true).await?, mode);
         let (mut wire, mut entries) = (all.acl.unwrap_or_default().0, Vec::new());
+        if wire.is_empty() && matches!(inode.stat.kind, FileKind::File | FileKind::Directory) {
+            inode.warnings.push(NO_ACLS);
+        }
         if wire.iter().any(|ace| ace.kind > DENY) {
             inode.omissions.push("copied without the audit and alarm entries of its ACL".to_owned());
             wire.retain(|ace| ace.kind <= DENY);
@@ -286,20 +296,47 @@ impl Source for Client {
 
     async fn read(&self, entry: &Entry, offset: u64, length: usize) -> Result<Bytes> {
         let count = self.abilities.get().map_or(length, |(_, read_bytes)| length.min(*read_bytes));
-        let mut reply = self.call(entry, Op::Read, at(offset, count as u32)).await?;
+        let mut reply = self.call(entry, Op::Read, at(&Stateid::ANONYMOUS, offset, count as u32)).await?;
         take::<bool>(&mut reply)?;
         Ok(take::<Opaque<IO_BYTES_MAX>>(&mut reply)?.0)
     }
 
     async fn next_data(&self, entry: &Entry, offset: u64) -> Result<Option<u64>> {
-        match self.send(Some(entry.handle.clone()), Op::Seek, at(offset, 0)).await? {
-            (Status::Ok, mut reply) => {
-                // The flag for the end of the file is ignored: a server that sets it for the last data would lose them.
-                take::<bool>(&mut reply)?;
-                Ok(Some(take::<u64>(&mut reply)?))
-            }
-            (Status::NxIo, _) => Ok(None),
-            _ => Ok(Some(offset)),
-        }
+        let (_permit, idle) = self.pool.take().await?;
+        let mut session = self.session(idle).await?;
+        let next = skip_hole(&mut session, &entry.handle, offset).await;
+        self.pool.give_back(session, next.as_ref().err());
+        next
     }
+}
+
+/// Seeks in an open file: without one, Ganesha reports success and does not seek. Any doubt counts as data.
+async fn skip_hole(session: &mut Session, handle: &[u8], offset: u64) -> Result<Option<u64>> {
+    if !session.can_seek() {
+        return Ok(Some(offset));
+    }
+    let on_file =
+        |operation: Op, arguments: Encoder| vec![(Op::Putfh, opaque(handle)), (operation, arguments)];
+    // No sequence number, denial or client id, and no creation.
+    let mut open = words(&[0, READ_WITHOUT_DELEGATION, 0, 0, 0]);
+    open.opaque(b"import");
+    open.words(&[0, CLAIM_FH]);
+    let (Status::Ok, mut reply) = session.compound(on_file(Op::Open, open)).await? else {
+        return Ok(Some(offset));
+    };
+    let (state, mut next) = (take::<Stateid>(&mut reply)?, Some(offset));
+    let (status, mut reply) = session.compound(on_file(Op::Seek, at(&state, offset, SEEK_HOLE))).await?;
+    if status == Status::Ok && take::<bool>(&mut reply).and(take::<u64>(&mut reply)) == Ok(offset) {
+        let (status, mut reply) = session.compound(on_file(Op::Seek, at(&state, offset, SEEK_DATA))).await?;
+        // Some servers set the flag for the end of the file also when they find its last data.
+        next = match (status, take::<bool>(&mut reply), take::<u64>(&mut reply)) {
+            (Status::Ok, _, Ok(found)) if found > offset => Some(found),
+            (Status::Ok, Ok(true), Ok(_)) | (Status::NxIo, ..) => None,
+            _ => Some(offset),
+        };
+    }
+    let mut close = words(&[0]);
+    state.encode(&mut close);
+    session.compound(on_file(Op::Close, close)).await?;
+    Ok(next)
 }

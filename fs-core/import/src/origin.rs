@@ -1,0 +1,121 @@
+//! The record of which import has brought an inode, and from where. Format: docs/formats/imports.md.
+//!
+//! It decides what `--delete` may remove, and shows a file that was replaced at the source.
+
+use crate::pass::{Item, Pass};
+use crate::{Error, Result, Stat, digest};
+use std::collections::BTreeMap;
+use types::{Attr, FileId, FileKind, FsError, Time, XattrName};
+use vfs::{GetXattr, SetXattr, SetXattrHow};
+
+/// The extended attribute with the record. The core leaves it out of listings.
+pub(crate) const ORIGIN_NAME: &str = "trusted.plexus.origin.1";
+/// Further names of a file are never deleted.
+const NAMES_MAX: usize = 1024;
+
+pub(crate) fn hash(text: &str) -> u64 {
+    digest(text.as_bytes()) as u64
+}
+
+fn nanoseconds(time: Option<Time>) -> i128 {
+    time.map_or(0, |time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanoseconds))
+}
+
+fn content_of(kind: FileKind, size: u64, mtime: Option<Time>) -> u64 {
+    if kind == FileKind::File { hash(&format!("{size} {}", nanoseconds(mtime))) } else { 0 }
+}
+
+fn version_of(stat: &Stat) -> u64 {
+    match stat.kind {
+        FileKind::File => hash(&format!("{} {} {}", stat.number, stat.version, nanoseconds(stat.btime))),
+        _ => 0,
+    }
+}
+
+/// Identifies the volume whose root is `stat`, mounted in the volume `outer`.
+pub(crate) fn volume_of(outer: u64, stat: &Stat) -> u64 {
+    // Device numbers change at a reboot, and Samba makes up creation times.
+    let created = nanoseconds(stat.btime.filter(|_| stat.is_mount_root.is_some()));
+    let filesystem = if created == 0 { stat.filesystem } else { 0 };
+    hash(&format!("{outer} {filesystem} {} {created}", stat.number))
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) import: u64,
+    /// The inode's number at the source.
+    pub(crate) number: u64,
+    version: u64,
+    content: u64,
+    /// The source's volume in which each name was last seen, by the hash of its path.
+    volumes: BTreeMap<u64, u64>,
+}
+
+impl Origin {
+    fn decode(bytes: &[u8]) -> Option<Origin> {
+        let words: Vec<u64> = bytes.as_chunks::<8>().0.iter().map(|word| u64::from_be_bytes(*word)).collect();
+        let (&[import, number, version, content], rest) = words.split_first_chunk::<4>()?;
+        let volumes = rest.as_chunks::<2>().0.iter().map(|&[path, volume]| (path, volume)).collect();
+        Some(Origin { import, number, version, content, volumes })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let names = self.volumes.iter().flat_map(|(path, volume)| [*path, *volume]);
+        [self.import, self.number, self.version, self.content]
+            .into_iter()
+            .chain(names)
+            .flat_map(u64::to_be_bytes)
+            .collect()
+    }
+
+    /// Whether the source's file is the one that was copied, and has not changed in any way.
+    pub(crate) fn is_version(&self, stat: &Stat) -> bool {
+        self.version == version_of(stat)
+    }
+
+    /// The volume from which the entry came; `None` if a user has written to it or given it this path.
+    pub(crate) fn volume(&self, path: &str, attr: &Attr) -> Option<u64> {
+        let is_untouched = self.content == content_of(attr.kind, attr.size, Some(attr.mtime));
+        self.volumes.get(&hash(path)).copied().filter(|_| is_untouched)
+    }
+}
+
+impl Pass {
+    pub(crate) async fn origin(&self, file: FileId) -> Result<Option<Origin>> {
+        let name = XattrName::new(ORIGIN_NAME).map_err(Error::refused)?;
+        match self.target.vfs.getxattr(&self.target.ctx, GetXattr { file, name }).await {
+            Err(FsError::NoAttribute) => Ok(None),
+            reply => Ok(Origin::decode(&reply?.value)),
+        }
+    }
+
+    /// Records that `file`, whose record is `old`, is the copy of `item`. Another import keeps its inode.
+    pub(crate) async fn claim(
+        &self,
+        item: &Item,
+        stat: &Stat,
+        file: FileId,
+        old: Option<Origin>,
+    ) -> Result<()> {
+        let import = item.parent.import;
+        if old.as_ref().is_some_and(|old| old.import != import) {
+            return Ok(());
+        }
+        let mut volumes = old.as_ref().map(|old| old.volumes.clone()).unwrap_or_default();
+        if volumes.len() < NAMES_MAX {
+            volumes.insert(hash(&item.path()), item.parent.volume);
+        }
+        let content = content_of(stat.kind, stat.size, stat.mtime);
+        let new = Origin { import, number: stat.number, version: version_of(stat), content, volumes };
+        if old.as_ref() == Some(&new) {
+            return Ok(());
+        }
+        let name = XattrName::new(ORIGIN_NAME).map_err(Error::refused)?;
+        let request = SetXattr { file, name, value: new.encode().into(), how: SetXattrHow::Either };
+        match self.target.vfs.setxattr(&self.target.ctx, request).await {
+            // An immutable inode cannot be deleted either.
+            Ok(_) | Err(FsError::NotPermitted) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Deletes at the target: an import's partial copies, and with `--delete` its copies of entries that the source has lost.
+
+use crate::file::is_temporary;
+use crate::pass::{Directory, Pass, printable};
+use crate::{Error, Result};
+use std::sync::atomic::Ordering;
+use types::{Attr, FileId, FileKind, FsError, Name, SetAttr};
+
+const OTHER_VOLUME: &str = "not deleted: it came from another volume, directory or account than the source has now; \
+    mount the source again, or delete the copy yourself";
+
+impl Pass {
+    /// Removes what may be removed of an entry that the source lacks, and below it. Returns whether it is gone.
+    pub(crate) async fn prune(&self, top: &Directory, name: &Name) -> Result<bool> {
+        let mut stack = vec![(top.attr.file, name.clone(), top.path_of(name.as_bytes()), false)];
+        while let Some((dir, name, path, is_emptied)) = stack.pop() {
+            let Some(attr) = self.target.lookup(dir, &name).await? else { continue };
+            let (origin, is_directory) = (self.origin(attr.file).await?, attr.kind == FileKind::Directory);
+            let own = origin.as_ref().filter(|origin| origin.import == top.import);
+            let volume = own.and_then(|origin| origin.volume(&path, &attr));
+            if !is_directory && is_temporary(&name) && volume.is_none() && (own.is_some() || origin.is_none())
+            {
+                self.discard(dir, &name, &attr).await?;
+                // A copy that has failed in this pass was in nobody's way before.
+                self.has_freed
+                    .fetch_or(dir != top.attr.file || self.extra_names.contains(&path), Ordering::SeqCst);
+                continue;
+            }
+            // If the source does not show mount points, each of its directories counts as a volume.
+            let is_comparable = dir == top.attr.file || top.stat.is_mount_root.is_some();
+            if self.may_delete() && is_comparable && volume.is_some_and(|volume| volume != top.volume) {
+                self.progress.add_problem(&path, OTHER_VOLUME);
+            } else if is_directory && !is_emptied {
+                if self.may_delete() {
+                    self.check_not_source(attr.file).await?;
+                }
+                // A directory without a record can hold only the partial copies of an older release.
+                if origin.is_none() && !self.lacks_space() {
+                    continue;
+                }
+                stack.push((dir, name, path.clone(), true));
+                // Without a volume of its own to compare, a directory vouches for nothing below it.
+                let deletes = self.may_delete() && (volume.is_some() || top.stat.is_mount_root.is_some());
+                for (name, child) in self.target.list(attr.file).await? {
+                    let is_searched = child.kind == FileKind::Directory && !self.may_delete();
+                    if (deletes || is_searched || is_temporary(&name)) && !self.is_excluded(name.as_bytes()) {
+                        let path = format!("{path}/{}", printable(name.as_bytes()));
+                        stack.push((attr.file, name, path, false));
+                    }
+                }
+            } else if self.may_delete() && volume.is_some() {
+                match self.target.remove(dir, &name, attr.kind).await {
+                    Err(Error::Target(FsError::NotEmpty)) => continue,
+                    removed => removed?,
+                }
+                self.has_freed.store(true, Ordering::SeqCst);
+                self.progress.counts.lock().deleted += 1;
+            }
+        }
+        Ok(self.target.lookup(top.attr.file, name).await?.is_none())
+    }
+
+    /// Removes a partial copy. It is emptied first, so that its data do not go to the recycle bin.
+    pub(crate) async fn discard(&self, dir: FileId, name: &Name, attr: &Attr) -> Result<()> {
+        if attr.kind == FileKind::File && attr.links == 1 {
+            // The checkpoint must not outlive the data.
+            crate::content::remove_checkpoint(&self.target, attr.file).await?;
+            self.target.set(attr.file, SetAttr { size: Some(0), ..SetAttr::default() }).await?;
+        }
+        self.target.remove(dir, name, FileKind::File).await
+    }
+}
