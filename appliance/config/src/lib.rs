@@ -156,6 +156,8 @@ pub struct Config {
     pub scrub_period: Duration,
     /// How long a request waits for an object store that fails.
     pub tier_wait: Duration,
+    /// How long an unneeded object of the tier or of an archive stays in its store.
+    pub tier_delete_after: Duration,
     /// How many pinned threads run protocol requests; 0 for unpinned ones.
     pub executors: usize,
     /// Whether the pinned threads poll instead of sleeping.

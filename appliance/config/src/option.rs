@@ -126,6 +126,7 @@ impl Default for Config {
             directory_split: 1_000_000,
             scrub_period: Duration::from_secs(7 * 86_400),
             tier_wait: Duration::from_secs(20),
+            tier_delete_after: Duration::from_secs(7 * 86_400),
             executors: 0,
             executors_poll: false,
             fabric_transport: Transport::Local,
@@ -559,6 +560,21 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
             Some(())
         },
         show: |config| config.tier_wait.as_secs().to_string(),
+    },
+    OptionSpec {
+        key: "tier.delete_after",
+        flag: None,
+        default: "604800",
+        unit: "seconds",
+        meaning: "How long an unneeded object of the tier or of an archive stays in its store. A server can be \
+                  switched off for this long before a copy of it deletes its objects.",
+        fits: "a number from 0 to 31536000",
+        reload: Reload::Cold,
+        read: |config, value| {
+            config.tier_delete_after = value.duration(0..=31_536_000)?;
+            Some(())
+        },
+        show: |config| config.tier_delete_after.as_secs().to_string(),
     },
     OptionSpec {
         key: "executors.count",

@@ -217,6 +217,11 @@ impl Archiver {
         let found = self.files.snapshots().list(fs).snapshots.into_iter().find(|it| it.name == name);
         let number = found.and_then(|it| it.id.snapshot_number());
         let number = number.ok_or_else(|| ArchiveError::NotFound(format!("there is no snapshot {name}")))?;
+        if self.files.snapshots().is_damaged(FsId::snapshot(number)) {
+            return conflict(format!(
+                "snapshot {name} was damaged in a recovery of the cluster: take a new one"
+            ));
+        }
         self.check_writer(fs).await?;
         let change = |record: &mut Record| {
             let archive = archive_of(record)?;
@@ -275,7 +280,13 @@ impl Archiver {
         let status = Status { restoring, is_served, missing_bytes, activity, error, ..Status::default() };
         let Some(archive) = archive else { return Ok(status.restoring.is_some().then_some(status)) };
         let is_requested = |id: FsId| id.snapshot_number().is_some_and(|it| archive.requested.contains(&it));
-        let local = self.files.snapshots().list(fs).snapshots.into_iter();
+        let local = self
+            .files
+            .snapshots()
+            .list(fs)
+            .snapshots
+            .into_iter()
+            .filter(|it| !self.files.snapshots().is_damaged(it.id));
         Ok(Some(Status {
             schedule_error: jobs::schedule_error(&self.files, fs, &archive),
             damaged: archive.names(&archive.damage.damaged),

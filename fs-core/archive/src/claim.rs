@@ -127,17 +127,17 @@ impl Writer<'_> {
         self.survey().await?.require_own().map(drop)
     }
 
-    /// Makes the next claim; an upload leaves objects to prune. Returns the record of that moment: no delayed command
+    /// Makes the next claim, and notes whether objects are left to prune. Returns the record of that moment: no delayed command
     /// can add an upload that it lacks.
     #[env::boxed]
-    pub(crate) async fn claim(&self, is_upload: bool) -> Result<(Archive, History)> {
+    pub(crate) async fn claim(&self, needs_pruning: bool) -> Result<(Archive, History)> {
         let survey = self.survey().await?.require_own()?;
         let seen = survey.archive.last_upload;
         if !survey.claims.contains(&seen) {
             self.publish(seen).await?;
         }
         let archive =
-            self.advance(seen, seen, &move |now: &mut Archive| now.needs_pruning |= is_upload).await?;
+            self.advance(seen, seen, &move |now: &mut Archive| now.needs_pruning |= needs_pruning).await?;
         let claims = self.publish(archive.last_upload).await?;
         for &old in claims.range(1 << GENERATION_SHIFT..archive.last_upload) {
             // An old claim does no harm, and a bucket may forbid deletions.
@@ -174,7 +174,8 @@ impl Writer<'_> {
         Ok(self.survey().await?.require_own()?.claims)
     }
 
-    /// Outbids another writer, unless that has added snapshots. Forgets those that it has deleted.
+    /// Outbids another writer, unless that has added snapshots. Keeps those that it has only condemned, and forgets
+    /// those that are gone.
     pub(crate) async fn take_over(&self) -> Result<()> {
         let survey = self.survey().await?;
         if survey.is_own() || survey.has_unknown_upload() {
@@ -182,7 +183,9 @@ impl Writer<'_> {
         }
         let seen = survey.archive.last_upload;
         let highest = survey.claims.last().map_or(seen, |last| seen.max(*last));
-        let forget = |now: &mut Archive| now.snapshots.retain(|(it, _)| survey.uploads.contains(&it.upload));
+        self.repository.withdraw(&survey.archive).await?;
+        let stored = self.repository.stored_uploads().await?;
+        let forget = |now: &mut Archive| now.snapshots.retain(|(it, _)| stored.contains(&it.upload));
         let archive = self.advance(seen, highest, &forget).await?;
         self.publish(archive.last_upload).await.map(drop)
     }

@@ -252,8 +252,12 @@ impl Jobs {
         state.follow_store(&name, &worker.stores);
         state.follow_damage(&name, record.archive.as_ref().and_then(|it| it.damage_message(&name)));
         state.follow_schedule(&name, record.archive.as_ref().and_then(|it| schedule_error(files, fs, it)));
-        let Some(job) = Job::next(record, &files.snapshots().list(fs).snapshots, state).filter(|_| is_due)
-        else {
+        let mut local = files.snapshots().list(fs).snapshots;
+        local.retain(|it| !files.snapshots().is_damaged(it.id));
+        // A renewal also finds the condemned objects that are due.
+        let delay = files.tier().deletion_delay().length;
+        let renewal = if delay.is_zero() { RENEWAL_PERIOD } else { delay.clamp(2 * PERIOD, RENEWAL_PERIOD) };
+        let Some(job) = Job::next(record, &local, state, renewal).filter(|_| is_due) else {
             return;
         };
         let (snapshot, store) = (job.snapshot(), job.store().to_owned());
@@ -282,7 +286,7 @@ pub(crate) enum Job {
 }
 
 impl Job {
-    fn next(record: Record, local: &[SnapshotInfo], state: &State) -> Option<Job> {
+    fn next(record: Record, local: &[SnapshotInfo], state: &State, renewal: Duration) -> Option<Job> {
         if let Some(restore) = record.restore {
             return Some(Job::Restore(restore));
         }
@@ -296,9 +300,7 @@ impl Job {
         });
         match requested.or(scheduled) {
             Some(info) => Some(Job::Upload(archive.clone(), info.clone(), requested.is_none())),
-            None if state.claimed.is_none_or(|time| time.elapsed() >= RENEWAL_PERIOD) => {
-                Some(Job::Renew(archive))
-            }
+            None if state.claimed.is_none_or(|time| time.elapsed() >= renewal) => Some(Job::Renew(archive)),
             None if state.waits_for_retention() => None,
             None if archive.needs_pruning => Some(Job::Prune(archive)),
             // The job that failed is no longer wanted. This shows whether the cause is gone too.

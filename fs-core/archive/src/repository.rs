@@ -7,7 +7,7 @@ use crate::{ArchiveError, Progress, Result};
 use bytes::Bytes;
 use crypto::Cipher;
 use env::SpawnIn;
-use objects::{Store, StoreError, Stores};
+use objects::{Condemned, DeletionDelay, Store, StoreError, Stores};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -226,10 +226,29 @@ impl Repository {
         Ok(listed.into_iter().filter_map(parse).collect())
     }
 
-    /// The uploads that have a summary in the store, in order.
+    /// The condemned objects of a kind, or of all kinds if that is empty.
+    #[env::boxed]
+    async fn condemned(&self, kind: &str) -> Result<Condemned> {
+        let directory = &self.key(kind);
+        self.retrying(|store| async move { Condemned::read(&store, directory).await }).await
+    }
+
+    /// The uploads that have an object of this kind which is not condemned, in order.
+    async fn kept(&self, kind: &str) -> Result<Vec<u64>> {
+        let (condemned, listed) = (self.condemned(kind).await?, self.list(kind).await?);
+        let uploads = listed.into_iter().map(|(upload, _)| upload);
+        Ok(uploads.filter(|upload| !condemned.contains(&self.key(&of_upload(kind, *upload)))).collect())
+    }
+
+    /// The uploads that have a summary in the store and are not deleted, in order.
     pub(crate) async fn uploads(&self) -> Result<Vec<u64>> {
-        let newest = self.list(SUMMARIES).await?.into_iter().rev().take(2 * SNAPSHOTS_MAX);
-        Ok(newest.rev().map(|(upload, _)| upload).collect())
+        let mut uploads = self.kept(SUMMARIES).await?;
+        Ok(uploads.split_off(uploads.len().saturating_sub(2 * SNAPSHOTS_MAX)))
+    }
+
+    /// The uploads that have a summary in the store, even a condemned one.
+    pub(crate) async fn stored_uploads(&self) -> Result<BTreeSet<u64>> {
+        Ok(self.list(SUMMARIES).await?.into_iter().map(|(upload, _)| upload).collect())
     }
 
     pub(crate) async fn has(&self, upload: u64) -> Result<bool> {
@@ -238,7 +257,7 @@ impl Repository {
 
     /// Like [`Self::uploads`], with a last upload that has only a table. It may have lost its summary.
     pub(crate) async fn snapshots(&self) -> Result<Vec<u64>> {
-        let last = self.list(TABLES).await?.last().map(|(upload, _)| *upload);
+        let last = self.kept(TABLES).await?.pop();
         let mut uploads = self.uploads().await?;
         uploads.extend(last.filter(|last| Some(last) > uploads.last()));
         Ok(uploads)
@@ -257,17 +276,55 @@ impl Repository {
         missing.map_or(Ok(table), |key| Err(ArchiveError::Damaged(format!("the object {key} is missing"))))
     }
 
-    /// Deletes the objects that no snapshot of `archive` needs. It spares those of uploads outside `history`, which a
-    /// new owner or a copy of the cluster may have begun, and deletes no pack unless it could read all tables.
-    pub(crate) async fn prune(&self, archive: &Archive, history: History) -> Result<()> {
+    /// Whether the delay of a condemned object is over.
+    pub(crate) async fn has_due_objects(&self, delay: DeletionDelay) -> Result<bool> {
+        let list = self.condemned("").await?;
+        Ok(list.keys().iter().any(|key| !list.is_waiting(key, delay)))
+    }
+
+    /// Withdraws the entries with which a copy of this cluster has condemned snapshots of `archive`.
+    #[env::boxed]
+    pub(crate) async fn withdraw(&self, archive: &Archive) -> Result<()> {
+        let mut list = self.condemned("").await?;
+        for (Summary { upload, name, .. }, _) in &archive.snapshots {
+            if !list.contains(&self.key(&of_upload(SUMMARIES, *upload))) {
+                continue;
+            }
+            tracing::warn!(
+                snapshot = name,
+                "a copy of this cluster has deleted an archived snapshot; keeping it"
+            );
+            let mut names: Vec<String> = match self.table(*upload).await {
+                Err(error) if error.is_of_object() => Vec::new(),
+                table => table?.packs().map(of_pack).collect(),
+            };
+            // The summary comes last, so that an interrupted withdrawal is repeated.
+            names.extend([of_upload(TABLES, *upload), of_upload(SUMMARIES, *upload)]);
+            for name in names {
+                list.withdraw(&self.store()?, &self.key(&name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Condemns the objects that no snapshot of `archive` needs, and deletes those whose delay is over. It spares uploads outside
+    /// `history`, which a new owner or a copy of the cluster may have begun, and touches no pack unless it could read all tables.
+    pub(crate) async fn prune(
+        &self,
+        archive: &Archive,
+        history: History,
+        delay: DeletionDelay,
+    ) -> Result<()> {
         let kept: BTreeSet<u64> = archive.snapshots.iter().map(|(summary, _)| summary.upload).collect();
+        let list = self.condemned("").await?;
+        let mut pruning = Pruning { obsolete: list.keys().into_iter().collect(), list, delay, refusal: None };
         // A snapshot whose summary the bucket retains stays complete.
-        let (mut retained, mut refusal) = (BTreeSet::new(), None);
+        let mut retained = BTreeSet::new();
         for kind in [SUMMARIES, TABLES] {
             for (upload, _) in self.list(kind).await? {
-                let is_unneeded =
-                    history.contains(upload) && !kept.contains(&upload) && !retained.contains(&upload);
-                if is_unneeded && !self.delete(&of_upload(kind, upload), &mut refusal).await? {
+                let (name, is_unneeded) =
+                    (of_upload(kind, upload), history.contains(upload) && !kept.contains(&upload));
+                if is_unneeded && !retained.contains(&upload) && !self.delete(&name, &mut pruning).await? {
                     retained.insert(upload);
                 }
             }
@@ -292,23 +349,46 @@ impl Repository {
         }
         for pack in unneeded {
             // The later packs are younger, so they are retained too.
-            if !self.delete(&of_pack(pack), &mut refusal).await? {
+            if !self.delete(&of_pack(pack), &mut pruning).await? {
                 break;
             }
         }
-        refusal.map_or(Ok(()), |error| Err(error.into()))
+        if let Some(error) = pruning.refusal {
+            return Err(error.into());
+        }
+        for key in &pruning.obsolete {
+            pruning.list.withdraw(&self.store()?, key).await?;
+        }
+        Ok(())
     }
 
-    /// Returns false, and sets `refusal`, if the bucket retains the object.
-    async fn delete(&self, name: &str, refusal: &mut Option<StoreError>) -> Result<bool> {
-        match self.store()?.delete(&self.key(name)).await {
-            Err(error) if error.is_retained() => {
-                *refusal = Some(error);
-                Ok(false)
-            }
-            deleted => Ok(deleted.map(|()| true)?),
+    /// Takes the next step of an object's deletion. Returns false if the bucket retains the object.
+    async fn delete(&self, name: &str, pruning: &mut Pruning) -> Result<bool> {
+        let (store, key) = (self.store()?, self.key(name));
+        pruning.obsolete.remove(&key);
+        if !pruning.list.condemn(&store, &key, pruning.delay).await? {
+            return Ok(true);
         }
+        match store.delete(&key).await {
+            Err(error) if error.is_retained() => {
+                pruning.refusal = Some(error);
+                return Ok(false);
+            }
+            deleted => deleted?,
+        }
+        pruning.list.withdraw(&store, &key).await?;
+        Ok(true)
     }
+}
+
+/// The state of one pruning.
+struct Pruning {
+    list: Condemned,
+    delay: DeletionDelay,
+    /// The condemned objects that have not been found unneeded. At the end, these are needed or gone.
+    obsolete: BTreeSet<String>,
+    /// Set if the bucket retains an object.
+    refusal: Option<StoreError>,
 }
 
 /// Writes the blobs of one upload. Those of data and those of metadata go to different packs, so that a page that

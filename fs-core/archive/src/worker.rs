@@ -45,6 +45,15 @@ impl Worker {
         let repository =
             &Repository::open_writable(&self.stores, &archive.place)?.for_job(&self.progress, retry_timeout);
         let writer = &Writer { files: &self.files, fs: self.fs, place: &archive.place, repository };
+        let result = self.change_archive(job, writer, archive).await;
+        // A server that knows itself for a copy must not stop its original.
+        if matches!(result, Err(ArchiveError::Conflict(_))) && !self.is_copy {
+            repository.withdraw(archive).await?;
+        }
+        result
+    }
+
+    async fn change_archive(&self, job: &Job, writer: &Writer<'_>, archive: &Archive) -> Result<()> {
         let clearance = self.stores.clearance(&archive.place.store);
         if self.is_copy {
             // Even a claim would shut the original out.
@@ -85,7 +94,10 @@ impl Worker {
                 self.upload(writer, info, *is_scheduled).await
             }
             Job::Prune(_) => self.prune(writer, archive).await,
-            _ => writer.claim(false).await.map(drop),
+            _ => {
+                let is_due = writer.repository.has_due_objects(self.files.tier().deletion_delay()).await?;
+                writer.claim(is_due).await.map(drop)
+            }
         }
     }
 
@@ -149,7 +161,7 @@ impl Worker {
         if self.has_dependent_restore(&fenced).await? {
             return Err(FsError::Delay.into());
         }
-        writer.repository.prune(&fenced, history).await?;
+        writer.repository.prune(&fenced, history, self.files.tier().deletion_delay()).await?;
         let done = |now: &mut Archive| {
             now.needs_pruning = now.snapshots != fenced.snapshots;
             Ok(())
@@ -157,11 +169,13 @@ impl Worker {
         writer.update(done).await
     }
 
-    /// The last upload, if a snapshot of its name and time still exists.
+    /// The last upload, if an intact snapshot of its name and time still exists.
     fn last_uploaded<'a>(&self, archive: &'a Archive) -> Option<(FsId, &'a Summary)> {
         let (last, _) = archive.snapshots.last()?;
         let mut own = self.files.snapshots().list(self.fs).snapshots.into_iter();
-        own.find(|it| it.name == last.name && it.created.seconds == last.created).map(|it| (it.id, last))
+        own.find(|it| it.name == last.name && it.created.seconds == last.created)
+            .filter(|it| !self.files.snapshots().is_damaged(it.id))
+            .map(|it| (it.id, last))
     }
 
     /// The table that an upload builds on, and the rank of its snapshot.

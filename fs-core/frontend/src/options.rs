@@ -31,6 +31,8 @@ pub struct Options {
     pub scrub_period: Duration,
     /// How long a request waits for an object store that fails or does not answer.
     pub tier_wait: Duration,
+    /// How long an unneeded object of the tier or of an archive stays in its store.
+    pub tier_delete_after: Duration,
     /// Reads the data that a restore has left in its archive. All owners must have it, or none.
     pub open_archive: Option<OpenArchive>,
     /// Number of entries at which a directory is split over shards; zero disables splitting.
@@ -58,6 +60,7 @@ impl Default for Options {
             compaction_period: Duration::from_secs(3),
             scrub_period: Duration::from_secs(7 * 86_400),
             tier_wait: Duration::from_secs(20),
+            tier_delete_after: Duration::ZERO,
             open_archive: None,
             split_entries: 1_000_000,
             size_period: Duration::ZERO,

@@ -31,7 +31,7 @@ use crate::{Core, Room, Space};
 use namespace::Action;
 use namespace::tier::records::{Object, ObjectId};
 use namespace::tier::{TierAction, queries};
-use objects::{StoreError, Stores};
+use objects::{DeletionDelay, StoreError, Stores};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::sync::Cache;
 use std::collections::{BTreeMap, BTreeSet};
@@ -260,6 +260,13 @@ impl<'a> Tier<'a> {
     /// Has the objects looked through for those that can be deleted.
     pub fn reclaim_soon(self) {
         self.state.needs_reclaim.store(true, Ordering::Relaxed);
+    }
+
+    /// The delay between condemning and deleting an object, also one of an archive.
+    #[must_use]
+    pub fn deletion_delay(self) -> DeletionDelay {
+        let (earliest, latest) = (self.core.clock.earliest().seconds, self.core.clock.latest().seconds);
+        DeletionDelay { length: self.core.options.tier_delete_after, earliest, latest }
     }
 
     /// False while a recovery waits for its confirmation, since the metadata may lack references to objects.

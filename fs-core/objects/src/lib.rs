@@ -6,12 +6,14 @@
 
 mod bucket;
 mod clearance;
+mod condemned;
 mod error;
 mod settings;
 mod store;
 
 pub use bucket::{Bucket, ListingPage, ObjectInfo};
 pub use clearance::Clearance;
+pub use condemned::{Condemned, DeletionDelay};
 pub use error::StoreError;
 pub use settings::{Provider, StoreSettings};
 pub use store::{FailureReport, Faults, Store, Stores};

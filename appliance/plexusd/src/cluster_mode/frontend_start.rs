@@ -35,6 +35,7 @@ pub(crate) async fn start_frontend(
         size_period: std::time::Duration::from_secs(5),
         scrub_period: config.scrub_period,
         tier_wait: config.tier_wait,
+        tier_delete_after: config.tier_delete_after,
         open_archive: Some(archive::open_archive),
         owners,
         returning,

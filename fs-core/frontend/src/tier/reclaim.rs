@@ -1,7 +1,8 @@
 //! Deletes the objects that no stripe is in, sums up the others, and checks that the store still has them.
 //!
-//! It never lists a store. It deletes only an object whose record says that it is retired, which the shard decides
+//! It deletes only an object whose record says that it is retired, which the shard decides
 //! and never takes back. So a deposed owner, a stale view or another cluster's objects in the bucket cannot cost data.
+//! A retired object is condemned first, and keeps its record until the deletion.
 
 use super::Tier;
 use super::{TierError, TierUsage, layout};
@@ -9,7 +10,7 @@ use crate::{Core, Frontend, Owners};
 use namespace::keys;
 use namespace::tier::records::{Member, Object, ObjectId, ObjectState};
 use namespace::tier::{TierAction, queries};
-use objects::StoreError;
+use objects::{Condemned, Store, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -27,6 +28,10 @@ const REVISIT: Duration = Duration::from_secs(30);
 const DIVIDED_REVISIT: Duration = Duration::from_secs(3600);
 /// The pause before another attempt to delete an object that its bucket retains.
 const RETENTION_PAUSE: Duration = Duration::from_secs(3600);
+/// The longest pause between passes while objects are condemned.
+const CONDEMNED_REVISIT: Duration = Duration::from_secs(3600);
+/// Listing the condemned objects can take many requests, each with its own timeout.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Objects read in one step.
 const PAGE: usize = 8;
 /// The longest delay of the first scrub, and the pause after each object.
@@ -74,6 +79,16 @@ impl ObjectWalk {
     }
 }
 
+/// The condemned objects of each store, and whether another server shared the store when they were listed.
+type Lists = BTreeMap<String, (Condemned, bool)>;
+
+/// The outcome of an attempt to delete an object.
+enum Deletion {
+    Done,
+    Waiting,
+    Retained,
+}
+
 /// What one pass has found.
 #[derive(Default)]
 struct Pass {
@@ -83,10 +98,12 @@ struct Pass {
     needs_revisit: bool,
     /// A split has given some stripes of an object to another owner, which frees them without notice.
     has_divided: bool,
+    has_condemned: bool,
 }
 
 pub(super) async fn run(weak: Weak<Core>) {
     let mut revisit: Option<Duration> = None;
+    let mut lists = Lists::new();
     loop {
         let Some(core) = weak.upgrade() else { return };
         let this = Frontend(core);
@@ -100,19 +117,26 @@ pub(super) async fn run(weak: Weak<Core>) {
         if revisit.is_none_or(|at| at > begun + REVISIT) && !tier.damaged.lock().is_empty() {
             revisit = Some(begun + REVISIT);
         }
+        // A copy that has appeared, or that an adoption has replaced, may have condemned objects.
+        if lists.iter().any(|(name, (_, was_shared))| tier.stores.is_shared(name) != *was_shared) {
+            lists.clear();
+            this.tier().reclaim_soon();
+        }
         let mut took = Duration::ZERO;
         if this.cluster_version() >= namespace::VERSION_3
             && (tier.needs_reclaim.swap(false, Ordering::Relaxed) || revisit.is_some_and(|at| begun >= at))
         {
             let start = this.clock.monotonic();
-            let pass = this.tier().reclaim_objects().await.inspect_err(|error| {
+            let pass = this.tier().reclaim_objects(&mut lists).await.inspect_err(|error| {
                 tracing::warn!(%error, "objects not reclaimed; will retry");
             });
             took = this.clock.monotonic().saturating_sub(start);
+            let condemned_revisit = start + CONDEMNED_REVISIT.min(this.options.tier_delete_after);
             revisit = match pass {
                 Ok(pass) if pass.failing.is_empty() => pass
                     .needs_revisit
                     .then_some(start + REVISIT)
+                    .or(pass.has_condemned.then_some(condemned_revisit))
                     .or(pass.has_divided.then_some(start + DIVIDED_REVISIT)),
                 _ => Some(start),
             };
@@ -150,7 +174,7 @@ pub(super) async fn scrub(weak: Weak<Core>) {
 }
 
 impl Tier<'_> {
-    /// Whether a policy or an object's record names the store.
+    /// Whether a policy or an object that is not retired names the store.
     ///
     /// # Errors
     /// Any error from reading or changing the metadata.
@@ -161,10 +185,7 @@ impl Tier<'_> {
         }
         // Policies first: an object is begun only under one.
         let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
-        let keeps = self.state.stores.is_shared(name);
-        let needs_store = |it: &Object| {
-            it.store == name && it.state != ObjectState::Abandoned && !(keeps && it.state.is_retired())
-        };
+        let needs_store = |it: &Object| it.store == name && !it.state.is_retired();
         Ok(policies.iter().any(|(_, policy)| policy.store == name) || self.any_object(needs_store).await?)
     }
 
@@ -209,16 +230,19 @@ impl Tier<'_> {
         }
     }
 
-    async fn reclaim_objects(self) -> Result<Pass, FsError> {
+    async fn reclaim_objects(self, lists: &mut Lists) -> Result<Pass, FsError> {
         let (mut pass, mut walk) = (Pass::default(), ObjectWalk::owned(self.core.owners()));
         while let Some(page) = walk.next(self.core).await? {
             for (id, object) in page {
                 pass.has_divided |= !owns(self.core.owners(), object.members.last());
-                match self.reclaim_object(id, &object, &mut pass).await {
+                match self.reclaim_object(id, &object, &mut pass, lists).await {
                     Ok(()) => {}
                     Err(TierError::Fs(FsError::Busy)) => pass.needs_revisit = true,
                     Err(TierError::Fs(error)) => return Err(error),
-                    Err(_) => drop(pass.failing.insert(object.store)),
+                    Err(_) => {
+                        lists.remove(&object.store);
+                        pass.failing.insert(object.store);
+                    }
                 }
             }
         }
@@ -247,7 +271,47 @@ impl Tier<'_> {
         Ok(())
     }
 
-    async fn reclaim_object(self, id: ObjectId, object: &Object, pass: &mut Pass) -> Result<(), TierError> {
+    /// The condemned objects of a store, which are listed at the first use.
+    async fn condemned<'l>(self, name: &str, lists: &'l mut Lists) -> Result<&'l mut Condemned, StoreError> {
+        if !lists.contains_key(name) && !self.core.options.tier_delete_after.is_zero() {
+            let is_shared = self.state.stores.is_shared(name);
+            let read = |store: Store| async move { Condemned::read(&store, "tier").await };
+            let list = self.request(name, (LIST_TIMEOUT, false), read).await?;
+            lists.insert(name.to_owned(), (list, is_shared));
+        }
+        let empty = || (Condemned::default(), self.state.stores.is_shared(name));
+        Ok(&mut lists.entry(name.to_owned()).or_insert_with(empty).0)
+    }
+
+    /// Withdraws the entry with which a copy of this server has condemned a needed object.
+    async fn keep_object(self, object: &Object, lists: &mut Lists) -> Result<(), StoreError> {
+        let stores = &self.state.stores;
+        if !stores.is_loaded() {
+            self.reclaim_soon();
+        }
+        let Some(store) = stores.get(&object.store).ok().filter(|it| it.require_writable().is_ok()) else {
+            return Ok(());
+        };
+        let (key, list) = (layout::key(object), self.condemned(&object.store, lists).await?);
+        // A server that knows itself for a copy must not stop its original.
+        if list.contains(&key) && !stores.is_copy() {
+            tracing::warn!(
+                store = object.store,
+                key,
+                "a copy of this server has condemned an object; keeping it"
+            );
+            list.withdraw(&store, &key).await?;
+        }
+        Ok(())
+    }
+
+    async fn reclaim_object(
+        self,
+        id: ObjectId,
+        object: &Object,
+        pass: &mut Pass,
+        lists: &mut Lists,
+    ) -> Result<(), TierError> {
         let tier = self.state;
         let failed = |error| TierError::Store(object.store.clone(), error);
         // A store with any object is watched for copies of this server.
@@ -268,6 +332,9 @@ impl Tier<'_> {
             let is_suspect = tier.damaged.lock().contains_key(&id) && !pass.failing.contains(&object.store);
             if is_suspect && self.is_intact(object, &live).await.map_err(failed)? {
                 tier.damaged.lock().remove(&id);
+            }
+            if !pass.failing.contains(&object.store) {
+                self.keep_object(object, lists).await.map_err(failed)?;
             }
             return Ok(());
         }
@@ -297,24 +364,49 @@ impl Tier<'_> {
             return Ok(());
         }
         if !is_unreachable {
+            // The record outlasts the removal of its store, which may be added again.
+            let Ok(store) = store else {
+                pass.has_condemned = true;
+                tier.needs_reclaim.fetch_or(!tier.stores.is_loaded(), Ordering::Relaxed);
+                return Ok(());
+            };
+            let (key, delay) = (layout::key(object), self.deletion_delay());
+            let list = self.condemned(&object.store, lists).await.map_err(failed)?;
+            if list.is_waiting(&key, delay) {
+                pass.has_condemned = true;
+                return Ok(());
+            }
             if tier.stores.clearance(&object.store).is_some_and(|it| !it.request() || it.has_rival()) {
                 tier.needs_reclaim.store(true, Ordering::Relaxed);
                 return Ok(());
             }
-            let key = layout::key(object);
-            // A bucket that retains an object has no outage.
             let delete = |_| async move {
-                match store?.delete(&key).await {
-                    Err(error) if error.is_retained() => Ok(false),
-                    deleted => deleted.map(|()| true),
+                if !list.condemn(&store, &key, delay).await? {
+                    return Ok(Deletion::Waiting);
                 }
+                match store.delete(&key).await {
+                    // A bucket that retains an object has no outage.
+                    Err(error) if error.is_retained() => return Ok(Deletion::Retained),
+                    deleted => deleted?,
+                }
+                if !is_early {
+                    list.withdraw(&store, &key).await?;
+                }
+                Ok(Deletion::Done)
             };
-            let deleted: Result<bool, StoreError> =
+            let deleted: Result<Deletion, StoreError> =
                 self.request(&object.store, (self.core.options.tier_wait, false), delete).await;
-            if !deleted.map_err(failed)? {
-                tier.retained.insert(id, self.core.clock.monotonic() + RETENTION_PAUSE);
-                pass.needs_revisit = true;
-                return Ok(());
+            match deleted.map_err(failed)? {
+                Deletion::Done => {}
+                Deletion::Waiting => {
+                    pass.has_condemned = true;
+                    return Ok(());
+                }
+                Deletion::Retained => {
+                    tier.retained.insert(id, self.core.clock.monotonic() + RETENTION_PAUSE);
+                    pass.needs_revisit = true;
+                    return Ok(());
+                }
             }
         }
         if is_early {

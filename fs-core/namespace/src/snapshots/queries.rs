@@ -39,7 +39,7 @@ impl Catalog {
     /// Whether a recovery has marked the snapshot as damaged.
     #[must_use]
     pub fn is_damaged(&self, number: u32) -> bool {
-        self.kept().any(|(other, snapshot)| other == number && snapshot.damaged)
+        self.snapshots.binary_search_by_key(&number, |it| it.0).is_ok_and(|at| self.snapshots[at].1.damaged)
     }
 
     /// The clones of a snapshot.
