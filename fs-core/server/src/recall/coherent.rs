@@ -347,8 +347,8 @@ impl Coherent {
         (mark, lasts): (Mark, bool),
         own: usize,
     ) -> Option<Granted> {
-        // A bin comes and goes without a change of this name.
-        if name.as_bytes() == frontend::RECYCLE_BIN_NAME.as_bytes() {
+        // A bin comes and goes without a change of this name, and the entries of `.snapshots` depend on the user.
+        if name.as_bytes() == frontend::RECYCLE_BIN_NAME.as_bytes() || dir.fs.listed().is_some() {
             return None;
         }
         let changes = self.leases.lock().changes_since(Leased::missing(dir, name), mark);

@@ -2,8 +2,8 @@
 
 use crate::compound::{Compound, FileRef, OrStatus, Place};
 use nfs_wire::{AccessArgs, AccessOk, Status};
-use types::{AccessMask, FileKind};
-use vfs::{Ctx, Vfs};
+use types::{AccessMask, FileKind, FsError};
+use vfs::{Ctx, FsResult, LookupParent, Vfs};
 
 const READ: u32 = 1;
 const LOOKUP: u32 = 2;
@@ -40,8 +40,28 @@ pub(crate) async fn access_to(
     asked: u32,
 ) -> Result<(AccessOk, types::Attr), Status> {
     let request = vfs::Access { file: file.file, mask: AccessMask::ALL };
-    let reply = vfs.access(ctx, request).await.or_status()?;
+    let mut reply = vfs.access(ctx, request).await.or_status()?;
+    if reply.attr.kind == FileKind::Directory && !was_reachable(vfs, ctx, file).await.or_status()? {
+        reply.granted = AccessMask(0);
+    }
     Ok((translate(file, (reply.attr.kind, reply.granted), minor, asked), reply.attr))
+}
+
+/// False for a directory of a snapshot that was below one that the caller could not search. A client shares its
+/// lookups in `.snapshots` among its users, so ACCESS is all that it asks for the second user.
+async fn was_reachable(vfs: &dyn Vfs, ctx: &Ctx, file: &FileRef) -> FsResult<bool> {
+    let (mut dir, root) = (file.file, Ctx::new(types::Cred::root()));
+    for _ in 0..u16::MAX {
+        if dir.fs.snapshot_number().is_none() || dir.is_version_of(file.root.dir) || ctx.cred.uid == 0 {
+            return Ok(true);
+        }
+        let parent = vfs.lookup_parent(&root, LookupParent { dir }).await?.attr;
+        if !::access::granted(&ctx.cred, &(&parent).into()).contains(AccessMask::EXECUTE) {
+            return Ok(false);
+        }
+        dir = parent.file;
+    }
+    Err(FsError::Stale)
 }
 
 fn translate(file: &FileRef, (kind, rights): (FileKind, AccessMask), minor: u32, asked: u32) -> AccessOk {
