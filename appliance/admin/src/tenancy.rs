@@ -47,6 +47,8 @@ pub(crate) struct Tenant {
     name: String,
     /// `None` for the tenant `default`, whose servers are the daemon's.
     servers: Option<Arc<dyn TenantServers>>,
+    /// A cluster administrator has chosen no tenant, and may name a filesystem as `TENANT:NAME`.
+    takes_full_names: bool,
 }
 
 impl Tenant {
@@ -57,8 +59,10 @@ impl Tenant {
         open: Open,
         servers: Option<&Arc<dyn TenantServers>>,
     ) -> Result<Tenant, ControlError> {
-        let (asked, default) =
-            (take_parameter(request)?, Tenant { name: DEFAULT_TENANT.into(), servers: None });
+        let (asked, default) = (
+            take_parameter(request)?,
+            Tenant { name: DEFAULT_TENANT.into(), servers: None, takes_full_names: false },
+        );
         let Some(caller) = caller else { return Ok(default) };
         let denied = |why| Err(ControlError::new(ErrorKind::Denied, why));
         let name = match (&caller.tenant, asked) {
@@ -68,14 +72,14 @@ impl Tenant {
             }
             (Some(own), _) => own.clone(),
             (None, Some(asked)) if asked != DEFAULT_TENANT => asked,
-            (None, _) => return Ok(default),
+            (None, asked) => return Ok(Tenant { takes_full_names: asked.is_none(), ..default }),
         };
         if open == Open::No {
             let why = "this operation applies to the whole cluster; do not name a tenant";
             return Err(ControlError::new(ErrorKind::Invalid, why));
         }
         match servers.filter(|servers| servers.exists(&name)) {
-            Some(servers) => Ok(Tenant { name, servers: Some(servers.clone()) }),
+            Some(servers) => Ok(Tenant { name, servers: Some(servers.clone()), takes_full_names: false }),
             None => Err(ControlError::new(ErrorKind::NotFound, format!("there is no tenant {name:?}"))),
         }
     }
@@ -98,6 +102,9 @@ impl Tenant {
         if let Some(caller) = crate::caller() {
             grants::check(&caller, &call)?;
         }
+        if let Some(tenant) = self.named_by(&call) {
+            return TENANT.scope(tenant, async { daemon.call(call).await }).await;
+        }
         match (call.operation().tenancy.scope, &self.servers) {
             (Scope::Own, Some(servers)) => servers.clone().run(self.name.clone(), call).await,
             (Scope::Shared { arguments, reply }, _) => {
@@ -113,6 +120,16 @@ impl Tenant {
                 self.scope(async { daemon.call(call).await }).await
             }
         }
+    }
+
+    /// The tenant in the full name of the existing filesystem that `call` is about.
+    fn named_by(&self, call: &ControlCall) -> Option<String> {
+        if !self.takes_full_names || !matches!(call.operation().group, "Snapshots" | "RecycleBins" | "Quotas")
+        {
+            return None;
+        }
+        let arguments = call.arguments();
+        arguments["name"].as_str()?.split_once(':').map(|(tenant, _)| tenant.to_owned())
     }
 
     fn prefix(&self) -> String {
