@@ -78,7 +78,7 @@ pub use reclaim::clients::grace_delays_clients;
 pub use reclaim::delegations::DelegationRecord;
 pub use reclaim::records::ClientRecords;
 pub use reclaim::sessions::SessionList;
-pub use recycle::{BinEntry, BinSettings, BinWalk, RECYCLE_BIN_NAME, RecycleBins, Shortage};
+pub use recycle::{BinEntry, BinSettings, BinWalk, Holder, RECYCLE_BIN_NAME, RecycleBins, Shortage};
 pub use removals::{FilesystemRemoval, Removals, RemoveError};
 pub use restripe::StripeTotals;
 pub use sizes::Sizes;

@@ -13,7 +13,7 @@ mod space;
 mod walk;
 
 pub use namespace::recycle::BinSettings;
-pub use space::Shortage;
+pub use space::{Holder, Shortage};
 pub use types::RECYCLE_BIN_NAME;
 pub use walk::{BinEntry, BinWalk};
 
@@ -42,6 +42,8 @@ pub struct RecycleState {
     generation: AtomicU64,
     /// No write waits for a purge before this time, in seconds since 1970.
     futile_until: AtomicI64,
+    /// The bytes of purged entries that return when a snapshot goes.
+    pinned: Mutex<BTreeMap<(FsId, Holder), (FsId, u64)>>,
     reads: Mutex<readers::Reads>,
     pub(crate) demands: crate::quotas::recycle::QuotaDemands,
 }

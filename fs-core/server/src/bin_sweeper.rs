@@ -3,12 +3,12 @@
 
 use crate::Coherent;
 use crate::recall::coherent::recycle;
-use frontend::{BinEntry, BinWalk, Frontend, Shortage};
+use frontend::{BinEntry, BinWalk, Frontend, Holder, Shortage};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::{FileId, FileKind, Flags, FsId, Time};
+use types::{FileId, FileKind, Flags, FsError, FsId, Time};
 use vfs::FsResult;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,6 +21,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(60);
 const URGENT_SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The files in one purge for metadata space.
 const METADATA_PURGE_FILES: u64 = 10_000;
+/// A pass ends when this many purges have failed, since the cause is then not in the entries.
+const FAILURES_MAX: usize = 16;
 
 /// Purges entries of recycle bins, after recalling them from clients.
 pub struct BinSweeper {
@@ -61,7 +63,9 @@ async fn follow_expiry(weak: WeakSweeper) {
             if swept.get(&fs).is_some_and(|last| last.elapsed() < period) {
                 continue;
             }
-            if let Err(error) = this.expire(fs).await {
+            let result = this.expire(fs).await;
+            this.files.maintenance().note_outcome("expiry of the recycle bin", Some(fs), result.err());
+            if let Err(error) = result {
                 tracing::warn!(%error, fs = fs.0, "cannot expire the recycle bin: its entries stay until the next pass");
             }
             swept.insert(fs, Instant::now());
@@ -123,6 +127,16 @@ fn logged<T>(result: FsResult<T>) -> Option<T> {
     result.inspect_err(|error| tracing::warn!(%error, "a recycle bin cannot yield its space now")).ok()
 }
 
+/// The next entry of a walk, which passes over a directory that cannot be read.
+async fn next_readable(walk: &mut BinWalk, failures: &mut Vec<FsError>) -> FsResult<Option<BinEntry>> {
+    loop {
+        match walk.next_entry().await {
+            Err(FsError::Io) if failures.len() < FAILURES_MAX => failures.push(FsError::Io),
+            next => return next,
+        }
+    }
+}
+
 impl BinSweeper {
     /// Starts the background work, which ends when the server is dropped.
     pub fn start(&self) {
@@ -141,25 +155,37 @@ impl BinSweeper {
         recycle::purge(&self.shared, entry).await
     }
 
+    /// [`Self::purge`] within a pass, which one entry does not end.
+    async fn try_purge(&self, entry: &BinEntry, failures: &mut Vec<FsError>) -> FsResult<bool> {
+        match self.purge(entry).await {
+            Err(error) if failures.len() < FAILURES_MAX => {
+                tracing::warn!(%error, file = %entry.attr.file, "cannot purge an entry of a recycle bin");
+                failures.push(error);
+                Ok(false)
+            }
+            purged => purged,
+        }
+    }
+
     async fn expire(&self, fs: FsId) -> FsResult<()> {
         let bins = self.files.recycle_bins();
-        let mut walk = bins.walk(fs).await?;
-        while let Some(entry) = walk.next_entry().await? {
+        let (mut walk, mut failures) = (bins.walk(fs).await?, Vec::new());
+        while let Some(entry) = next_readable(&mut walk, &mut failures).await? {
             // An administrator may correct the time during a long pass.
             let Some(keep_seconds) = bins.keep_seconds(fs).await? else { break };
             if entry.names.is_empty() {
                 // A directory's project changes without a request.
                 recycle::refresh(&self.shared, entry.origin, false).await;
-                self.purge(&entry).await?;
+                self.try_purge(&entry, &mut failures).await?;
             } else if env::steady::dated(entry.deleted.seconds).saturating_add_unsigned(keep_seconds)
                 < env::steady::earliest(bins.now().seconds)
             {
-                self.purge(&entry).await?;
+                self.try_purge(&entry, &mut failures).await?;
             }
         }
         // The owners drop a recycle bin that is off and empty, or whose filesystem is gone.
         bins.reload(fs);
-        Ok(())
+        failures.pop().map_or(Ok(()), Err)
     }
 
     /// What the purge of an entry would free; `None` if this shortage must not purge it.
@@ -179,9 +205,9 @@ impl BinSweeper {
 
     /// The next entry that `snapshot` does not have.
     async fn next_unshared(&self, walk: &mut BinWalk, snapshot: Option<FsId>) -> FsResult<Option<BinEntry>> {
-        let Some(snapshot) = snapshot else { return walk.next_entry().await };
         let bins = self.files.recycle_bins();
-        while let Some(entry) = walk.next_entry().await? {
+        while let Some(entry) = next_readable(walk, &mut Vec::new()).await? {
+            let Some(snapshot) = snapshot else { return Ok(Some(entry)) };
             if !bins.is_in_snapshot(&entry, snapshot).await? {
                 return Ok(Some(entry));
             }
@@ -193,7 +219,7 @@ impl BinSweeper {
     async fn bins_with_readers(&self, shortage: Shortage, fs: FsId) -> FsResult<HashSet<FileId>> {
         let (bins, mut found) = (self.files.recycle_bins(), HashSet::new());
         let mut walk = bins.walk(fs).await?;
-        while let Some(entry) = walk.next_entry().await? {
+        while let Some(entry) = next_readable(&mut walk, &mut Vec::new()).await? {
             if !found.contains(&entry.origin)
                 && self.gain(shortage, &entry).is_some()
                 && bins.has_reader(&entry).await?
@@ -204,11 +230,42 @@ impl BinSweeper {
         Ok(found)
     }
 
-    /// Purges the oldest entries that relieve a shortage, and returns their number. One walk finds the age from
-    /// which on there is enough. A filesystem that fails does not keep the others from yielding.
+    /// Purges entries that relieve a shortage, and returns their number.
+    ///
+    /// Entries that no snapshot has go first. Snapshots that are replaced regularly would hold the others until they
+    /// expire, so these go next. Their space returns later, and counts as freed until then.
     async fn make_space(&self, shortage: Shortage) -> u64 {
         let bins = self.files.recycle_bins();
-        let (now, mut filesystems) = (bins.now(), bins.filesystems());
+        let (mut entries, freed) = self.purge_oldest(shortage, bins.filesystems(), None).await;
+        let Shortage::Data { bytes: wanted, is_urgent } = shortage else { return entries };
+        for fs in bins.filesystems() {
+            let mut bytes = wanted.saturating_sub(freed);
+            for holder in [Holder::Replication, Holder::Schedule] {
+                bytes = bytes.saturating_sub(bins.pinned_bytes(fs, holder));
+                let Some(snapshot) = bins.newest_snapshot(fs, |it| it == holder).filter(|_| bytes > 0) else {
+                    continue;
+                };
+                let (more, pinned) =
+                    self.purge_oldest(Shortage::Data { bytes, is_urgent }, vec![fs], Some(holder)).await;
+                if pinned > 0 {
+                    bins.note_pinned(fs, holder, snapshot, pinned);
+                }
+                (entries, bytes) = (entries + more, bytes.saturating_sub(pinned));
+            }
+        }
+        entries
+    }
+
+    /// Purges the oldest entries that no snapshot beyond the kind `ignored` has, and returns their number and their
+    /// gain. One walk finds the age from which on there is enough. A filesystem that fails does not stop the others.
+    async fn purge_oldest(
+        &self,
+        shortage: Shortage,
+        mut filesystems: Vec<FsId>,
+        ignored: Option<Holder>,
+    ) -> (u64, u64) {
+        let bins = self.files.recycle_bins();
+        let now = bins.now();
         let (least, mut wanted) = match shortage {
             Shortage::Data { bytes, .. } => (0, bytes),
             Shortage::Metadata => (0, METADATA_PURGE_FILES),
@@ -227,8 +284,10 @@ impl BinSweeper {
         let gain_of =
             |entry: &BinEntry| self.gain(shortage, entry).filter(|_| !spared.contains(&entry.origin));
         // Quotas do not count what only snapshots hold.
-        let snapshot_of =
-            |fs: FsId| bins.newest_snapshot(fs).filter(|_| !matches!(shortage, Shortage::Quota { .. }));
+        let snapshot_of = |fs: FsId| {
+            bins.newest_snapshot(fs, |it| Some(it) > ignored)
+                .filter(|_| !matches!(shortage, Shortage::Quota { .. }))
+        };
         let mut by_age = BTreeMap::<u64, u64>::new();
         for fs in filesystems.clone() {
             let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
@@ -239,9 +298,9 @@ impl BinSweeper {
             }
         }
         if by_age.values().copied().fold(0, u64::saturating_add) < least {
-            return 0;
+            return (0, 0);
         }
-        let (mut youngest, mut purged) = (0, 0);
+        let (mut youngest, mut purged, mut gained) = (0, 0, 0_u64);
         for (age, sum) in by_age.into_iter().rev() {
             if sum >= wanted {
                 youngest = age;
@@ -250,19 +309,21 @@ impl BinSweeper {
             wanted -= sum;
         }
         for fs in filesystems {
+            let mut failures = Vec::new();
             let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
             let snapshot = snapshot_of(fs);
             while let Some(Some(entry)) = logged(self.next_unshared(&mut walk, snapshot).await) {
                 let age = age_class(now, entry.deleted);
                 let is_due = age > youngest || (age == youngest && wanted > 0);
                 let Some(gain) = gain_of(&entry).filter(|_| is_due) else { continue };
-                let Some(is_purged) = logged(self.purge(&entry).await) else { break };
+                let Some(is_purged) = logged(self.try_purge(&entry, &mut failures).await) else { break };
                 purged += u64::from(is_purged && !entry.names.is_empty());
+                gained = gained.saturating_add(gain * u64::from(is_purged));
                 if is_purged && age == youngest {
                     wanted = wanted.saturating_sub(gain);
                 }
             }
         }
-        purged
+        (purged, gained)
     }
 }

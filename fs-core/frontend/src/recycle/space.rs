@@ -37,6 +37,17 @@ pub enum Shortage {
     },
 }
 
+/// The kinds of snapshots, ordered by how long they hold the space of a purged entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Holder {
+    /// The next round of replication replaces it.
+    Replication,
+    /// Its schedule deletes it.
+    Schedule,
+    /// Only an administrator deletes it.
+    Administrator,
+}
+
 impl RecycleBins<'_> {
     /// The threshold and the available bytes, if these are below it.
     fn low_space(self) -> Option<(u64, u64)> {
@@ -67,10 +78,41 @@ impl RecycleBins<'_> {
         }))
     }
 
-    /// The newest snapshot of a filesystem.
+    /// The newest snapshot of a filesystem that is of one of the `wanted` kinds.
     #[must_use]
-    pub fn newest_snapshot(&self, fs: FsId) -> Option<FsId> {
-        self.core.snapshots().list(fs).snapshots.last().map(|snapshot| snapshot.id)
+    pub fn newest_snapshot(&self, fs: FsId, wanted: impl Fn(Holder) -> bool) -> Option<FsId> {
+        let list = self.core.snapshots().list(fs);
+        let holder = |snapshot: &crate::SnapshotInfo| match &snapshot.schedule {
+            Some(own) if list.schedules.iter().any(|(name, _)| name == own) => Holder::Schedule,
+            None if snapshot.name.starts_with("replication-") => Holder::Replication,
+            _ => Holder::Administrator,
+        };
+        list.snapshots.iter().rfind(|it| wanted(holder(it))).map(|it| it.id)
+    }
+
+    /// Records that entries of this size were purged, and that their space returns when `snapshot` goes.
+    pub fn note_pinned(&self, fs: FsId, holder: Holder, snapshot: FsId, bytes: u64) {
+        let bytes = bytes.saturating_add(self.pinned_bytes(fs, holder));
+        self.state.pinned.lock().insert((fs, holder), (snapshot, bytes));
+    }
+
+    /// The snapshot that was last passed to [`Self::note_pinned`].
+    #[must_use]
+    pub fn pinning_snapshot(&self, fs: FsId, holder: Holder) -> Option<FsId> {
+        self.state.pinned.lock().get(&(fs, holder)).map(|(snapshot, _)| *snapshot)
+    }
+
+    /// The bytes of purged entries that snapshots of this kind still hold.
+    #[must_use]
+    pub fn pinned_bytes(&self, fs: FsId, holder: Holder) -> u64 {
+        let list = self.core.snapshots().list(fs);
+        let mut pinned = self.state.pinned.lock();
+        let Some(&(snapshot, bytes)) = pinned.get(&(fs, holder)) else { return 0 };
+        if list.deleting > 0 || list.snapshots.iter().any(|it| it.id == snapshot) {
+            return bytes;
+        }
+        pinned.remove(&(fs, holder));
+        0
     }
 
     /// Whether a snapshot has an entry with the same content, so that its purge would free no space.
