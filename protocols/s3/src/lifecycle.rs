@@ -20,24 +20,29 @@ use crate::walk::{Found, Walk};
 use env::steady::dated;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use serve::Shutdown;
+use std::sync::OnceLock;
 use std::time::Duration;
+use telemetry::alerts::{Held, Severity};
 use types::Cred;
 
 /// How long a completed upload is remembered, for clients that repeat the request.
 const COMPLETED_UPLOAD_SECONDS: i64 = 86_400;
-/// The delay of a new owner's first pass. With a whole period, frequent fail-overs would prevent every pass.
+/// The delay of the first pass. With a whole period, frequent restarts or fail-overs would prevent every pass.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(60);
 
 /// Runs passes, and cleans up after removed buckets, until `shutdown`.
 pub(crate) async fn run(head: Head, mut shutdown: Shutdown) {
     let passes = async {
         let period = head.0.config.lifecycle_period;
-        let mut delay = if head.is_clustered() { period.min(FIRST_PASS_DELAY) } else { period };
+        let (mut delay, mut raised) = (period.min(FIRST_PASS_DELAY), Held::default());
         loop {
             tokio::time::sleep(std::mem::replace(&mut delay, period)).await;
-            if let Err(error) = all_buckets(&head).await {
+            let mut alerts = Held::default();
+            if let Err(error) = all_buckets(&head, &mut alerts).await {
                 tracing::warn!(%error, "lifecycle pass failed; the next one tries again");
+                raise(&head, &mut alerts, "all buckets", &reason(&error));
             }
+            raised.replace(alerts);
             if let Err(error) = crate::leavings::sweep(&head).await {
                 tracing::warn!(%error, "cleanup after removed buckets failed; the next pass tries again");
             }
@@ -49,36 +54,64 @@ pub(crate) async fn run(head: Head, mut shutdown: Shutdown) {
     }
 }
 
-async fn all_buckets(head: &Head) -> S3Result<()> {
-    for bucket in head.published_buckets().await?.into_iter().filter(|bucket| bucket.dir.fs.is_live()) {
-        one_bucket(head, bucket).await;
+fn reason(error: &S3Error) -> String {
+    error.message().unwrap_or(error.code().as_str()).to_owned()
+}
+
+fn raise(head: &Head, alerts: &mut Held, buckets: &str, problem: &str) {
+    let subject = match head.0.vfs.tenant() {
+        vfs::tenant::DEFAULT => buckets.to_owned(),
+        tenant => format!("{buckets} of tenant {tenant}"),
+    };
+    let message = format!("the lifecycle rules of {subject} were not applied in full: {problem}");
+    alerts.raise("lifecycle_failed", subject, Severity::Warning, message);
+}
+
+async fn all_buckets(head: &Head, alerts: &mut Held) -> S3Result<()> {
+    for (name, location) in head.0.config.published.all() {
+        one_bucket(head, &name, head.published_bucket(&name, &location).await, alerts).await;
     }
     let Some(dir) = head.existing_buckets().await? else { return Ok(()) };
     let mut buckets = Walk::new(head.files(Cred::root()), dir, None, b"", 100);
     while let Some(found) = buckets.next().await? {
         buckets.skip();
         let Some(name) = found.path.strip_suffix(b"/").map(text_of) else { continue };
-        let Some(bucket) = head.bucket_at(&name, found.entry.attr.file).await? else { continue };
-        one_bucket(head, bucket).await;
+        one_bucket(head, &name, head.bucket_at(&name, found.entry.attr.file).await, alerts).await;
     }
     Ok(())
 }
 
-async fn one_bucket(head: &Head, bucket: Bucket) {
-    let (name, rules) = (bucket.name.clone(), valid_rules(head, &bucket).await);
-    let pass = Pass { head, bucket, rules, now: head.earliest() };
-    for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await] {
-        if let Err(error) = result {
-            tracing::warn!(bucket = name, %error, "lifecycle pass of a bucket failed; the next one tries again");
-        }
+async fn one_bucket(head: &Head, name: &str, found: S3Result<Option<Bucket>>, alerts: &mut Held) {
+    let problem = match found {
+        Ok(Some(bucket)) if bucket.dir.fs.is_live() => apply_rules(head, bucket).await,
+        Ok(_) => None,
+        Err(error) => Some(reason(&error)),
+    };
+    if let Some(problem) = problem {
+        raise(head, alerts, &format!("bucket {name}"), &problem);
     }
 }
 
+/// Returns the first problem.
+async fn apply_rules(head: &Head, bucket: Bucket) -> Option<String> {
+    let problem = OnceLock::new();
+    let (name, rules) = (bucket.name.clone(), valid_rules(head, &bucket, &problem).await);
+    let pass = Pass { head, bucket, rules, problem, now: head.earliest() };
+    for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await] {
+        if let Err(error) = result {
+            tracing::warn!(bucket = name, %error, "lifecycle pass of a bucket failed; the next one tries again");
+            pass.problem.get_or_init(|| reason(&error));
+        }
+    }
+    pass.problem.into_inner()
+}
+
 /// The enabled rules of a bucket. Earlier releases stored rules that are refused now; those are left out.
-async fn valid_rules(head: &Head, bucket: &Bucket) -> Vec<Rule> {
+async fn valid_rules(head: &Head, bucket: &Bucket, first_problem: &OnceLock<String>) -> Vec<Rule> {
     let warn = |id: &str, error: &S3Error| {
-        let problem = format!("rule {id:?}: {}", error.message().unwrap_or(error.code().as_str()));
+        let problem = format!("rule {id:?}: {}", reason(error));
         bucket.warn(&problem, "invalid lifecycle rule deletes nothing; put a corrected configuration");
+        first_problem.get_or_init(|| problem);
     };
     let stored = head.lifecycle_rules(bucket).await.inspect_err(|error| warn("*", error));
     let parse = |rule: &s3s::dto::LifecycleRule| {
@@ -106,6 +139,8 @@ struct Pass<'a> {
     head: &'a Head,
     bucket: Bucket,
     rules: Vec<Rule>,
+    /// The first one, for the alert.
+    problem: OnceLock<String>,
     /// Seconds since 1970.
     now: i64,
 }
@@ -135,6 +170,7 @@ impl Pass<'_> {
     /// Logs the failure to expire one key, which must not keep the pass from the others.
     fn report(&self, key: &[u8], result: S3Result<()>) {
         let Err(error) = result else { return };
+        self.problem.get_or_init(|| format!("key {:?}: {}", text_of(key), reason(&error)));
         if *error.code() == S3ErrorCode::AccessDenied {
             self.bucket.warn(
                 "permission denied",
@@ -265,7 +301,7 @@ impl Pass<'_> {
             let Some(record) = record else { continue };
             if record.done.is_some() && found.entry.attr.size > 0 {
                 // The daemon stopped after completing the upload and before removing its parts.
-                head.empty_upload(found.entry.attr.file).await?;
+                self.report(&found.path, head.empty_upload(found.entry.attr.file).await);
             }
             let key = crate::key::bytes_of(&record.key).unwrap_or_default();
             let applies = |rule: &Rule| {
