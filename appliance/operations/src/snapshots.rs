@@ -10,7 +10,7 @@ use server::Coherent;
 use settings::snapshots::{LOCK_SECONDS_MAX, NAME_RULE, check_schedule};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use telemetry::alerts::{self, Severity};
+use telemetry::alerts::{Held, Severity};
 use types::{FileKind, FsError, FsId};
 
 /// Approximate bytes in one reply to a diff. JSON may need six times as many.
@@ -96,25 +96,21 @@ fn diff_entry(PathChange { path, change, kind }: PathChange) -> DiffEntry {
     }
 }
 
-/// An alert about a filesystem. It ends when this is dropped, so also with the owner's tenure.
-struct Raised(String);
-
-impl Drop for Raised {
-    fn drop(&mut self) {
-        alerts::clear(ALERT, &self.0);
-    }
-}
-
 /// Keeps an alert raised for each filesystem whose schedule fails.
 async fn report_failures(files: Weak<Frontend>) {
-    let mut raised: Vec<Raised> = Vec::new();
+    let mut raised = Held::default();
     loop {
         tokio::time::sleep(ALERT_PERIOD).await;
         let Some(files) = files.upgrade() else { return };
         let Ok(filesystems) = files.filesystems().await else { continue };
-        let mut failing = Vec::new();
+        let mut failing = Held::default();
         for (name, fs) in filesystems {
-            let why = match files.snapshots().list(fs).schedule_error {
+            let list = files.snapshots().list(fs);
+            let why = match list.schedule_error {
+                _ if list.schedules.is_empty() => continue,
+                _ if files.snapshots().is_replica(fs) => {
+                    "a replica takes no snapshots until it is promoted".to_owned()
+                }
                 None => continue,
                 Some(FsError::QuotaExceeded) => {
                     "it has too many snapshots, or those of its tenant exceed its capacity".to_owned()
@@ -122,17 +118,10 @@ async fn report_failures(files: Weak<Frontend>) {
                 Some(FsError::Busy) => "it is being restored".to_owned(),
                 Some(error) => error.to_string(),
             };
-            let subject = format!("filesystem {name}");
-            alerts::raise(
-                ALERT,
-                &subject,
-                Severity::Warning,
-                format!("a snapshot schedule of {name} fails: {why}"),
-            );
-            let known = raised.iter().position(|it| it.0 == subject);
-            failing.push(known.map_or_else(|| Raised(subject), |at| raised.swap_remove(at)));
+            let message = format!("a snapshot schedule of {name} fails: {why}");
+            failing.raise(ALERT, format!("filesystem {name}"), Severity::Warning, message);
         }
-        raised = failing;
+        raised.replace(failing);
     }
 }
 

@@ -16,7 +16,7 @@ use settings::object_stores::{ObjectStoreTable, Row, no_such_store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use telemetry::alerts::{self, Severity};
+use telemetry::alerts::{Held, Severity};
 use telemetry::thresholds::TIER_PERCENT;
 use types::{Cred, FileId, FsError, FsId, Name};
 use vfs::{Ctx, Lookup, Vfs};
@@ -41,29 +41,6 @@ pub(crate) struct TierAdmin {
     random: Arc<dyn Random>,
 }
 
-/// The alerts that this owner has raised, by kind and subject. They end with it.
-#[derive(Default)]
-pub(crate) struct Raised(BTreeSet<(&'static str, String)>);
-
-impl Drop for Raised {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|(kind, subject)| alerts::clear(kind, subject));
-    }
-}
-
-impl Raised {
-    /// Ends the alerts that `now` lacks.
-    pub(crate) fn replace(&mut self, now: Raised) {
-        self.0.retain(|alert| !now.0.contains(alert));
-        *self = now;
-    }
-
-    pub(crate) fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
-        alerts::raise(kind, &subject, severity, message);
-        self.0.insert((kind, subject));
-    }
-}
-
 /// Gives the frontend the stores of `table`, after it knows whether it may delete their objects.
 fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
     files.tier().keep_objects(location::is_copy());
@@ -83,7 +60,7 @@ async fn adopt(files: &Frontend, table: &ObjectStoreTable) -> Result<(), Control
 
 /// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
 async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
-    let mut raised = Raised::default();
+    let mut raised = Held::default();
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(files) = files.upgrade() else { return };
@@ -95,7 +72,7 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
             drop(adopt(&files, &table).await);
         }
         apply(&files, &table, &mut opened.lock());
-        let (report, mut now) = (files.tier().tier_report(), Raised::default());
+        let (report, mut now) = (files.tier().tier_report(), Held::default());
         if location::is_copy() {
             let message = "this server has been copied or moved, so it deletes no tiered or archived objects: if the original is \
                            gone for good, run `plexus tier adopt`";

@@ -6,7 +6,7 @@
 //! alerts::clear("snapshot_failed", "filesystem home");
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 /// Further alerts are dropped.
@@ -54,4 +54,28 @@ pub fn clear(kind: &'static str, subject: &str) {
 #[must_use]
 pub fn raised() -> Vec<Raised> {
     RAISED.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+}
+
+/// The alerts that one check has raised. They end when this is dropped, so also with the task that checks.
+#[derive(Default)]
+pub struct Held(BTreeSet<(&'static str, String)>);
+
+impl Held {
+    /// Raises an alert, and holds it.
+    pub fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
+        raise(kind, &subject, severity, message);
+        self.0.insert((kind, subject));
+    }
+
+    /// Takes over the alerts of the next check, and ends those that it lacks.
+    pub fn replace(&mut self, next: Held) {
+        self.0.retain(|alert| !next.0.contains(alert));
+        *self = next;
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(kind, subject)| clear(kind, subject));
+    }
 }

@@ -188,6 +188,12 @@ impl State {
 /// Why an archive with a schedule gets no more snapshots.
 pub(crate) fn schedule_error(files: &Frontend, fs: FsId, archive: &Archive) -> Option<String> {
     let schedule = &archive.retention.as_ref()?.schedule;
+    if files.snapshots().is_replica(fs) {
+        return Some(format!(
+            "a replica does not run the snapshot schedule {schedule}, so the archive gets no more snapshots: \
+             use `plexus archive upload`, or archive the source"
+        ));
+    }
     files.snapshots().list(fs).schedules.iter().all(|(name, _)| name != schedule).then(|| {
         format!(
             "the snapshot schedule {schedule} has been removed, so the archive gets no more snapshots: \
