@@ -357,6 +357,9 @@ pub struct Removal {
     pub inodes: u64,
     /// Bytes left on drives, with headers, padding and parity.
     pub left: u64,
+    /// Why the removal makes no progress. The daemon keeps trying.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// One filesystem.

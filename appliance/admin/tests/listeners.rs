@@ -58,7 +58,7 @@ impl Small {
     fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
         let DeleteFilesystem { name, force, retained } = request;
         self.asked.lock().unwrap().push(format!("{name} {force} {retained}"));
-        Ok(Removal { id: 1, name, inodes: 0, left: 0 })
+        Ok(Removal { id: 1, name, inodes: 0, left: 0, error: None })
     }
 }
 

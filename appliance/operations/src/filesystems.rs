@@ -250,6 +250,7 @@ impl CoreAdmin {
             name: one.name,
             inodes: one.inodes,
             left: one.stored,
+            error: self.files.maintenance().removal_error(one.fs),
         };
         Ok(found.into_iter().map(removal).collect())
     }
@@ -304,7 +305,7 @@ impl CoreAdmin {
         self.encodings.forget_deleted();
         self.replication.forget_deleted(fs).await;
         let left = self.removing().await?.into_iter().find(|removal| removal.id == fs.0);
-        Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0 }))
+        Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0, error: None }))
     }
 }
 

@@ -1,6 +1,7 @@
-//! Raises an alert for each file whose metadata this owner has found inconsistent.
+//! Raises an alert for each file whose metadata this owner has found inconsistent, and for each of its background
+//! jobs that keeps failing.
 
-use frontend::Frontend;
+use frontend::{Frontend, JobFailure};
 use std::sync::Weak;
 use std::time::Duration;
 use telemetry::alerts::{Held, Severity};
@@ -20,6 +21,22 @@ pub(crate) async fn watch(files: Weak<Frontend>) {
             );
             now.raise("metadata_inconsistent", format!("file {path:?}"), Severity::Critical, message);
         }
+        for failure in files.maintenance().failing_jobs() {
+            let Some(subject) = subject_of(&files, &failure).await else { continue };
+            let message = format!("{subject} keeps failing: {}", failure.error);
+            now.raise("background_failed", subject, Severity::Warning, message);
+        }
         raised.replace(now);
     }
+}
+
+/// `None` if nothing is left of the job's filesystem.
+async fn subject_of(files: &Frontend, failure: &JobFailure) -> Option<String> {
+    let Some(fs) = failure.fs else { return Some(failure.job.to_owned()) };
+    let live = files.filesystems().await.ok()?.into_iter().find(|(_, other)| *other == fs);
+    let name = match live {
+        Some((name, _)) => name,
+        None => files.removals().list().await.ok()?.into_iter().find(|it| it.fs == fs)?.name,
+    };
+    Some(format!("{} of filesystem {name}", failure.job))
 }

@@ -40,6 +40,11 @@ pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure
         })?;
         let left = all.iter().find(|removal| removal.id == begun.id);
         if let Some(left) = left {
+            if let Some(error) = &left.error {
+                let why =
+                    format!("filesystem {} is deleted, but its space does not return: {error}", begun.name);
+                return Err(io::Error::other(printable(&why) + " (the daemon keeps trying)").into());
+            }
             most.inodes = most.inodes.max(left.inodes);
             most.left = most.left.max(left.left);
         }
@@ -72,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_bar_fills_and_never_overflows() {
-        let of = |inodes, left| Removal { id: 1, name: "f".to_owned(), inodes, left };
+        let of = |inodes, left| Removal { id: 1, name: "f".to_owned(), inodes, left, error: None };
         let most = of(10, 100);
         let steps = [Some(most.clone()), Some(of(0, 100)), None, Some(of(1000, 1000))];
         assert_eq!(steps.map(|left| percent(&most, left.as_ref())), [0, 50, 100, 0]);

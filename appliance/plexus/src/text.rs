@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn names_cannot_add_lines_or_escape_sequences() {
         let name = "a\n\x1b[2J".to_owned();
-        let removal = Removal { id: 1, name: name.clone(), inodes: 0, left: 0 };
+        let removal = Removal { id: 1, name: name.clone(), inodes: 0, left: 0, error: None };
         for (text, lines) in [(table(["NAME"], &[[name]]), 2), (removed(&removal, true), 1)] {
             assert!(text.lines().count() == lines && !text.contains('\x1b'), "{text:?}");
         }

@@ -6,6 +6,7 @@ mod abandoned;
 mod compaction;
 mod destage;
 mod encrypt;
+mod failures;
 mod filesystem_removal;
 mod garbage;
 mod inconsistencies;
@@ -16,6 +17,7 @@ mod progress;
 mod scrub;
 mod usage_audit;
 
+pub use failures::JobFailure;
 pub(crate) use pace::{Activity, Pace};
 pub(crate) use progress::Progress;
 pub use progress::{Background, Checks, Taken};
@@ -62,6 +64,7 @@ pub struct MaintenanceState {
     /// Whether widening has been stopped. It is locked while a stripe is widened.
     is_widening_stopped: tokio::sync::Mutex<bool>,
     inconsistent: inconsistencies::Inconsistent,
+    failures: failures::Failures,
     /// Places that may have orphan chunks, until [`abandoned`] takes them.
     suspects: parking_lot::Mutex<Vec<PlacedStripe>>,
     /// Whether stripes not yet committed are freed: a deliberate bug that tests inject.
@@ -82,6 +85,7 @@ impl MaintenanceState {
                 queue,
                 is_widening_stopped,
                 inconsistent: Default::default(),
+                failures: Default::default(),
                 suspects: Default::default(),
                 frees_early,
             },
@@ -228,10 +232,14 @@ impl Maintenance<'_> {
                     .extend(self.core.peers().read_owned(&view, |map| pending::intents(map, fs.id)).await?);
             }
         }
+        let mut result = Ok(());
         for file in intents {
-            self.core.drain(file).await?;
+            match self.core.drain(file).await {
+                Err(FsError::Io) => result = Err(FsError::Io),
+                drained => drained?,
+            }
         }
-        Ok(())
+        result
     }
 }
 

@@ -92,6 +92,8 @@ enum TierError {
     Full,
     #[error("data of {0} of its files cannot be read from the object store; all other data are fetched")]
     Unreadable(u64),
+    #[error("some data cannot be read from the drives, and stay there; see `plexus fsck`")]
+    Skipped,
 }
 
 /// A store whose last request has failed. Times are on the monotonic clock.

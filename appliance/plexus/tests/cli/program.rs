@@ -30,7 +30,7 @@ struct Damaged {
 impl Damaged {
     fn removing(&self) -> Vec<Removal> {
         let looks = self.looks.fetch_add(1, Ordering::Relaxed);
-        let removal = Removal { id: 7, name: "old".to_owned(), inodes: 5, left: 8192 };
+        let removal = Removal { id: 7, name: "old".to_owned(), inodes: 5, left: 8192, error: None };
         if looks < 2 { vec![removal] } else { Vec::new() }
     }
 }
@@ -38,7 +38,9 @@ impl Damaged {
 impl Damaged {
     fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
         match (request.name.as_str(), request.force) {
-            ("old", true) => Ok(Removal { id: 7, name: "old".to_owned(), inodes: 5, left: 8192 }),
+            ("old", true) => {
+                Ok(Removal { id: 7, name: "old".to_owned(), inodes: 5, left: 8192, error: None })
+            }
             (name, _) => Err(ControlError::new(ErrorKind::Conflict, format!("{name} is mounted here"))),
         }
     }

@@ -74,6 +74,8 @@ struct Looked {
     failures: u32,
     /// The slot is skipped until this time, on the monotonic clock.
     until: Duration,
+    /// Why the last compaction failed, unless it only lacked space.
+    error: Option<FsError>,
 }
 
 /// Statistics of a stripe that is a candidate for compaction.
@@ -84,6 +86,8 @@ struct Counted {
     /// The number of movable extents in its slot, and the length of the longest.
     extents: u64,
     longest: u32,
+    /// A read has failed. The other stripes are compacted before that is reported.
+    is_unreadable: bool,
 }
 
 impl Counted {
@@ -147,7 +151,8 @@ impl<'a> Maintenance<'a> {
             let turn = |slot: &Slot, account: &Account| {
                 let known = looked.get(slot).copied().unwrap_or_default();
                 let (dead, part) = (dead(account), account.data / DEAD);
-                dead > 0 && dead >= part && dead.abs_diff(known.dead) >= part / 2 && now >= known.until
+                let has_changed = dead > 0 && dead >= part && dead.abs_diff(known.dead) >= part / 2;
+                (has_changed || known.error.is_some()) && now >= known.until
             };
             let slots = sums.slots.iter().filter(|(slot, account)| turn(slot, account));
             slots.map(|(slot, _)| *slot).collect::<Vec<_>>()
@@ -165,6 +170,7 @@ impl<'a> Maintenance<'a> {
                 }
                 Err(error) => {
                     known.until = self.core.clock.monotonic() + period * ((1 << known.failures) - 1);
+                    known.error = (error != FsError::NoSpace).then_some(error);
                     known.failures = (known.failures + 1).min(BACK_OFF_MAX);
                     match error {
                         FsError::NoSpace => tracing::debug!(slot = slot.0, "no free space for compaction"),
@@ -173,6 +179,7 @@ impl<'a> Maintenance<'a> {
                 }
             }
         }
+        self.note_outcome("compaction", None, looked.values().find_map(|it| it.error));
         Ok(())
     }
 
@@ -188,7 +195,7 @@ impl<'a> Maintenance<'a> {
 
     /// Compacts a slot. Returns the number of dead bytes in the stripes it chose.
     async fn compact_slot(self, slot: Slot, pace: &mut Pace) -> Result<u64, FsError> {
-        let mut gained = 0;
+        let (mut gained, mut result) = (0, Ok(()));
         let filesystems = self.core.query_stale(|map| accounts::filesystems_in(map, slot)).await?;
         for fs in filesystems.into_iter().filter(|fs| self.core.removals().has_files(*fs)) {
             if self.core.encodings().is_locked(fs).await {
@@ -198,7 +205,10 @@ impl<'a> Maintenance<'a> {
             loop {
                 let (stripes, next) = self.live_after(fs, slot, after).await?;
                 if !stripes.is_empty() {
-                    gained += self.compact_stripes(fs, slot, stripes, Selection::Sparse, pace).await?;
+                    match self.compact_stripes(fs, slot, stripes, Selection::Sparse, pace).await {
+                        Err(FsError::Io) => result = Err(FsError::Io),
+                        bytes => gained += bytes?,
+                    }
                 }
                 after = next;
                 if after.is_none() {
@@ -206,7 +216,7 @@ impl<'a> Maintenance<'a> {
                 }
             }
         }
-        Ok(gained)
+        result.map(|()| gained)
     }
 
     /// A batch of a filesystem's live stripes in a slot, and the position to resume from.
@@ -228,7 +238,8 @@ impl<'a> Maintenance<'a> {
             let still = |stripe: &StripeId| !self.core.write_back().in_flight.has(*stripe);
             let here =
                 page.into_iter().filter(|(at, it)| at.fs == fs && still(&at.stripe) && !it.is_tiered());
-            let counted = |record| Counted { record, needed: 0, extents: 0, longest: 0 };
+            let counted =
+                |record| Counted { record, needed: 0, extents: 0, longest: 0, is_unreadable: false };
             found.extend(here.map(|(at, record)| (at.stripe, counted(record))));
             tokio::task::yield_now().await;
         }
@@ -293,6 +304,9 @@ impl<'a> Maintenance<'a> {
             if from.is_none() {
                 let _widening = self.begin_stripe(selection).await?;
                 self.compact_parts(fs, &mut leaving, taken, pace).await?;
+                if leaving.values().any(|it| it.is_unreadable) {
+                    return Err(FsError::Io);
+                }
                 return Ok(leaving.values().map(|it| u64::from(it.record.length) - it.needed).sum());
             }
             self.yield_to_clients(took).await;
@@ -357,7 +371,9 @@ impl<'a> Maintenance<'a> {
         let start = self.core.clock.monotonic();
         let (mut data, mut moves) = (BytesMut::new(), Vec::new());
         for part in parts {
-            let Some(Counted { record, .. }) = leaving.get(&part.stripe) else { continue };
+            let Some(Counted { record, is_unreadable: false, .. }) = leaving.get(&part.stripe) else {
+                continue;
+            };
             let range = part.at()..part.at().saturating_add(part.length);
             match self.core.encodings().read_plain(part.stripe, record, range).await {
                 Ok(bytes) => {
@@ -370,6 +386,10 @@ impl<'a> Maintenance<'a> {
                 }
                 // Freed concurrently, or lost: compacting it gains nothing.
                 Err(StripeError::Gone(_)) => drop(leaving.remove(&part.stripe)),
+                Err(StripeError::Failed(error)) => {
+                    tracing::warn!(stripe = part.stripe.0, error, "compaction skips an unreadable stripe");
+                    leaving.entry(part.stripe).and_modify(|counted| counted.is_unreadable = true);
+                }
                 Err(error) => return Err(crate::writeback::flush::data_error(error)),
             }
         }

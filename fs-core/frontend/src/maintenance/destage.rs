@@ -53,7 +53,10 @@ pub(super) async fn run(weak: Weak<Core>, users: Arc<Activity>) {
         ticks.tick().await;
         let Some(core) = weak.upgrade() else { return };
         // Drop the frontend before the pause: a reference held while sleeping would keep it from closing.
-        let folded = Frontend(core).maintenance().destage_due(&mut looked, &mut pace).await;
+        let this = Frontend(core);
+        let folded = this.maintenance().destage_due(&mut looked, &mut pace).await;
+        this.maintenance().note_outcome("destaging", None, folded.err().filter(|it| *it != FsError::NoSpace));
+        drop(this);
         if let Err(error) = folded {
             match error {
                 FsError::NoSpace => tracing::debug!("no free space to destage small writes"),
@@ -111,11 +114,19 @@ impl Maintenance<'_> {
         });
         let due = due.await?;
         self.catch_up_with_writes(pace).await?;
+        let mut result = Ok(());
         for (slot, age) in due {
             looked.insert(slot, now);
-            self.destage_slot(slot, age, pace).await?;
+            match self.destage_slot(slot, age, pace).await {
+                Err(FsError::Io) => {
+                    // The slot stays due, and does not hold up the others.
+                    looked.remove(&slot);
+                    result = Err(FsError::Io);
+                }
+                destaged => destaged?,
+            }
         }
-        Ok(())
+        result
     }
 
     async fn catch_up_with_writes(self, pace: &mut Pace) -> Result<(), FsError> {

@@ -63,7 +63,9 @@ impl Maintenance<'_> {
                 is_done = false;
                 continue;
             }
-            is_done &= self.convert(fs, moved).await.unwrap_or_else(|error| {
+            let converted = self.convert(fs, moved).await;
+            self.note_outcome("encryption", Some(fs), converted.err());
+            is_done &= converted.unwrap_or_else(|error| {
                 tracing::warn!(filesystem = fs.0, %error, "encrypting existing data failed; will retry");
                 false
             });

@@ -27,6 +27,7 @@ const IDLE: Duration = Duration::from_secs(3600);
 const CONCURRENT_FILES: usize = 4;
 /// Slots checked before yielding to other tasks.
 const LOOK: usize = 64;
+const JOB: &str = "deletion";
 
 /// The progress of a removal: once only garbage is left anywhere, the slots that hold it.
 type Waiting = Option<Vec<Slot>>;
@@ -39,7 +40,14 @@ pub(super) async fn run(weak: Weak<Core>) {
         let gone = this.removals().gone();
         under_way.retain(|fs, _| gone.contains(fs));
         for fs in gone {
-            match this.maintenance().delete_removed(fs, under_way.entry(fs).or_default()).await {
+            let result = this.maintenance().delete_removed(fs, under_way.entry(fs).or_default()).await;
+            let own_fails =
+                this.maintenance().progress.freeing_fails.load(std::sync::atomic::Ordering::Relaxed);
+            let is_stuck =
+                result == Ok(false) && this.peers().with_reports(own_fails, |any, it| any || !it.can_free);
+            let stuck = is_stuck.then(|| "the drives cannot free its data now".to_owned());
+            this.maintenance().note_outcome(JOB, Some(fs), result.err().map(|it| it.to_string()).or(stuck));
+            match result {
                 Ok(true) => {
                     tracing::info!(fs = fs.0, "removed filesystem fully reclaimed");
                     this.removals().set(fs, None);
@@ -60,6 +68,12 @@ pub(super) async fn run(weak: Weak<Core>) {
 }
 
 impl Maintenance<'_> {
+    /// Why the space of a deleted filesystem does not return.
+    #[must_use]
+    pub fn removal_error(self, fs: FsId) -> Option<String> {
+        self.failing_jobs().into_iter().find(|it| it.job == JOB && it.fs == Some(fs)).map(|it| it.error)
+    }
+
     /// Deletes whatever can be deleted now. Returns whether nothing is left.
     async fn delete_removed(self, fs: FsId, waiting: &mut Waiting) -> Result<bool, FsError> {
         match waiting {

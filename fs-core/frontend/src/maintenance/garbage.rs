@@ -82,6 +82,7 @@ pub(super) async fn run(weak: Weak<Core>) {
         }
         let result = this.maintenance().free_garbage(&mut looks).await;
         this.maintenance().progress.freeing_fails.store(result.is_err() || looks.vain > 0, Ordering::Relaxed);
+        this.maintenance().note_outcome("garbage collection", None, result.err());
         if let Err(error) = result {
             // Fails closed: what could not be listed or freed stays.
             tracing::warn!(%error, "garbage not freed");

@@ -52,6 +52,8 @@ struct Again {
     /// On the monotonic clock.
     at: Duration,
     times: u32,
+    /// Stripes that could not be verified.
+    failed: u64,
 }
 
 /// A summary of scrubbing over all slots.
@@ -80,7 +82,18 @@ pub(super) async fn run(weak: Weak<Core>, period: Duration) {
     }
     tokio::time::sleep(FIRST.min(period / 8)).await;
     loop {
-        match pass(&weak, period / 2, NOTE_MAX.min(period / 64)).await {
+        let result = pass(&weak, period / 2, NOTE_MAX.min(period / 64)).await;
+        if let Some(this) = weak.upgrade().map(Frontend) {
+            let again = this.maintenance().state.progress.scrubbed.lock().again.clone();
+            let failed: u64 = again.values().filter(|it| it.times > 1).map(|it| it.failed).sum();
+            let skipped = (failed > 0).then(|| format!("{failed} stripes cannot be verified"));
+            this.maintenance().note_outcome(
+                "scrubbing",
+                None,
+                result.err().map(|it| it.to_string()).or(skipped),
+            );
+        }
+        match result {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => tracing::warn!(%error, "scrub interrupted; will resume later"),
@@ -95,13 +108,20 @@ pub(super) async fn run(weak: Weak<Core>, period: Duration) {
 async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, FsError> {
     let Some(core) = weak.upgrade() else { return Ok(false) };
     let (due, rate) = Frontend(core).maintenance().scrub_due(age).await?;
+    let mut result = Ok(true);
     for (slot, at) in due {
         let Some(core) = weak.upgrade() else { return Ok(false) };
         let mut at = Frontend(core).maintenance().begin_slot(slot, at);
         loop {
             let Some(core) = weak.upgrade() else { return Ok(false) };
             let this = Frontend(core);
-            let page = this.query_stale(|map| pending::live_in(map, slot, at.after, PAGE)).await?;
+            let page = this.query_stale(|map| pending::live_in(map, slot, at.after, PAGE)).await;
+            // A slot with unreadable records does not hold up the others.
+            if matches!(page, Err(FsError::Io)) {
+                result = Err(FsError::Io);
+                break;
+            }
+            let page = page?;
             if page.is_empty() {
                 this.maintenance().end_slot(at).await?;
                 break;
@@ -129,7 +149,7 @@ async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, 
             }
         }
     }
-    Ok(true)
+    result
 }
 
 /// Scrub progress within a slot.
@@ -300,7 +320,11 @@ impl Maintenance<'_> {
         }
         let Again { times, .. } = scrubbed.again.get(&at.slot).copied().unwrap_or_default();
         let pause = self.core.options.scrub_period / AGAIN_PART * (1 << times);
-        let again = Again { at: self.core.clock.monotonic() + pause, times: (times + 1).min(AGAIN_MAX) };
+        let again = Again {
+            at: self.core.clock.monotonic() + pause,
+            times: (times + 1).min(AGAIN_MAX),
+            failed: at.failed,
+        };
         scrubbed.again.insert(at.slot, again);
     }
 

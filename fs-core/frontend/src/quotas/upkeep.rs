@@ -51,7 +51,9 @@ pub(crate) async fn run(weak: Weak<Core>) {
             if reloads && may_reload {
                 reload = now + RELOAD;
             }
-            match this.quotas().maintain_quotas(fs, reloads && may_reload).await {
+            let result = this.quotas().maintain_quotas(fs, reloads && may_reload).await;
+            this.maintenance().note_outcome("quota maintenance", Some(fs), result.err());
+            match result {
                 Ok(true) => wait = Duration::ZERO,
                 Ok(false) => {}
                 Err(error) => {

@@ -28,7 +28,10 @@ pub(crate) async fn run(weak: Weak<Core>) {
     while let Some(this) = weak.upgrade().map(Frontend) {
         let (snapshots, mut wait) = (this.snapshots().state.clone(), IDLE);
         for fs in snapshots.filesystems() {
-            match this.snapshots().maintain_snapshots(fs).await {
+            let result = this.snapshots().maintain_snapshots(fs).await;
+            let error = result.err().filter(|it| *it != FsError::Stale);
+            this.maintenance().note_outcome("snapshot maintenance", Some(fs), error);
+            match result {
                 Ok(true) => wait = Duration::ZERO,
                 Ok(false) | Err(FsError::Stale) => {}
                 Err(error) => {

@@ -61,7 +61,7 @@ pub struct TierJob {
     pub tiered: u64,
     /// Bytes that it has moved.
     pub moved: u64,
-    /// The first of the files that a fetch could not read in full.
+    /// The first of the files that it could not read in full.
     pub unreadable: Vec<String>,
     /// How it has ended.
     pub result: Option<Result<(), String>>,
@@ -144,13 +144,37 @@ impl Tier<'_> {
             TierJobKind::Count => Ok(()),
             TierJobKind::Fetch => self.fetch_tree(top.fs, tree(), job).await,
             TierJobKind::Release => {
-                self.release_tree(tree(), job).await?;
+                let released = self.release_tree(tree(), job).await;
+                if matches!(released, Err(TierError::Skipped)) {
+                    self.name_unreadable(tree(), job).await?;
+                }
+                released?;
                 // A stripe that files share may have moved before the walk came to all of them.
                 let mut job = job.lock();
                 job.moved = job.moved.max(job.on_drives);
                 Ok(())
             }
         }
+    }
+
+    /// Lists the files whose data a release has left on the drives because it cannot read them.
+    async fn name_unreadable(self, mut walk: TreeWalk, job: &Shared) -> Result<(), FsError> {
+        let mut named = Vec::<String>::new();
+        while named.len() < NAMED_FILES_MAX
+            && let Some(parts) = walk.next(self.core).await?
+        {
+            for (part, record) in parts {
+                let place = PlacedStripe::of(part.stripe, &record);
+                if !record.is_tiered()
+                    && named.last().is_none_or(|last| last != walk.path())
+                    && self.core.stripes.read(place, 0..place.length).await.is_err()
+                {
+                    named.push(walk.path().to_owned());
+                }
+            }
+        }
+        job.lock().unreadable = named;
+        Ok(())
     }
 
     async fn release_tree(self, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
@@ -162,8 +186,9 @@ impl Tier<'_> {
                 bytes += u64::from(part.length);
             }
             if parts.is_none() || bytes >= BATCH_BYTES || batch.len() >= BATCH_STRIPES {
-                if !self.release(std::mem::take(&mut batch)).await? {
-                    result = Err(TierError::Shared);
+                match self.release(std::mem::take(&mut batch)).await {
+                    Err(error @ (TierError::Shared | TierError::Skipped)) => result = result.and(Err(error)),
+                    released => released?,
                 }
                 job.lock().moved += std::mem::take(&mut bytes);
             }
@@ -174,8 +199,8 @@ impl Tier<'_> {
     }
 
     /// A stripe follows the policy of the filesystem that wrote it, which for a clone's files may be its origin.
-    /// Returns whether all had a policy.
-    async fn release(self, stripes: BTreeMap<StripeId, PlacedStripe>) -> Result<bool, TierError> {
+    /// Stripes without a policy, and unreadable ones, are reported after all others have moved.
+    async fn release(self, stripes: BTreeMap<StripeId, PlacedStripe>) -> Result<(), TierError> {
         let mut by_writer: BTreeMap<(OwnerId, FsId), Vec<PlacedStripe>> = BTreeMap::new();
         for (stripe, place) in stripes {
             let writer = self.core.query_stale(|map| {
@@ -191,20 +216,29 @@ impl Tier<'_> {
                 by_writer.entry((owner, fs)).or_default().push(place);
             }
         }
-        let mut is_complete = true;
+        let mut result = Ok(());
         for ((owner, fs), stripes) in by_writer {
-            is_complete &= if owner == self.core.owners().own() {
-                self.release_own(fs, stripes).await?
+            let released = if owner == self.core.owners().own() {
+                self.release_own(fs, stripes).await
             } else {
                 match self.core.peers().ask(owner, Upkeep::Release(fs, stripes)).await? {
-                    Answer::Released(result) => result.map_err(TierError::OtherOwner)?,
+                    Answer::Released(Err(why)) if why == TierError::Skipped.to_string() => {
+                        Err(TierError::Skipped)
+                    }
+                    Answer::Released(result) => result.map_err(TierError::OtherOwner),
                     _ => return Err(unexpected().into()),
                 }
             };
+            match released {
+                Ok(true) => {}
+                Ok(false) => result = result.and(Err(TierError::Shared)),
+                Err(TierError::Skipped) => result = Err(TierError::Skipped),
+                Err(error) => return Err(error),
+            }
         }
         // The report shows them when the job has ended.
         self.core.peers().exchange_news().await;
-        Ok(is_complete)
+        result
     }
 
     /// Returns whether the filesystem has a policy.

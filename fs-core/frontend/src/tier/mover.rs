@@ -57,7 +57,11 @@ pub(super) async fn run(weak: Weak<Core>) {
         if is_starved && !has_moved && !may_recover {
             tier.stuck_passes.fetch_add(1, Ordering::Relaxed);
         }
+        // A failing store has its own alert.
+        let failure = result.as_ref().err().filter(|it| !matches!(it, TierError::Store(..)));
+        this.maintenance().note_outcome("tiering", None, failure);
         let pause = match &result {
+            Err(TierError::Skipped) if has_moved => Duration::ZERO,
             Err(error) => {
                 if schedule.failures == 0 {
                     tracing::warn!(%error, "cannot move data to the object tier; will retry");
@@ -102,7 +106,10 @@ impl Tier<'_> {
                 excess =
                     excess.max(used.saturating_sub(total / 100 * percent.saturating_sub(HYSTERESIS_PERCENT)));
             }
-            self.find_candidates(fs, policy, is_pressed, &mut candidates).await?;
+            if let Err(error) = self.find_candidates(fs, policy, is_pressed, &mut candidates).await {
+                result = result.and(Err(error.into()));
+                continue;
+            }
             let period =
                 policy.age_seconds.map_or(SCAN_PERIOD_MAX, |age| Duration::from_secs(age) / SCANS_PER_AGE);
             schedule.scans.insert(fs, (policy.clone(), now + period.min(SCAN_PERIOD_MAX)));

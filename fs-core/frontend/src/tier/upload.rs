@@ -77,7 +77,7 @@ fn bundles(mut stripes: Vec<PlacedStripe>, object_bytes: u64) -> Vec<Vec<PlacedS
 
 impl Tier<'_> {
     /// Moves stripes whose records are in `fs`, as far as its capacity allows. Those that have died or moved since are
-    /// left out. After an error no further object is begun. Unless it is urgent, it yields to applications.
+    /// left out. An error other than an unreadable stripe ends it. Unless it is urgent, it yields to applications.
     pub(super) async fn move_out(
         self,
         fs: FsId,
@@ -90,6 +90,7 @@ impl Tier<'_> {
         }
         // The other owners use the same capacity, so check it again after each share.
         stripes.sort_unstable_by_key(|place| place.stripe);
+        let mut skipped = Ok(());
         loop {
             self.core.peers().await_first_owner().await?;
             let policy = self.state.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
@@ -99,9 +100,12 @@ impl Tier<'_> {
                 bytes > share
             };
             let end = stripes.iter().position(is_beyond).map_or(stripes.len(), |at| at.max(1));
-            self.move_share(fs, stripes.drain(..end).collect(), is_urgent).await?;
+            match self.move_share(fs, stripes.drain(..end).collect(), is_urgent).await {
+                Err(TierError::Skipped) => skipped = Err(TierError::Skipped),
+                moved => moved?,
+            }
             if stripes.is_empty() {
-                return Ok(());
+                return skipped;
             }
         }
     }
@@ -125,7 +129,7 @@ impl Tier<'_> {
         });
         let is_full = stripes.len() < wanted;
         let mut bundles = bundles(stripes, self.state.object_bytes.load(Ordering::Relaxed)).into_iter();
-        let (mut running, mut result) = (JoinSet::new(), Ok(()));
+        let (mut running, mut result, mut skipped) = (JoinSet::new(), Ok(()), Ok(()));
         loop {
             while running.len() < BUNDLES_MAX
                 && result.is_ok()
@@ -139,9 +143,12 @@ impl Tier<'_> {
                 running.spawn_boxed(async move { this.tier().move_bundle(fs, &policy, bundle).await });
             }
             let Some(ended) = running.join_next().await else { break };
-            result = result.and(ended.unwrap_or(Err(FsError::Io.into())));
+            match ended.unwrap_or(Err(FsError::Io.into())) {
+                Err(TierError::Skipped) => skipped = Err(TierError::Skipped),
+                moved => result = result.and(moved),
+            }
         }
-        result.and(if is_full { Err(TierError::Full) } else { Ok(()) })
+        result.and(if is_full { Err(TierError::Full) } else { skipped })
     }
 
     pub(super) async fn probe(self, name: &str) -> Result<(), StoreError> {
@@ -175,7 +182,7 @@ impl Tier<'_> {
                 Ok(data) => stripes[usize::from(record.is_encrypted())].push((place, data)),
                 Err(_) if self.live_at(place).await?.is_none() => {}
                 // A lost stripe must not hold up the others.
-                Err(error @ StripeError::Gone(_)) => unreadable = Err(error.into()),
+                Err(StripeError::Gone(_) | StripeError::Failed(_)) => unreadable = Err(TierError::Skipped),
                 Err(error) => return Err(error.into()),
             }
         }
