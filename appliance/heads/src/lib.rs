@@ -16,6 +16,7 @@ pub mod holder;
 mod host;
 mod nfs3;
 mod ports;
+pub mod roots;
 mod s3_certificate;
 pub mod separate;
 mod site;

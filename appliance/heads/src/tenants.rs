@@ -136,11 +136,15 @@ impl TenantHeads {
         self.started(tenant).ok_or_else(|| ControlError::new(ErrorKind::Unavailable, why()))
     }
 
+    /// The handlers of all tenants whose servers have started.
+    pub fn all(&self) -> Vec<Arc<Heads>> {
+        self.served.borrow().iter().chain([&self.default]).map(|served| served.heads.clone()).collect()
+    }
+
     /// Puts the changes of other nodes in force.
     pub fn refresh_settings(&self) {
         self.tenants.rows.refresh();
-        let others = self.served.borrow().clone();
-        others.iter().chain([&self.default]).for_each(|served| served.heads.refresh_settings());
+        self.all().iter().for_each(|heads| heads.refresh_settings());
     }
 
     /// Runs [`Heads::run_s3_jobs`] for every tenant until `stopped`.

@@ -5,6 +5,7 @@ use admin::{ControlError, CreateMountToken, ErrorKind, MountTokenReport};
 use control::documents::{DOCUMENT_BYTES_MAX, Documents};
 use control::tokens::{self, MountToken};
 use env::{Clock, Random};
+use heads::roots::{Root, RootKind};
 use node::cluster_node::{ClusterNode, Standalone};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -117,6 +118,15 @@ impl MountTokenStore {
     /// Whether there is no token.
     pub fn is_empty(&self) -> bool {
         self.rows.rows().is_empty()
+    }
+
+    pub(super) fn roots(&self) -> Vec<Root> {
+        let root = |row: Row| Root {
+            setting: format!("mount token {}", row.name),
+            kind: RootKind::Inode(row.grant().root),
+            path: row.filesystem + &row.path,
+        };
+        self.rows.rows().into_iter().map(root).collect()
     }
 
     pub(super) fn list(&self) -> admin::MountTokens {

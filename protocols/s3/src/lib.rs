@@ -65,7 +65,7 @@ pub use events::{Webhook, WebhookState};
 pub use head::{IsStandalone, S3Config};
 #[cfg(feature = "fuzz")]
 pub use policy::fuzz;
-pub use published::{BucketSummary, Location, PublishError, Published};
+pub use published::{BucketSummary, Location, PublishError, Published, is_bucket};
 pub use records::attribute_of_copy;
 pub use roles::{Role, RoleSession, WebIdentity};
 pub use server::Server;

@@ -39,7 +39,9 @@ impl Published {
         self.0.read().get(name).cloned()
     }
 
-    pub(crate) fn all(&self) -> BTreeMap<String, Location> {
+    /// The locations by bucket name.
+    #[must_use]
+    pub fn all(&self) -> BTreeMap<String, Location> {
         self.0.read().clone()
     }
 }
@@ -70,6 +72,12 @@ impl From<s3s::S3Error> for PublishError {
     fn from(error: s3s::S3Error) -> PublishError {
         PublishError::Failed(error.message().unwrap_or(error.code().as_str()).to_owned())
     }
+}
+
+/// Whether these system attributes are those of a bucket's directory.
+#[must_use]
+pub fn is_bucket(values: &[(types::Name, vfs::SystemValue)]) -> bool {
+    crate::bucket::find(values, of_bucket::RECORD).is_some()
 }
 
 impl Head {

@@ -303,6 +303,8 @@ fn start_cluster_work(
     let rebuilt = Arc::new(repair::Progress::default());
     env::spawn(repair::run(keeper, files.clone(), rebuilt.clone(), repair_settings(config)));
     env::spawn(addresses::assigner::run(context.node.clone(), context.addresses.clone()));
+    let tokens = context.mount_tokens.clone();
+    env::spawn(operations::watch_paths(Arc::downgrade(files), context.tenant_heads.subscribe(), tokens));
     let parts = CoreParts {
         files: files.clone(),
         shared: shared.clone(),
