@@ -96,6 +96,9 @@ pub struct ArchiveReport {
     /// The snapshots that may share that damage, and have not been verified since.
     #[serde(default)]
     pub suspect: Vec<String>,
+    /// The first files that the last upload could not read. Its snapshot counts as damaged.
+    #[serde(default)]
+    pub unreadable: Vec<String>,
     /// The snapshots whose upload is requested and not complete.
     pub requested: Vec<String>,
     /// The snapshot that is being restored into the filesystem.

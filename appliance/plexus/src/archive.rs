@@ -120,6 +120,11 @@ pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) 
                 return Ok(());
             }
             let archive = wait(client, &filesystem, "uploading", |it| it.requested.contains(&name)).await?;
+            if let Some(archive) = archive.as_ref().filter(|it| it.damaged.contains(&name)) {
+                let files = archive.unreadable.join(", ");
+                let why = format!("{name} is archived, except for the unreadable parts of files: {files}");
+                return Err(io::Error::other(printable(&why)).into());
+            }
             let found = archive.into_iter().flat_map(|it| it.snapshots).find(|it| it.name == name);
             let found =
                 found.ok_or_else(|| io::Error::other("the snapshot or the archive was deleted meanwhile"))?;

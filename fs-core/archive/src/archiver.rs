@@ -59,6 +59,8 @@ pub struct Status {
     pub damaged: Vec<String>,
     /// Those that may share the damage.
     pub suspect: Vec<String>,
+    /// The first files that the last upload could not read.
+    pub unreadable: Vec<String>,
     /// The snapshots whose upload is requested and not complete.
     pub requested: Vec<String>,
     /// The snapshot that is being restored.
@@ -291,6 +293,7 @@ impl Archiver {
             schedule_error: jobs::schedule_error(&self.files, fs, &archive),
             damaged: archive.names(&archive.damage.damaged),
             suspect: archive.names(&archive.damage.suspect),
+            unreadable: self.jobs.unreadable(fs),
             locator: Some(archive.place.locator()?),
             requested: local.filter(|it| is_requested(it.id)).map(|it| it.name).collect(),
             snapshots: archive.snapshots.into_iter().map(|(summary, _)| summary).collect(),

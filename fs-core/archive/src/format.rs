@@ -73,6 +73,9 @@ pub(crate) fn decode_summary(plain: &[u8]) -> Result<(Summary, Option<Rank>)> {
 /// A pack: the number of its upload, and its own within that.
 pub(crate) type PackId = (u64, u32);
 
+/// The pack of blocks that the upload could not read. It does not exist, but pages list it like any other.
+pub(crate) const UNREAD: PackId = (u64::MAX, 0);
+
 /// Where a sealed blob is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(crate) struct Blob {
@@ -258,6 +261,13 @@ pub(crate) struct Block {
     pub(crate) index: u64,
     pub(crate) digest: Digest,
     pub(crate) blob: Blob,
+}
+
+impl Block {
+    /// Stands for data that the upload could not read, so that a restore does not take them for a hole.
+    pub(crate) fn unread(index: u64) -> Block {
+        Block { index, digest: Digest::default(), blob: Blob { pack: UNREAD, offset: 0, length: 1 } }
+    }
 }
 
 /// An offset in a block, and the bytes there. What no run covers is a hole.

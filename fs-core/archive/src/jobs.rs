@@ -56,6 +56,8 @@ struct State {
     /// Of the running job, or of the last.
     progress: Arc<Progress>,
     failure: Option<Failure>,
+    /// Keeps schedules from deleting the snapshots that wait for their upload.
+    requested: Option<frontend::SnapshotHold>,
     schedule_alert: Option<Alert>,
     damage_alert: Option<Alert>,
     not_before: Option<Instant>,
@@ -141,10 +143,16 @@ impl State {
     }
 
     fn follow_damage(&mut self, name: &str, message: Option<String>) {
-        let Some(message) = message else {
+        let Some(mut message) = message else {
             self.damage_alert = None;
             return;
         };
+        let unreadable = self.progress.unreadable.lock().clone();
+        if !unreadable.is_empty() {
+            message = format!(
+                "{message}; first restore or delete the files that the last upload could not read: {unreadable:?}"
+            );
+        }
         let alert =
             self.damage_alert.get_or_insert_with(|| Alert(DAMAGE_ALERT, format!("filesystem {name}")));
         alerts::raise(alert.0, &alert.1, Severity::Critical, message);
@@ -238,6 +246,11 @@ impl Jobs {
         (activity, failure.as_ref().map(|failure| failure.message.clone()))
     }
 
+    /// The first files that the last upload of this run could not read.
+    pub(crate) fn unreadable(&self, fs: FsId) -> Vec<String> {
+        self.states.lock().get(&fs).map(|state| state.progress.unreadable.lock().clone()).unwrap_or_default()
+    }
+
     /// The bytes that a restore had yet to fetch when it last counted them.
     pub(crate) fn missing(&self, fs: FsId) -> Option<u64> {
         *self.states.lock().get(&fs)?.progress.missing.lock()
@@ -255,6 +268,9 @@ impl Jobs {
             return;
         }
         let state = states.entry(fs).or_default();
+        worker.progress.unreadable.lock().clone_from(&state.progress.unreadable.lock());
+        let requested = record.archive.iter().flat_map(|it| &it.requested).map(|it| FsId::snapshot(*it));
+        state.requested.replace(files.snapshots().hold_snapshots(fs, requested.collect()));
         state.follow_store(&name, &worker.stores);
         state.follow_damage(&name, record.archive.as_ref().and_then(|it| it.damage_message(&name)));
         state.follow_schedule(&name, record.archive.as_ref().and_then(|it| schedule_error(files, fs, it)));

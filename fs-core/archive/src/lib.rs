@@ -89,6 +89,8 @@ struct Progress {
     bytes: AtomicU64,
     /// The bytes that a restore has yet to fetch, once it has counted them.
     missing: parking_lot::Mutex<Option<u64>>,
+    /// The first files that the last upload could not read.
+    unreadable: parking_lot::Mutex<Vec<String>>,
     /// Whether the store works, if the job has learnt that since the background task last took this.
     store: parking_lot::Mutex<Option<Result<(), StoreError>>>,
 }

@@ -99,17 +99,22 @@ impl Archive {
         self.snapshots.iter().any(|(summary, _)| summary.name == name)
     }
 
-    /// Drops the schedule's oldest snapshots beyond the number to keep.
+    /// Drops the schedule's oldest snapshots beyond the number to keep. The newest undamaged one stays, since it may
+    /// have the last copy of a file that has become unreadable.
     pub(crate) fn expire(&mut self) {
         let Some(Retention { keep, .. }) = self.retention else { return };
         let scheduled = self.snapshots.iter().filter(|(_, is_scheduled)| *is_scheduled).count();
         let mut surplus = scheduled.saturating_sub(keep as usize);
-        self.needs_pruning |= surplus > 0;
-        self.snapshots.retain(|(_, is_scheduled)| {
+        let uploads =
+            self.snapshots.iter().filter(|(_, is_scheduled)| *is_scheduled).map(|(it, _)| it.upload);
+        let spared = uploads.filter(|it| !self.damage.damaged.contains(it)).max();
+        let before = self.snapshots.len();
+        self.snapshots.retain(|(summary, is_scheduled)| {
             let goes = *is_scheduled && surplus > 0;
             surplus -= usize::from(goes);
-            !goes
+            !goes || spared == Some(summary.upload)
         });
+        self.needs_pruning |= self.snapshots.len() < before;
     }
 }
 

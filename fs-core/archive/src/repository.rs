@@ -1,7 +1,7 @@
 //! An archive's objects: sealing and opening blobs, filling packs, and deleting what no snapshot needs.
 
 use crate::claim::History;
-use crate::format::{Blob, PackId, Rank, Summary, Table, decode, decode_summary, encode};
+use crate::format::{Blob, PackId, Rank, Summary, Table, UNREAD, decode, decode_summary, encode};
 use crate::record::{Archive, Place, SNAPSHOTS_MAX};
 use crate::{ArchiveError, Progress, Result};
 use bytes::Bytes;
@@ -193,6 +193,9 @@ impl Repository {
 
     /// As much of `range` as the pack has.
     pub(crate) async fn read_pack(&self, pack: PackId, range: Range<u64>) -> Result<Bytes> {
+        if pack == UNREAD {
+            return Err(ArchiveError::Damaged("a file could not be read when it was uploaded".to_owned()));
+        }
         let name = of_pack(pack);
         let read = self.store()?.get_up_to(&self.key(&name), range).await;
         self.found(&name, read).inspect(|_| self.progress.note_store(Ok(())))
@@ -272,7 +275,10 @@ impl Repository {
     /// The table of an upload, if the store still has all its packs.
     pub(crate) async fn complete_table(&self, upload: u64) -> Result<Table> {
         let (table, packs) = (self.table(upload).await?, self.list(PACKS).await?);
-        let missing = table.packs().find(|pack| !packs.contains(pack)).map(|pack| self.key(&of_pack(pack)));
+        let missing = table
+            .packs()
+            .find(|pack| *pack != UNREAD && !packs.contains(pack))
+            .map(|pack| self.key(&of_pack(pack)));
         missing.map_or(Ok(table), |key| Err(ArchiveError::Damaged(format!("the object {key} is missing"))))
     }
 

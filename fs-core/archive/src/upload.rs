@@ -3,10 +3,12 @@
 //! While the cluster has the snapshot of that upload, the diff names the pages of inodes and the blocks to read.
 //! Otherwise all inodes are compared by digest, and a changed file is read whole. Either way only the pages and blocks
 //! whose digests differ are written.
+//!
+//! An unreadable block is marked as such, and every later upload reads its file again.
 
 use crate::format::{
     Attribute, AttributeKind, BLOCK_BYTES, BLOCK_PAGE_BITS, Block, Digest, Entry, INODE_PAGE_BITS, Item,
-    List, Node, Page, Rank, Run, Stamp, Summary, Table, digest_of, encode, page_at,
+    List, Node, Page, Rank, Run, Stamp, Summary, Table, UNREAD, digest_of, encode, page_at,
 };
 use crate::packs::{Fetch, PackReader};
 use crate::repository::{Content, PackWriter, Repository};
@@ -18,6 +20,7 @@ use namespace::replica::diff::{Cursor, Pass, Span};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use types::limits::INLINE_FILE_BYTES_MAX;
 use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
 use vfs::{Ctx, SeekWhat, Vfs};
@@ -27,6 +30,11 @@ const INLINE_BYTES: usize = 1024;
 const ENTRIES_PER_PAGE: u32 = 1024;
 /// Above the index of every block.
 const BLOCKS_END: u64 = u64::MAX / BLOCK_BYTES;
+/// The unreadable files that are named.
+const NAMES_MAX: usize = 10;
+/// How often an upload repeats a failed read before it marks blocks as unreadable, and the pause before each.
+const RETRIES: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 struct Upload<'a> {
     files: &'a Frontend,
@@ -37,6 +45,8 @@ struct Upload<'a> {
     earlier: PackReader,
     packs: PackWriter<'a>,
     progress: &'a Progress,
+    unreadable: Vec<(FileId, String)>,
+    retries: u32,
 }
 
 /// `base` is the table of an earlier snapshot of the same filesystem, or empty. With `since` it is whole, and
@@ -54,11 +64,13 @@ pub(crate) async fn upload(
         found => Some(found?.dir.ino.0),
     };
     let (span, earlier) = (since.map(|(span, _)| span), PackReader::new(repository));
-    let mut upload = Upload { files, ctx, snapshot, span, earlier, packs, progress };
+    let mut upload =
+        Upload { files, ctx, snapshot, span, earlier, packs, progress, unreadable: Vec::new(), retries: 0 };
     let pages = match since {
         Some((span, previous)) => upload.changed_pages(span, previous, base).await?,
         None => upload.all_pages(base).await?,
     };
+    *progress.unreadable.lock() = upload.unreadable.into_iter().map(|(_, path)| path).collect();
     let (files, bytes) = progress.read();
     upload.packs.finish(&Table { system, pages }, Summary { files, bytes, ..summary }, rank).await
 }
@@ -89,6 +101,7 @@ impl Upload<'_> {
 
     async fn changed_pages(&mut self, span: Span, previous: &Summary, base: &Table) -> Result<Vec<Page>> {
         let (snapshots, mut keys) = (self.files.snapshots(), BTreeSet::new());
+        keys.extend(base.pages.iter().filter(|page| page.packs.contains(&UNREAD)).map(|page| page.key));
         for slot in snapshots.changed_slots(span).await? {
             let mut cursors =
                 vec![Cursor::of_slot(Pass::Removals, slot), Cursor::of_slot(Pass::Additions, slot)];
@@ -144,7 +157,7 @@ impl Upload<'_> {
         let Some(key) = stamps.first().map(|first| first.ino >> INODE_PAGE_BITS) else { return Ok(None) };
         let digest = digest_of(&encode(&stamps)?);
         let earlier: Vec<Node> = match page_at(&base.pages, key) {
-            Some(page) if page.digest == digest => {
+            Some(page) if page.digest == digest && !page.packs.contains(&UNREAD) => {
                 stamps.iter().for_each(|stamp| self.progress.add(stamp.used));
                 return Ok(Some(page.clone()));
             }
@@ -155,7 +168,7 @@ impl Upload<'_> {
         for stamp in stamps {
             let used = stamp.used;
             nodes.push(match earlier.iter().find(|old| old.stamp.ino == stamp.ino) {
-                Some(old) if old.stamp == stamp => old.clone(),
+                Some(old) if old.stamp == stamp && is_whole(old) => old.clone(),
                 old => self.node(stamp, old).await?,
             });
             self.progress.add(used);
@@ -225,7 +238,7 @@ impl Upload<'_> {
             (FileKind::Directory, _) => {
                 node.entries = self.entries(file, old.map(|old| &old.entries)).await?
             }
-            (FileKind::File, Some(old)) if old.stamp.has_data_of(&node.stamp) => {
+            (FileKind::File, Some(old)) if old.stamp.has_data_of(&node.stamp) && is_whole(old) => {
                 node.blocks = old.blocks.clone();
             }
             (FileKind::File, _) => {
@@ -260,7 +273,9 @@ impl Upload<'_> {
 
     /// The indexes of the blocks that may differ from those of `old`, as ascending ranges.
     async fn changed_blocks(&self, new: &Stamp, old: Option<&Node>) -> Result<Vec<Range<u64>>> {
-        let (Some(span), Some(old)) = (self.span, old.filter(|old| old.stamp.kind == new.kind)) else {
+        let (Some(span), Some(old)) =
+            (self.span, old.filter(|old| old.stamp.kind == new.kind && is_whole(old)))
+        else {
             return Ok(Vec::from_iter(Some(0..BLOCKS_END)));
         };
         let (snapshots, ino, mut all) = (self.files.snapshots(), InodeId(new.ino), Vec::<Range<u64>>::new());
@@ -302,6 +317,24 @@ impl Upload<'_> {
         Ok(all)
     }
 
+    /// Names a file that the upload goes on without. Fails if it is better to repeat the upload.
+    async fn note_unreadable(&mut self, file: FileId) -> Result<()> {
+        // During an outage of the tier, each further read would wait in vain.
+        let may_skip = self.files.cluster_version() >= namespace::VERSION_13
+            && self.files.tier().tier_report().outages.is_empty();
+        let is_new = self.unreadable.last().is_none_or(|(last, _)| *last != file);
+        if !may_skip || (is_new && self.unreadable.len() < NAMES_MAX) {
+            let path = frontend::activity::path_of(self.files, file).await;
+            let path = path.unwrap_or_else(|| format!("inode {}", file.ino.0));
+            if !may_skip {
+                return Err(ArchiveError::Conflict(format!("cannot read {path:?}: {}", FsError::Io)));
+            }
+            tracing::warn!(path, "a file cannot be read, and is archived in part");
+            self.unreadable.push((file, path));
+        }
+        Ok(())
+    }
+
     /// Reads the blocks in the `changed` ranges, and takes the others from `old`.
     async fn blocks(
         &mut self,
@@ -340,6 +373,18 @@ impl Upload<'_> {
                 reader
                     .select(range.start.max(page.start) * BLOCK_BYTES..range.end.min(page.end) * BLOCK_BYTES);
                 while let Some((index, runs)) = reader.next().await? {
+                    let Some(runs) = runs else {
+                        if self.retries < RETRIES {
+                            self.retries += 1;
+                            tokio::time::sleep(RETRY_PAUSE).await;
+                            reader.restart_at(index);
+                        } else {
+                            self.note_unreadable(file).await?;
+                            items.push(Block::unread(index));
+                            reader.restart_at(index + 1);
+                        }
+                        continue;
+                    };
                     let plain = encode(&runs)?;
                     let digest = digest_of(&plain);
                     let blob = match earlier.iter().find(|block| block.digest == digest) {
@@ -355,6 +400,10 @@ impl Upload<'_> {
         }
         Ok(list)
     }
+}
+
+fn is_whole(node: &Node) -> bool {
+    !node.packs().contains(&UNREAD)
 }
 
 fn entry(name: &types::Name, file: FileId) -> Entry {
@@ -386,7 +435,12 @@ impl BlockReader<'_> {
         }
     }
 
-    async fn next(&mut self) -> Result<Option<(u64, Vec<Run>)>> {
+    fn restart_at(&mut self, index: u64) {
+        self.data = index * BLOCK_BYTES..index * BLOCK_BYTES;
+    }
+
+    /// The next block's index, and its runs. If it is unreadable, it has none, and [`Self::restart_at`] must follow.
+    async fn next(&mut self) -> Result<Option<(u64, Option<Vec<Run>>)>> {
         let (mut index, mut runs) = (None, Vec::new());
         loop {
             if self.data.is_empty() {
@@ -399,17 +453,17 @@ impl BlockReader<'_> {
             }
             let within = offset % BLOCK_BYTES;
             let length = (self.data.end - offset).min(BLOCK_BYTES - within) as u32;
-            let data = self
-                .files
-                .read(&self.ctx, vfs::Read { file: self.file, open: None, offset, length })
-                .await?
-                .data;
+            let request = vfs::Read { file: self.file, open: None, offset, length };
+            let data = match self.files.read(&self.ctx, request).await {
+                Err(FsError::Io) => return Ok(Some((offset / BLOCK_BYTES, None))),
+                read => read?.data,
+            };
             if length == 0 || data.len() != length as usize {
                 return Err(FsError::Io.into());
             }
             self.data.start += u64::from(length);
             runs.push((within as u32, data));
         }
-        Ok(index.map(|index| (index, runs)))
+        Ok(index.map(|index| (index, Some(runs))))
     }
 }

@@ -241,6 +241,10 @@ impl Worker {
                 return Err(ArchiveError::Fs(FsError::Delay));
             }
             now.snapshots.push((summary.clone(), is_scheduled));
+            if !self.progress.unreadable.lock().is_empty() {
+                now.damage.damaged.retain(|old| now.snapshots.iter().any(|(kept, _)| kept.upload == *old));
+                now.damage.damaged.insert(upload);
+            }
             now.requested.retain(|other| *other != number && local.contains(&FsId::snapshot(*other)));
             now.last_scheduled = if is_scheduled { number } else { now.last_scheduled };
             now.expire();

@@ -86,7 +86,7 @@ struct Known {
     /// Clients may still cache what a restore or a transfer has replaced.
     awaits_recall: bool,
     /// The snapshot that is being archived, and the one that it is compared with.
-    held: std::sync::Weak<Vec<FsId>>,
+    held: Vec<std::sync::Weak<Vec<FsId>>>,
     /// Why a schedule last failed, until all succeed.
     schedule_error: Option<FsError>,
 }

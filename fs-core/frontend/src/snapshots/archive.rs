@@ -41,18 +41,23 @@ impl Snapshots<'_> {
         self.core.encodings().is_locked(fs).await
     }
 
-    /// Keeps schedules from deleting snapshots of `fs`. A filesystem has one such hold at a time.
+    /// Keeps schedules from deleting snapshots of `fs`.
     #[must_use]
     pub fn hold_snapshots(self, fs: FsId, snapshots: Vec<FsId>) -> SnapshotHold {
         let held = Arc::new(snapshots);
-        self.state.edit(fs, |known| known.held = Arc::downgrade(&held));
+        self.state.edit(fs, |known| {
+            known.held.retain(|other| other.strong_count() > 0);
+            known.held.push(Arc::downgrade(&held));
+        });
         SnapshotHold { _held: held }
     }
 
     /// Whether the snapshot of this name has a hold.
     pub(super) fn is_held(self, fs: FsId, name: &str) -> bool {
-        let held = self.state.edit(fs, |known| known.held.upgrade());
-        held.is_some_and(|held| self.snapshot(fs, name).is_ok_and(|(_, info)| held.contains(&info.id)))
+        let held = self.state.edit(fs, |known| known.held.clone());
+        held.iter()
+            .filter_map(std::sync::Weak::upgrade)
+            .any(|held| self.snapshot(fs, name).is_ok_and(|(_, info)| held.contains(&info.id)))
     }
 
     /// The slots in which a snapshot that exists now may have inodes.
