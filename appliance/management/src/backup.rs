@@ -219,6 +219,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
         restored.push(backup_schedules::TABLE.to_owned());
     }
     front.state.options.apply().await;
+    front.state.ask_others::<bool>(crate::Question::Settle).await;
     Ok(Restored { restored, created_filesystems: missing })
 }
 

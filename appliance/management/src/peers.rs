@@ -52,6 +52,8 @@ pub(super) enum Question {
     },
     /// The node's steady time. From cluster version 13.
     SteadyTime,
+    /// Answered when the node's listeners and tenants match its tables.
+    Settle,
 }
 
 impl Query for Question {}
@@ -125,6 +127,11 @@ impl Handler<Question, Reply> for State {
             Question::Settings => {
                 self.options.apply().await;
                 serde_json::to_string(&crate::options::report::own(self)).ok()
+            }
+            Question::Settle => {
+                self.options.apply().await;
+                let settled = async { self.tenants.servers().await?.settle().await };
+                serde_json::to_string(&settled.await.is_ok()).ok()
             }
             Question::CheckSettings { options } => {
                 serde_json::to_string(&crate::options::objection(self, options)).ok()

@@ -89,13 +89,14 @@ impl Front {
         Ok(())
     }
 
-    /// Changes the table, and waits for this node's servers.
+    /// Changes the table, and waits for the servers of all nodes that answer.
     pub(super) async fn change_tenants(
         &self,
         change: impl FnMut(&mut Vec<Row>) -> Result<(), ControlError> + Send + 'static,
     ) -> Result<(), ControlError> {
         let servers = self.state.tenants.servers().await?;
         self.state.tenants.rows.update(change).await?;
+        self.state.ask_others::<bool>(crate::Question::Settle).await;
         servers.settle().await
     }
 

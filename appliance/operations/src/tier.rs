@@ -11,8 +11,7 @@ use admin::{
 };
 use env::Random;
 use frontend::Frontend;
-use parking_lot::Mutex;
-use settings::object_stores::{ObjectStoreTable, Row, no_such_store};
+use settings::object_stores::{ObjectStoreTable, no_such_store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,7 +25,7 @@ const CAPACITY: u64 = 1 << 50;
 /// Clients multiply sizes, so they stay well below 2^63.
 const CAPACITIES: std::ops::RangeInclusive<u64> = 64 << 20..=1 << 60;
 const AGE_SECONDS_MAX: u64 = 100 * 365 * 86_400;
-/// How often the table and the alerts are brought up to date.
+/// How often the state of a copy and the alerts are brought up to date.
 const PERIOD: Duration = Duration::from_secs(1);
 /// A store that fails for this long raises an alert.
 const OUTAGE_ALERT: Duration = Duration::from_secs(5);
@@ -34,18 +33,18 @@ const OUTAGE_ALERT: Duration = Duration::from_secs(5);
 pub(crate) struct TierAdmin {
     files: Arc<Frontend>,
     table: ObjectStoreTable,
-    /// The rows from which the frontend's stores were opened.
-    opened: Arc<Mutex<Vec<Row>>>,
     /// Held while a store is removed, or a policy begins to use one.
     using: tokio::sync::Mutex<()>,
     random: Arc<dyn Random>,
 }
 
 /// Gives the frontend the stores of `table`, after it knows whether it may delete their objects.
-fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
+fn apply(files: &Frontend, table: &ObjectStoreTable) {
     files.tier().keep_objects(location::is_copy());
-    table.apply(files.tier().object_stores(), opened);
-    if !opened.is_empty() {
+    if !files.tier().object_stores().is_loaded() {
+        table.serve(files.tier().object_stores());
+    }
+    if !table.is_empty() {
         location::record();
     }
 }
@@ -58,8 +57,8 @@ async fn adopt(files: &Frontend, table: &ObjectStoreTable) -> Result<(), Control
     Ok(())
 }
 
-/// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
-async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
+/// Follows whether this server is a copy, and raises alerts, until the frontend is dropped.
+async fn watch(files: Weak<Frontend>, table: ObjectStoreTable) {
     let mut raised = Held::default();
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -71,7 +70,7 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
         {
             drop(adopt(&files, &table).await);
         }
-        apply(&files, &table, &mut opened.lock());
+        apply(&files, &table);
         let (report, mut now) = (files.tier().tier_report(), Held::default());
         if location::is_copy() {
             let message = "this server has been copied or moved, so it deletes no tiered or archived objects: if the original is \
@@ -124,14 +123,14 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
 
 /// Keeps the object stores of an owner other than the first equal to `table`, until the frontend is dropped.
 pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
-    let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
+    let weak = Arc::downgrade(files);
     marks::start(files, table.marks().clone());
-    apply(files, &table, &mut opened);
+    apply(files, &table);
     env::spawn(async move {
         loop {
             tokio::time::sleep(PERIOD).await;
             let Some(files) = weak.upgrade() else { return };
-            apply(&files, &table, &mut opened);
+            apply(&files, &table);
         }
     });
 }
@@ -169,21 +168,15 @@ impl TierAdmin {
         table: ObjectStoreTable,
         random: Arc<dyn Random>,
     ) -> TierAdmin {
-        let this = TierAdmin {
-            files: files.clone(),
-            table,
-            opened: Arc::default(),
-            using: Default::default(),
-            random,
-        };
+        let this = TierAdmin { files: files.clone(), table, using: Default::default(), random };
         marks::start(files, this.table.marks().clone());
         this.apply();
-        env::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
+        env::spawn(watch(Arc::downgrade(files), this.table.clone()));
         this
     }
 
     fn apply(&self) {
-        apply(&self.files, &self.table, &mut self.opened.lock());
+        apply(&self.files, &self.table);
     }
 
     fn require_version(&self) -> Result<(), ControlError> {

@@ -125,21 +125,30 @@ impl ObjectStoreTable {
         self.0.rows().iter().any(|row| self.1.get(&row.name).has_rival)
     }
 
-    /// Makes `stores` equal to the table, unless that still has the rows `opened`.
-    pub fn apply(&self, stores: &Stores, opened: &mut Vec<Row>) {
-        let rows = self.0.rows();
-        if rows == *opened && stores.is_loaded() {
-            return;
-        }
-        let mut all = BTreeMap::new();
-        for row in &rows {
-            match stores.get(&row.name).ok().filter(|_| opened.contains(row)).map_or_else(|| row.open(), Ok) {
-                Ok(store) => drop(all.insert(row.name.clone(), store)),
-                Err(error) => tracing::error!(store = row.name, %error, "cannot open an object store"),
+    /// Whether there is no store.
+    pub fn is_empty(&self) -> bool {
+        self.0.rows().is_empty()
+    }
+
+    /// Makes every use of `stores` see the current table, whichever command or node has changed it.
+    pub fn serve(&self, stores: &Stores) {
+        let (table, mut applied, mut opened) =
+            (self.0.clone(), Vec::<Row>::new(), BTreeMap::<String, Store>::new());
+        stores.follow(move |stores| {
+            let rows = table.rows();
+            if rows == applied && stores.is_loaded() {
+                return;
             }
-        }
-        stores.replace(all);
-        *opened = rows;
+            let mut old = std::mem::take(&mut opened);
+            for row in &rows {
+                match old.remove(&row.name).filter(|_| applied.contains(row)).map_or_else(|| row.open(), Ok) {
+                    Ok(store) => drop(opened.insert(row.name.clone(), store)),
+                    Err(error) => tracing::error!(store = row.name, %error, "cannot open an object store"),
+                }
+            }
+            stores.replace(opened.clone());
+            applied = rows;
+        });
     }
 
     /// All stores without their credentials, each with the failure that is reported for it in `stores`.

@@ -292,10 +292,23 @@ impl Store {
 
 type Clearances = BTreeMap<String, Arc<Clearance>>;
 
+type Refresh = Box<dyn FnMut(&Stores) + Send>;
+
+/// Brings the stores up to date with their settings.
+#[derive(Default)]
+struct Source(Mutex<Option<Refresh>>);
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Source")
+    }
+}
+
 /// The configured stores by name. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Stores {
     all: Arc<RwLock<Option<BTreeMap<String, Store>>>>,
+    source: Arc<Source>,
     is_copy: Arc<AtomicBool>,
     clearances: Arc<Mutex<Option<Clearances>>>,
 }
@@ -306,9 +319,17 @@ impl Stores {
     /// # Errors
     /// [`StoreError::Settings`] if there is none, and [`StoreError::Failed`] until the stores are loaded.
     pub fn get(&self, name: &str) -> Result<Store, StoreError> {
+        if let Some(refresh) = self.source.0.lock().as_mut() {
+            refresh(self);
+        }
         let loading = || StoreError::Failed("the object stores are still being loaded".to_owned());
         let store = self.all.read().as_ref().ok_or_else(loading)?.get(name).cloned();
         store.ok_or_else(|| StoreError::Settings(format!("there is no object store named {name}")))
+    }
+
+    /// Calls `refresh` now and before each [`Self::get`], which `refresh` must not call.
+    pub fn follow(&self, refresh: impl FnMut(&Stores) + Send + 'static) {
+        self.source.0.lock().insert(Box::new(refresh))(self);
     }
 
     /// Whether [`Self::replace`] has been called.
