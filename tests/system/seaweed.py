@@ -20,6 +20,8 @@ from harness import REPOSITORY, TIMEOUT_SECONDS, free_port, wait_for
 
 WEED = REPOSITORY / "target/peers/seaweedfs/bin/weed"
 ACCESS_KEY, SECRET = "plexus-test", "plexus-test-secret"
+# The option for tests that check which objects are deleted. test_condemned.py checks the delay.
+NO_DELAY = "tier.delete_after = 0"
 
 
 class Proxy(http.server.BaseHTTPRequestHandler):

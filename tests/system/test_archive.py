@@ -11,7 +11,7 @@ import subprocess
 
 from harness import REPOSITORY, long_run, wait_for
 from key_servers import Vault
-from seaweed import Seaweed
+from seaweed import NO_DELAY, Seaweed
 from trees import TreeCase, describe, overwrite
 
 MIB = 1 << 20
@@ -38,6 +38,9 @@ class ArchiveCase(TreeCase):
         super().setUp()
         self.store = self.enterContext(Seaweed(self.scratch / "weed"))
         self.store.bucket("cold")
+
+    def daemon(self, options="", *arguments, **named):
+        return super().daemon(f"{options}\n{NO_DELAY}", *arguments, **named)
 
     def stored(self):
         return sum(self.store.objects("cold").values())

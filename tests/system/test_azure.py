@@ -54,7 +54,7 @@ class Azure(TreeCase):
         return re.findall("<Name>(?!marks/)(.*?)</Name>", listing)
 
     def test_the_tier_and_an_archive(self):
-        daemon = self.daemon()
+        daemon = self.daemon("tier.delete_after = 1")
         add = ["object-store", "add", "cold", "--provider", "azure", "--bucket", "cold", "--access-key", ACCOUNT]
         add += ["--endpoint", f"https://127.0.0.1:{self.port}/{ACCOUNT}", "--ca-file", self.scratch / "ca.pem"]
         daemon.plexus(*add[:-2], stdin=KEY, status=1)

@@ -19,7 +19,7 @@ DIRECTORIES = 12
 class OwnersCase(TreeCase):
     def setUp(self):
         super().setUp()
-        self.site = Owners(self.scratch / "node", "nfs.grace = 2\nnfs.lease = 2", "256M")
+        self.site = Owners(self.scratch / "node", "nfs.grace = 2\nnfs.lease = 2\ntier.delete_after = 1", "256M")
         self.addCleanup(self.site.kill)
         self.site.start()
 

@@ -116,6 +116,22 @@ class OneNode(Repair):
         settled(daemon)
         self.check()
 
+    def test_a_lost_stripe_stays_on_record_until_nothing_needs_it(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        self.lose_a_stripe(daemon)
+        daemon.plexus("snapshot", "create", "default", "kept")
+        # Each restore hides the filesystem for a second, and the record is reviewed every two.
+        for _ in range(5):
+            daemon.plexus("snapshot", "restore", "default", "kept", "--yes")
+            self.assertEqual(status(daemon)["health"], "lost")
+        daemon.plexus("filesystem", "clone", "default@kept", "copy")
+        daemon.plexus("snapshot", "delete", "default", "kept")
+        self.delete("file-000")
+        self.restart(daemon)
+        self.assertEqual(status(daemon)["health"], "lost")
+        daemon.plexus("filesystem", "delete", "copy", "--yes")
+        settled(daemon)
+
     def test_narrow_stripes_are_widened(self):
         daemon = self.node(1, 'drives = 3\nprotection = "2+1"', "64M")
         self.restart(daemon, without=[2])

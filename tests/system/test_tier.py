@@ -12,7 +12,7 @@ from pathlib import Path
 
 from botocore.exceptions import ClientError
 from harness import PASSWORD, TIMEOUT_SECONDS, Case, form_cluster, long_run, wait_for
-from seaweed import ACCESS_KEY, SECRET, Seaweed
+from seaweed import ACCESS_KEY, NO_DELAY, SECRET, Seaweed
 from test_monitoring import MIB, assert_documented, metrics
 
 
@@ -61,6 +61,9 @@ class TierCase(Case):
         super().setUp()
         self.store.outage = None
         self.bucket = self.store.bucket(f"cold-{random.getrandbits(32):08x}")
+
+    def daemon(self, options="", *arguments, **named):
+        return super().daemon(options if "delete_after" in options else f"{options}\n{NO_DELAY}", *arguments, **named)
 
     def site(self, *policy, options="", **arguments):
         daemon = self.daemon(options, **arguments)

@@ -8,7 +8,7 @@ import subprocess
 import time
 
 from harness import Daemon, Owners, long_run, wait_for
-from seaweed import ACCESS_KEY, SECRET, Proxy
+from seaweed import ACCESS_KEY, NO_DELAY, SECRET, Proxy
 from test_tier import Site, TierCase, content
 
 DATA = content(1, 200_000)
@@ -123,7 +123,7 @@ class Identical(SafetyCase):
     def clone(self, pattern="*"):
         """A site that is not started yet, with these files of the running original."""
         source, site = self.original.daemon, copy.copy(self.original)
-        site.daemon = Daemon(self.scratch / "copy", "", "128M")
+        site.daemon = Daemon(self.scratch / "copy", NO_DELAY, "128M")
         site.s3 = site.daemon.s3(site.key)
         site.daemon.data.mkdir(mode=0o700)
         source.process.send_signal(signal.SIGSTOP)
@@ -202,7 +202,7 @@ class Slow(SafetyCase):
         self.assertIsNone(site.daemon.get("/v1/tier")["stores"][0]["problem"])
 
     def test_a_copy_of_a_cluster_deletes_no_object_until_it_is_adopted(self):
-        cluster = Owners(self.scratch / "node", "", "128M")
+        cluster = Owners(self.scratch / "node", NO_DELAY, "128M")
         self.addCleanup(cluster.kill)
         cluster.start()
         self.store.add_to(cluster, "cold", self.bucket)
