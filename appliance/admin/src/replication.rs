@@ -42,7 +42,7 @@ pub struct ReplicaPolicy {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcceptReplica {
-    /// Whether it may be an existing, writable filesystem. Its present state is kept in a snapshot.
+    /// Whether it may be writable, or have newer files than its source. Its present state is kept in a snapshot.
     #[serde(default)]
     pub replace: bool,
     /// Whether a new filesystem is encrypted.
@@ -120,6 +120,12 @@ pub struct ReplicationReport {
     pub source: Option<ReplicationSource>,
     /// Null unless it is or was a replica.
     pub policy: Option<ReplicaPolicy>,
+    /// Up to ten files whose data the replica lacks, because the source could not read them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_files: Vec<String>,
+    /// Set if the source lacks a snapshot of the replica: what has happened, and what to do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverged: Option<String>,
 }
 
 /// `plexus replication list`.

@@ -50,6 +50,8 @@ pub(super) const KINDS: &[&str] = &[
     "object_store_failing",
     "path_missing",
     "quota",
+    "replication_diverged",
+    "replication_incomplete",
     "replication_lag",
     "setting_not_applied",
     "sink_failing",

@@ -21,7 +21,9 @@ pub(crate) struct ArchiveAdmin {
 pub(crate) fn refused(error: ArchiveError) -> ControlError {
     let kind = match error {
         ArchiveError::Invalid(_) => ErrorKind::Invalid,
-        ArchiveError::Conflict(_) => ErrorKind::Conflict,
+        ArchiveError::Conflict(_) | ArchiveError::Diverged(_) | ArchiveError::Blocked(_) => {
+            ErrorKind::Conflict
+        }
         ArchiveError::NotFound(_) => ErrorKind::NotFound,
         ArchiveError::Damaged(_) | ArchiveError::Store(_) | ArchiveError::Fs(_) => ErrorKind::Failed,
     };

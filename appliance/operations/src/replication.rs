@@ -44,6 +44,7 @@ struct Site {
     engine: Replicator,
     quotas: QuotaAdmin,
     rounds: source::Rounds,
+    inboxes: replica::Inboxes,
     /// Read-locked by each request of a sender, from before its token is checked.
     receiving: RwLock<()>,
 }
@@ -62,6 +63,7 @@ impl ReplicationAdmin {
             engine: Replicator::new(files, shared),
             quotas,
             rounds: source::Rounds::default(),
+            inboxes: replica::Inboxes::default(),
             receiving: RwLock::new(()),
         });
         let mut tasks = JoinSet::new();
@@ -81,6 +83,7 @@ impl Site {
     async fn remove_rows(&self, fs: FsId) {
         let removed = self.local.remove_source(fs).await;
         self.rounds.restart(fs);
+        self.inboxes.remove(fs);
         if let Err(error) = removed.and(self.local.remove_replica(fs).await) {
             tracing::warn!(%error, "the replication settings of a deleted filesystem stay stored");
         }

@@ -28,7 +28,7 @@ pub(crate) enum ReplicationCommand {
         /// The filesystem
         #[arg(value_name = "FS")]
         filesystem: String,
-        /// Also if it exists and is writable, as an old source; its present state is kept in a snapshot
+        /// Also if it is writable, or has newer files than its source; its present state is kept in a snapshot
         #[arg(long)]
         replace: bool,
         /// Encrypt a new filesystem; an encrypted source needs that
@@ -218,7 +218,8 @@ pub(crate) async fn run(command: ReplicationCommand, client: &Client, out: &Outp
         }
         ReplicationCommand::Set { filesystem, to, token_file, options } => {
             client.replication_set(&filesystem, &options.request(to, token_file)?).await?;
-            out.done(&format!("changed the replication of {filesystem}"))?;
+            let note = read_only_note(client, &filesystem).await;
+            out.done(&format!("changed the replication of {filesystem}{note}"))?;
         }
         ReplicationCommand::Pause(Target { filesystem }) => {
             client.replication_set(&filesystem, &paused(true)).await?;
@@ -232,7 +233,8 @@ pub(crate) async fn run(command: ReplicationCommand, client: &Client, out: &Outp
         ReplicationCommand::Switch(transfer) => send(&transfer, true, client, out).await?,
         ReplicationCommand::Delete(Target { filesystem }) => {
             client.replication_delete(&filesystem).await?;
-            out.done(&format!("{filesystem} is no longer replicated; its snapshots stay"))?;
+            let note = read_only_note(client, &filesystem).await;
+            out.done(&format!("{filesystem} is no longer replicated; its snapshots stay{note}"))?;
         }
         ReplicationCommand::Retain { filesystem, policy } => {
             client.replica_set(&filesystem, &policy.request()).await?;
@@ -244,9 +246,10 @@ pub(crate) async fn run(command: ReplicationCommand, client: &Client, out: &Outp
         }
         ReplicationCommand::Promote { filesystem, force } => {
             client.replica_promote(&filesystem, force).await?;
-            out.done(&format!(
-                "{filesystem} is writable; `plexus replication activate` switches on the source's shares"
-            ))?;
+            out.done(&printable(&format!(
+                "{filesystem} is writable{}",
+                promoted(client, &filesystem).await
+            )))?;
         }
         ReplicationCommand::Settings(Target { filesystem }) => {
             out.report(&client.replica_settings(&filesystem).await?, |all| {
@@ -273,8 +276,43 @@ async fn find(client: &Client, filesystem: &str) -> Result<ReplicationReport, Fa
     found.ok_or_else(|| io::Error::other(format!("{filesystem} is not replicated")).into())
 }
 
+/// The end of a message about a source, if a switch has left it read-only.
+async fn read_only_note(client: &Client, filesystem: &str) -> String {
+    match find(client, filesystem).await.map(|it| it.state) {
+        Ok(ReplicationState::Switching | ReplicationState::Switched | ReplicationState::Revoked) => {
+            format!(
+                "; {filesystem} is read-only here until `plexus replication promote {filesystem} --force`"
+            )
+        }
+        _ => String::new(),
+    }
+}
+
+fn lacking(files: &[String]) -> Option<String> {
+    (!files.is_empty()).then(|| format!("lacks data that the source could not read: {}", files.join(", ")))
+}
+
+/// The end of the message about a promoted filesystem: what it serves.
+async fn promoted(client: &Client, filesystem: &str) -> String {
+    let Some(report) = find(client, filesystem).await.ok().filter(|it| it.source.is_none()) else {
+        return " again".to_owned();
+    };
+    let Some(snapshot) = report.snapshot else {
+        return ", but no snapshot has arrived: it is empty, or has only what it held before `accept`"
+            .to_owned();
+    };
+    let lacks = lacking(&report.missing_files).map(|it| format!(", which {it}")).unwrap_or_default();
+    format!(
+        ", with the files of snapshot {snapshot}{lacks}; `plexus replication activate` switches on the source's shares"
+    )
+}
+
 async fn send(transfer: &Transfer, is_switch: bool, client: &Client, out: &Output) -> Result<(), Failure> {
     let name = transfer.filesystem.as_str();
+    let mut older = Vec::new();
+    if let Ok(ReplicationReport { snapshot, source: Some(source), .. }) = find(client, name).await {
+        older.extend(snapshot.into_iter().chain(source.pending));
+    }
     let pending = if is_switch {
         client.replication_switch(name).await?
     } else {
@@ -283,7 +321,7 @@ async fn send(transfer: &Transfer, is_switch: bool, client: &Client, out: &Outpu
     let state = if transfer.background {
         "is being sent"
     } else {
-        wait(client, name, &pending.snapshot, is_switch).await?;
+        wait(client, name, &pending.snapshot, &older, is_switch).await?;
         if is_switch {
             "has arrived, and this side is read-only; now promote the replica"
         } else {
@@ -293,12 +331,19 @@ async fn send(transfer: &Transfer, is_switch: bool, client: &Client, out: &Outpu
     Ok(out.report(&pending, |it| format!("{} {state}\n", printable(&it.snapshot)))?)
 }
 
-/// Waits until `snapshot` or a newer one has arrived. Fails as soon as the daemon reports an error.
-async fn wait(client: &Client, filesystem: &str, snapshot: &str, is_switch: bool) -> Result<(), Failure> {
+/// Waits until `snapshot` or another that is not `older` has arrived whole. Fails as soon as the daemon reports an error.
+async fn wait(
+    client: &Client,
+    filesystem: &str,
+    snapshot: &str,
+    older: &[String],
+    is_switch: bool,
+) -> Result<(), Failure> {
     let (progress, mut first) = (crate::progress::spinner("sending"), None);
     let expected = if is_switch { ReplicationState::Switching } else { ReplicationState::Sending };
     loop {
-        let ReplicationReport { state, source, .. } = find(client, filesystem).await?;
+        let ReplicationReport { state, source, snapshot: arrived, missing_files, .. } =
+            find(client, filesystem).await?;
         if state == ReplicationState::Switched {
             return Ok(());
         }
@@ -310,10 +355,21 @@ async fn wait(client: &Client, filesystem: &str, snapshot: &str, is_switch: bool
             .into());
         };
         if !is_switch && source.pending.iter().all(|it| it != snapshot) {
-            return Ok(());
+            if let Some(arrived) = arrived.filter(|it| !older.contains(it)) {
+                let Some(lacks) = lacking(&missing_files) else { return Ok(()) };
+                return Err(
+                    io::Error::other(printable(&format!("{arrived} has arrived, but {lacks}"))).into()
+                );
+            }
+            if source.pending.iter().all(|it| older.contains(it)) {
+                return Err(io::Error::other(format!("{snapshot} was deleted before it arrived")).into());
+            }
         }
         if let Some(error) = source.error {
-            return Err(io::Error::other(format!("{error} (the daemon keeps trying)")).into());
+            let note = read_only_note(client, filesystem).await;
+            return Err(
+                io::Error::other(printable(&format!("{error} (the daemon keeps trying){note}"))).into()
+            );
         }
         let sent = source.sent_bytes.saturating_sub(*first.get_or_insert(source.sent_bytes));
         progress.set_message(format!("sending: {}", bytes(sent)));
@@ -337,6 +393,7 @@ fn describe(report: &ReplicationReport) -> String {
         parts.extend((source.bandwidth > 0).then(|| format!("at most {}/s", bytes(source.bandwidth))));
         parts.extend(source.users.then(|| "with users".to_owned()));
         parts.push(format!("{} sent", bytes(source.sent_bytes)));
+        parts.extend(source.pending.last().map(|name| format!("{name} waits")));
     } else if let Some(policy) = report.policy.filter(|_| report.state == ReplicationState::Receiving) {
         for (what, seconds) in [
             ("keeps all", policy.keep_seconds),
@@ -359,6 +416,11 @@ fn list(all: &Replications) -> String {
     let rows: Vec<_> = all.replications.iter().map(row).collect();
     let mut text = table(["FILESYSTEM", "STATE", "LAG", "SNAPSHOT", "DETAILS"], &rows);
     for report in &all.replications {
+        let missing = lacking(&report.missing_files).map(|it| format!("the replica {it}"));
+        // A source shows a divergence as its error.
+        for note in missing.iter().chain(report.diverged.iter().filter(|_| report.source.is_none())) {
+            text += &(printable(&format!("{}: {note}", report.filesystem)) + "\n");
+        }
         let Some(source) = &report.source else { continue };
         for (what, error) in [
             ("the last attempt failed", &source.error),

@@ -42,7 +42,7 @@ pub use catalog::Catalog;
 pub use format::Summary;
 pub use reader::open_archive;
 pub use record::{Retention, has_archives, user_of_store};
-pub use replication::{Keep, Link, MESSAGE_BYTES_MAX, ReplicaStatus, Replicator, Sent, message};
+pub use replication::{Keep, Link, MESSAGE_BYTES_MAX, ReplicaStatus, Replicator, SendOptions, Sent, message};
 pub use verify::Verification;
 
 use objects::StoreError;
@@ -58,6 +58,12 @@ pub enum ArchiveError {
     /// The request does not fit the present state.
     #[error("{0}")]
     Conflict(String),
+    /// A replica may have newer files than its source.
+    #[error("{0}")]
+    Diverged(String),
+    /// The content of a snapshot keeps it from being replicated. A later snapshot may pass.
+    #[error("{0}")]
+    Blocked(String),
     /// Something that the request names does not exist.
     #[error("{0}")]
     NotFound(String),

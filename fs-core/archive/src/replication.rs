@@ -7,11 +7,11 @@ pub mod message;
 mod sender;
 
 pub use message::MESSAGE_BYTES_MAX;
-pub use sender::{Link, Sent};
+pub use sender::{Link, SendOptions, Sent};
 
 use crate::{ArchiveError, Result};
 use bytes::Bytes;
-use frontend::{Frontend, SnapshotInfo, run_to_completion};
+use frontend::{Frontend, QuotaTarget, SnapshotInfo, TENANT_QUOTAS, run_to_completion};
 use message::{Request, Response};
 use server::Coherent;
 use std::sync::Arc;
@@ -50,7 +50,6 @@ fn refusal(error: FsError) -> String {
         }
         FsError::Busy => "another transfer or a promotion has ended this transfer".to_owned(),
         FsError::Exists => "it has a snapshot of this name already: send a newer one".to_owned(),
-        FsError::QuotaExceeded => "its quota is exceeded, or it has too many snapshots".to_owned(),
         error => error.to_string(),
     }
 }
@@ -107,17 +106,46 @@ impl Replicator {
     /// Answers one request of a sender that may write to the copy `fs`. Refusals are in the reply.
     #[env::boxed]
     pub async fn receive(&self, fs: FsId, request: Bytes, keep: &Keep) -> Bytes {
-        let response = match Request::decode(&request) {
-            Err(error) => Response::Refused(error.to_string()),
-            Ok(_) if !self.files.snapshots().is_replica(fs) => {
-                Response::Refused("it is writable, and receives no snapshots".to_owned())
+        match Request::decode(&request) {
+            Err(error) => Response::Refused(error.to_string()).encode(),
+            Ok((request, data)) => self.respond(fs, request, data, keep).await.encode(),
+        }
+    }
+
+    /// Like [`Self::receive`], for a caller that has decoded the request.
+    #[env::boxed]
+    pub async fn respond(&self, fs: FsId, request: Request, data: Bytes, keep: &Keep) -> Response {
+        if !self.files.snapshots().is_replica(fs) {
+            return Response::Refused("it is writable, and receives no snapshots".to_owned());
+        }
+        match self.answer(fs, request, data, keep).await {
+            Ok(response) => response,
+            Err(FsError::QuotaExceeded) => {
+                Response::Refused(self.exceeded_limit(fs).await.unwrap_or_else(refusal))
             }
-            Ok((request, data)) => self
-                .answer(fs, request, data, keep)
-                .await
-                .unwrap_or_else(|error| Response::Refused(refusal(error))),
-        };
-        response.encode().unwrap_or_default()
+            Err(error) => Response::Refused(refusal(error)),
+        }
+    }
+
+    /// Names the limits that can have refused a request.
+    async fn exceeded_limit(&self, fs: FsId) -> Result<String, FsError> {
+        let all = self.files.snapshots().list(fs);
+        let count = all.snapshots.len() + all.deleting + all.kept_for_clones;
+        if count >= namespace::snapshots::SNAPSHOTS_MAX {
+            return Ok(format!("it has {count} snapshots: shorten its retention, or delete some"));
+        }
+        let (name, _) =
+            self.files.filesystems().await?.into_iter().find(|it| it.1 == fs).ok_or(FsError::Stale)?;
+        let (tenant, mut limits) = (vfs::tenant::of(&name), Vec::new());
+        for (book, target, what) in [
+            (TENANT_QUOTAS, QuotaTarget::tenant(tenant), format!("tenant {tenant}")),
+            (fs, QuotaTarget::Filesystem, format!("filesystem {name}")),
+        ] {
+            if !self.files.quotas().list(book, Some(target)).await?.quotas.is_empty() {
+                limits.push(what);
+            }
+        }
+        Ok(format!("the quota of {} at the receiver is exceeded", limits.join(" or of ")))
     }
 
     async fn answer(
@@ -132,6 +160,10 @@ impl Replicator {
             Request::Incoming => {
                 Ok(Response::Incoming(snapshots.replica_state(fs).await?.and_then(|it| it.incoming)))
             }
+            Request::Missing if self.files.cluster_version() < namespace::VERSION_13 => {
+                Ok(Response::Missing(None))
+            }
+            Request::Missing => Ok(Response::Missing(Some(snapshots.missing_ranges(fs, true).await?))),
             Request::Offer(offer) => {
                 let key = crate::format::digest_of(crypto::Key::generate().as_bytes());
                 snapshots.accept(fs, offer, key).await.map(Response::Accepted)

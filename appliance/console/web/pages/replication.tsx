@@ -205,6 +205,7 @@ function Actions({ report }: { report: Report }) {
       {!["sending", "paused", "promoted"].includes(state) && (
         <Action label="Promote" icon={icons.ArrowUpFromLine} submit="Promote" danger run={promote}>
           <p>{name} becomes writable, and receives no more snapshots. Clients must not write at the other site.</p>
+          {!source && <p>{report.snapshot ? `It has the files of ${report.snapshot}.` : "No snapshot has arrived."}</p>}
           <Check
             label="Also if the other site has not switched over"
             name="force"
@@ -230,6 +231,12 @@ function One({ report, mayChange }: { report: Report; mayChange: boolean }) {
     <Card title={filesystem} about={about} actions={mayChange && <Actions report={report} />}>
       {source?.error && <Notice tone="warning">{source.error}</Notice>}
       {source?.settings_error && <Notice tone="warning">The settings were not sent: {source.settings_error}</Notice>}
+      {!source && report.diverged && <Notice tone="warning">{report.diverged}</Notice>}
+      {report.missing_files && (
+        <Notice tone="warning">
+          The replica lacks data that the source could not read: {report.missing_files.join(", ")}
+        </Notice>
+      )}
       <Facts
         facts={[
           ["State", <Badge tone={isLate ? "warning" : "neutral"}>{sentence(state)}</Badge>],
@@ -250,7 +257,7 @@ export function Replication() {
         <Input label="Filesystem" name="name" {...FILESYSTEM_NAME} />
         <Check label="Encrypt a new filesystem" name="encrypted" />
         <Check
-          label="Replace a writable filesystem, such as an old source"
+          label="Replace a writable filesystem, or a replica that is newer than its source"
           name="replace"
           hint="It becomes read-only. Its present state is kept in a snapshot."
         />

@@ -169,7 +169,10 @@ impl ReplicationHandler for CoreAdmin {
         let (site, _one) = self.replication.lock().await;
         let row = active_source(site, &name).await?;
         require_writable(site, &name, row.fs())?;
-        if source::pending(site, &row).len() >= PENDING_MAX {
+        // A newer snapshot is the way past a blocked one, and replaces it.
+        if source::pending(site, &row).len()
+            >= PENDING_MAX + usize::from(site.rounds.trouble(row.fs()).blocked.is_some())
+        {
             return Err(conflict(format!(
                 "{PENDING_MAX} snapshots of {name} wait already: see `plexus replication list`"
             )));
@@ -185,7 +188,14 @@ impl ReplicationHandler for CoreAdmin {
         let (fs, last) = (row.fs(), history::new_name(SWITCH, site.now()));
         // Clients keep writing if the receiver is away.
         source::connect(site, &row).await?;
-        site.engine.make_copy(fs, Some(last.as_str())).await.map_err(refused)?;
+        site.engine.make_copy(fs, Some(last.as_str())).await.map_err(|error| {
+            match site.is_read_only(fs) {
+                true => conflict(format!(
+                    "{error}; {name} is read-only now: switch again, or promote it with --force"
+                )),
+                false => refused(error),
+            }
+        })?;
         site.rounds.restart(fs);
         let snapshot = history::pending(&site.snapshots(fs), None, true).pop();
         let gone =
@@ -211,8 +221,11 @@ impl ReplicationHandler for CoreAdmin {
         site.local.open_port().await?;
         let authority = site.local.node.authority().map_err(crate::control_error)?;
         let credentials = authority.issue_for_sender(site.now()).map_err(internal)?;
-        let kept =
-            existing.filter(|fs| !site.is_read_only(*fs)).map(|_| history::new_name(DIVERGED, site.now()));
+        let has_own_files =
+            |fs: &FsId| !site.is_read_only(*fs) || history::required(&site.snapshots(*fs)).is_some();
+        let kept = existing
+            .filter(|fs| request.replace && has_own_files(fs))
+            .map(|_| history::new_name(DIVERGED, site.now()));
         let fs = match existing {
             Some(fs) => fs,
             None => {
@@ -222,6 +235,9 @@ impl ReplicationHandler for CoreAdmin {
             }
         };
         site.engine.make_copy(fs, kept.as_deref()).await.map_err(refused)?;
+        if let Some(kept) = &kept {
+            replica::release(site, fs, kept).await?;
+        }
         site.local.remove_source(fs).await?;
         site.rounds.restart(fs);
         let key = fabric::key_fingerprint(&credentials.certificate);
@@ -261,6 +277,7 @@ impl ReplicationHandler for CoreAdmin {
             replica::store(site, ReplicaRow { key: None, ..row }).await?;
         }
         site.engine.promote(fs).await.map_err(refused)?;
+        replica::refresh_missing(site, fs).await;
         site.rounds.restart(fs);
         Ok(())
     }

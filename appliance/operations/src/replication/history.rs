@@ -56,6 +56,12 @@ pub(super) fn newest_received(all: &[SnapshotInfo]) -> Option<&SnapshotInfo> {
     all.iter().rfind(|it| is_of_replica(it)).filter(|it| arrival(it).is_some())
 }
 
+/// The snapshot that a source must know to send to this replica: the one that it shows, unless a `diverged-` snapshot
+/// keeps that content.
+pub(super) fn required(all: &[SnapshotInfo]) -> Option<&SnapshotInfo> {
+    all.iter().rfind(|it| is_of_replica(it)).filter(|it| !is_own(it, DIVERGED))
+}
+
 /// The snapshots that a source has yet to send. Sending the last of them settles all.
 pub(super) fn pending(all: &[SnapshotInfo], confirmed: Option<&str>, is_read_only: bool) -> Vec<String> {
     let is_confirmed = |it: &SnapshotInfo| Some(it.name.as_str()) == confirmed;

@@ -1,6 +1,6 @@
 //! The state and lag of each source and replica, their alerts, and the deletion of expired snapshots.
 
-use super::{Site, history, source};
+use super::{Site, history, replica, source};
 use admin::{ControlError, ReplicationReport, ReplicationState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,9 @@ use std::time::Duration;
 use telemetry::alerts::{self, Severity};
 use types::FsId;
 
-const ALERT: &str = "replication_lag";
+const LAG: &str = "replication_lag";
+const DIVERGED: &str = "replication_diverged";
+const INCOMPLETE: &str = "replication_incomplete";
 const PERIOD: Duration = Duration::from_secs(3);
 /// The least default for the lag that raises an alert at a source.
 const ALERT_SECONDS: u64 = 900;
@@ -23,6 +25,10 @@ fn report(site: &Site, filesystem: String, fs: FsId) -> Option<ReplicationReport
     let age = |time: i64| site.now().abs_diff(env::steady::dated(time).min(time));
     if let Some(row) = site.local.source(fs) {
         let source = source::report(site, &row);
+        let source::Trouble { diverged, mut missing_files, .. } = site.rounds.trouble(fs);
+        if missing_files.is_empty() && replica.is_some() {
+            missing_files = site.inboxes.with(fs, |it| it.missing_files.clone());
+        }
         let has_sent_all = source.pending.is_empty()
             && row.confirmed.as_deref().is_some_and(|name| history::is_named(name, history::SWITCH));
         let state = match is_read_only {
@@ -39,6 +45,8 @@ fn report(site: &Site, filesystem: String, fs: FsId) -> Option<ReplicationReport
             alert_seconds: if row.alert_seconds == 0 { default } else { row.alert_seconds },
             snapshot: row.confirmed,
             source: Some(source),
+            missing_files,
+            diverged,
             policy,
         });
     }
@@ -60,12 +68,14 @@ fn report(site: &Site, filesystem: String, fs: FsId) -> Option<ReplicationReport
         lag_seconds: (state == ReplicationState::Receiving).then_some(age(since)),
         alert_seconds: row.alert_seconds,
         source: None,
+        missing_files: site.inboxes.with(fs, |it| it.missing_files.clone()),
+        diverged: replica::divergence(site, fs),
         policy,
     })
 }
 
-/// The message of a filesystem's alert, if it needs one.
-fn trouble(report: &ReplicationReport) -> Option<String> {
+/// The message of a filesystem's alert about its lag, if it needs one.
+fn lag(report: &ReplicationReport) -> Option<String> {
     let (name, limit, source) = (&report.filesystem, report.alert_seconds, report.source.as_ref());
     if limit > 0 && report.lag_seconds > Some(limit) {
         let why =
@@ -75,28 +85,52 @@ fn trouble(report: &ReplicationReport) -> Option<String> {
     source?.settings_error.as_ref().map(|error| format!("the settings of {name} are not replicated: {error}"))
 }
 
-/// The messages of the raised alerts, by subject. They end with the owner's tenure.
+/// The messages of alerts, by kind and subject.
+type Alerts = BTreeMap<(&'static str, String), String>;
+
+fn alerts_of(site: &Site, filesystems: Vec<(String, FsId)>) -> Alerts {
+    let mut all = Alerts::new();
+    for (name, fs) in filesystems {
+        let Some(report) = report(site, name.clone(), fs) else { continue };
+        let missing = (!report.missing_files.is_empty()).then(|| {
+            format!(
+                "the source could not read {}, so the replica lacks these data",
+                report.missing_files.join(", ")
+            )
+        });
+        let blocked = report.source.as_ref().and_then(|_| site.rounds.trouble(fs).blocked);
+        let named = |why: String| format!("replication of {name}: {why}");
+        for (kind, message) in [
+            (LAG, lag(&report)),
+            (DIVERGED, report.diverged.map(named)),
+            (INCOMPLETE, blocked.or(missing).map(named)),
+        ] {
+            all.extend(message.map(|message| ((kind, format!("filesystem {name}")), message)));
+        }
+    }
+    all
+}
+
+/// The raised alerts. They end with the owner's tenure.
 #[derive(Default)]
-struct Raised(BTreeMap<String, String>);
+struct Raised(Alerts);
 
 impl Raised {
-    fn set(&mut self, reports: &[ReplicationReport]) {
-        let now =
-            reports.iter().filter_map(|it| Some((format!("filesystem {}", it.filesystem), trouble(it)?)));
-        for subject in std::mem::replace(&mut self.0, now.collect()).keys() {
-            if !self.0.contains_key(subject) {
-                alerts::clear(ALERT, subject);
+    fn set(&mut self, now: Alerts) {
+        for key in std::mem::replace(&mut self.0, now).keys() {
+            if !self.0.contains_key(key) {
+                alerts::clear(key.0, &key.1);
             }
         }
-        for (subject, message) in &self.0 {
-            alerts::raise(ALERT, subject, Severity::Warning, message.as_str());
+        for (key, message) in &self.0 {
+            alerts::raise(key.0, &key.1, Severity::Warning, message.as_str());
         }
     }
 }
 
 impl Drop for Raised {
     fn drop(&mut self) {
-        self.set(&[]);
+        self.set(Alerts::new());
     }
 }
 
@@ -105,13 +139,19 @@ pub(super) async fn run(site: Arc<Site>) {
     tokio::time::sleep(PERIOD).await;
     site.remove_orphans().await;
     loop {
-        if site.local.sources.rows().is_empty() && !site.local.has_tokens() {
-            raised.set(&[]);
-        } else if let Ok(all) = reports(&site).await {
-            raised.set(&all);
+        let replicas = site.local.replicas.rows();
+        for row in &replicas {
+            replica::refresh_missing(&site, row.fs()).await;
+        }
+        if site.local.sources.rows().is_empty() && replicas.is_empty() {
+            raised.set(Alerts::new());
+        } else if let Ok(all) = site.filesystems().await {
+            raised.set(alerts_of(&site, all));
         }
         for (fs, name) in obsolete(&site) {
-            if let Err(error) = site.shared.delete_snapshot(fs, &name).await {
+            if replica::is_spared(&site, fs, &name).await == Ok(false)
+                && let Err(error) = site.shared.delete_snapshot(fs, &name).await
+            {
                 tracing::debug!(%error, snapshot = %name, "cannot delete an expired snapshot; will retry");
             }
         }
@@ -125,7 +165,10 @@ fn obsolete(site: &Site) -> Vec<(FsId, String)> {
     let (now, mut found) = (env::steady::earliest(env::steady::wall()), Vec::new());
     let mut add = |fs: FsId, snapshots: Vec<&frontend::SnapshotInfo>| {
         let unlocked = snapshots.into_iter().filter(|it| it.locked_until < Some(now));
-        found.extend(unlocked.take(STEP).map(|it| (fs, it.name.clone())));
+        let spared = site.inboxes.with(fs, |it| it.spared.clone());
+        found.extend(
+            unlocked.filter(|it| !spared.contains(&it.name)).take(STEP).map(|it| (fs, it.name.clone())),
+        );
     };
     for row in site.local.sources.rows() {
         add(row.fs(), history::superseded(&site.snapshots(row.fs()), row.confirmed.as_deref()));

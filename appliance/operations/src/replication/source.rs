@@ -7,7 +7,10 @@ use super::{Site, carried, internal};
 use crate::archives::refused;
 use admin::errors::{conflict, failed};
 use admin::{ControlError, ReplicationSource};
+use archive::message::Confirmed;
+use archive::{ArchiveError, SendOptions};
 use env::SpawnIn;
+use frontend::SnapshotInfo;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +24,10 @@ use types::{FsError, FsId};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between a failed round and the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// A newer snapshot discards the part of a blocked one that has arrived. So it waits this many times as long as that
+/// part took, and at least one period.
+const BLOCKED_WAIT_FACTOR: u32 = 10;
 
 /// The state of the sources in this tenure.
 #[derive(Default)]
@@ -38,11 +45,30 @@ struct Progress {
     retry_at: Option<Instant>,
     error: Option<String>,
     settings_error: Option<String>,
+    trouble: Trouble,
+    /// Whether a round has taken a snapshot since the last one arrived.
+    has_taken: bool,
+    /// The last snapshot that was blocked.
+    blocked: Option<String>,
+    /// When a new snapshot replaces the blocked one.
+    replace_at: Option<Instant>,
+}
+
+/// What needs an administrator. Unlike an error, it stays until a snapshot arrives.
+#[derive(Clone, Default)]
+pub(super) struct Trouble {
+    pub(super) diverged: Option<String>,
+    pub(super) blocked: Option<String>,
+    pub(super) missing_files: Vec<String>,
 }
 
 impl Rounds {
     fn with<T>(&self, fs: FsId, use_it: impl FnOnce(&mut Progress) -> T) -> T {
         use_it(self.all.lock().entry(fs).or_default())
+    }
+
+    pub(super) fn trouble(&self, fs: FsId) -> Trouble {
+        self.with(fs, |it| it.trouble.clone())
     }
 
     /// Starts a round that is due, without the pause after a failure.
@@ -74,6 +100,7 @@ impl Rounds {
 
 pub(super) fn report(site: &Site, row: &SourceRow) -> ReplicationSource {
     let pending = pending(site, row);
+    let holds_up_switch = row.paused && site.is_read_only(row.fs()) && !pending.is_empty();
     site.rounds.with(row.fs(), |it| ReplicationSource {
         to: row.to.clone(),
         every_seconds: row.every_seconds,
@@ -81,7 +108,11 @@ pub(super) fn report(site: &Site, row: &SourceRow) -> ReplicationSource {
         users: row.users,
         pending,
         sent_bytes: it.sent_bytes.load(Ordering::Relaxed),
-        error: it.error.clone(),
+        error: if holds_up_switch {
+            Some("the replication is paused: resume it".to_owned())
+        } else {
+            it.error.clone()
+        },
         settings_error: it.settings_error.clone(),
     })
 }
@@ -154,11 +185,72 @@ pub(super) async fn take_snapshot(site: &Site, fs: FsId) -> Result<String, Contr
     }
 }
 
+/// Whether a snapshot waits. Once the confirmed snapshot is deleted, older ones seem to wait too.
+fn has_new_snapshot(site: &Site, row: &SourceRow) -> bool {
+    let (all, newest) = (site.snapshots(row.fs()), pending(site, row).pop());
+    let find = |name: &String| all.iter().find(|it| it.name == *name);
+    let Some(newest) = newest.as_ref().and_then(find) else { return false };
+    let may_be_older =
+        newest.created.seconds <= row.since && row.confirmed.as_ref().is_some_and(|it| find(it).is_none());
+    // With a clock that is behind, a snapshot in every retry would pile up.
+    !may_be_older || site.rounds.with(row.fs(), |it| it.has_taken)
+}
+
+/// Sends one snapshot, and records what the alerts need.
+async fn send(
+    site: &Site,
+    row: &SourceRow,
+    snapshot: &SnapshotInfo,
+    link: &Arc<Uplink>,
+) -> Result<(), ArchiveError> {
+    let options = SendOptions {
+        confirmed: row.confirmed.clone().map(|name| Confirmed { name, created: row.since }),
+        // A switch promises that nothing is lost.
+        skips_unreadable: !history::is_own(snapshot, SWITCH),
+    };
+    let begun = Instant::now();
+    let outcome = site.engine.send(row.fs(), &snapshot.name, link.clone(), options).await;
+    site.rounds.with(row.fs(), |it| match outcome {
+        Ok(sent) => {
+            it.trouble = Trouble { missing_files: sent.missing_files, ..Trouble::default() };
+            (it.blocked, it.replace_at, it.has_taken) = (None, None, false);
+            Ok(())
+        }
+        Err(ArchiveError::Blocked(why)) => {
+            let why = format!("snapshot {} cannot be sent: {why}", snapshot.name);
+            let wait = Duration::from_secs(row.every_seconds).max(begun.elapsed() * BLOCKED_WAIT_FACTOR);
+            it.replace_at.get_or_insert(Instant::now() + wait);
+            (it.trouble.blocked, it.trouble.diverged) = (Some(why.clone()), None);
+            Err(ArchiveError::Blocked(why))
+        }
+        Err(error) => {
+            // The snapshot may have arrived.
+            it.blocked = None;
+            if let ArchiveError::Diverged(why) = &error {
+                it.trouble.diverged = Some(why.clone());
+            }
+            Err(error)
+        }
+    })
+}
+
+/// Deletes the snapshot that was blocked before `newest`, so that blocked snapshots do not pile up.
+async fn drop_blocked(site: &Site, fs: FsId, newest: &str) {
+    let older = site.rounds.with(fs, |it| it.blocked.replace(newest.to_owned()));
+    if let Some(older) = older.filter(|name| name != newest && history::is_named(name, REGULAR))
+        && let Err(error) = site.shared.delete_snapshot(fs, &older).await
+    {
+        tracing::debug!(%error, snapshot = %older, "a blocked snapshot stays until a newer one has arrived");
+    }
+}
+
 async fn round(site: &Site, row: &SourceRow) -> Result<(), ControlError> {
     // Connecting comes first, so that no snapshots pile up during an outage.
     let (fs, link) = (row.fs(), Arc::new(connect(site, row).await?));
-    if pending(site, row).is_empty() && !site.is_read_only(fs) {
+    let is_overdue = site.rounds.with(fs, |it| it.replace_at.take_if(|at| *at <= Instant::now()).is_some());
+    if (is_overdue || !has_new_snapshot(site, row)) && !site.is_read_only(fs) {
         take_snapshot(site, fs).await?;
+        site.rounds.with(fs, |it| it.has_taken = true);
     }
     let Some(newest) = pending(site, row).pop() else { return Err(conflict("the snapshot to send is gone")) };
     let settings_error = match carried::collect(site, row).await {
@@ -168,13 +260,24 @@ async fn round(site: &Site, row: &SourceRow) -> Result<(), ControlError> {
     site.rounds.with(fs, |it| it.settings_error = settings_error);
     let unfinished = site.engine.unfinished(fs, &*link).await.map_err(refused)?;
     // The receiver can ask only for a snapshot that was taken for it.
-    let found = site.snapshots(fs).into_iter().find(|it| {
-        it.name == newest || (unfinished.as_ref() == Some(&it.name) && history::is_own(it, REGULAR))
+    let all = site.snapshots(fs);
+    let newest =
+        all.iter().find(|it| it.name == newest).ok_or_else(|| conflict("the snapshot to send is gone"))?;
+    let resumed = all.iter().find(|it| {
+        it.id < newest.id && unfinished.as_ref() == Some(&it.name) && history::is_own(it, REGULAR)
     });
-    let (name, since) = found
-        .map(|it| (it.name, it.created.seconds))
-        .ok_or_else(|| conflict("the snapshot to send is gone"))?;
-    site.engine.send(fs, &name, link).await.map_err(refused)?;
+    let mut snapshot = resumed.unwrap_or(newest);
+    let mut outcome = send(site, row, snapshot, &link).await;
+    if resumed.is_some() && matches!(outcome, Err(ArchiveError::Blocked(_))) {
+        site.rounds.with(fs, |it| it.replace_at = None);
+        snapshot = newest;
+        outcome = send(site, row, snapshot, &link).await;
+    }
+    if matches!(outcome, Err(ArchiveError::Blocked(_))) {
+        drop_blocked(site, fs, &snapshot.name).await;
+    }
+    outcome.map_err(refused)?;
+    let (name, since) = (snapshot.name.clone(), snapshot.created.seconds);
     let token = row.token.clone();
     let confirm = move |old: Option<SourceRow>| -> Result<Option<SourceRow>, ControlError> {
         Ok(match old {

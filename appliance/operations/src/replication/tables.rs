@@ -273,11 +273,8 @@ impl ReplicationNode {
         Documents::get(&*self.node, &carried_document(fs)).map(|it| it.content).unwrap_or_default()
     }
 
-    pub(super) async fn put_carried(&self, fs: FsId, content: Bytes) -> Result<(), ControlError> {
-        if self.carried(fs) == content {
-            return Ok(());
-        }
-        let _one = self.storing.lock().await;
+    /// Refuses settings that do not fit beside those of the other replicas.
+    pub(super) fn check_carried(&self, fs: FsId, content: &[u8]) -> Result<(), ControlError> {
         let others: usize = self
             .replicas
             .rows()
@@ -288,6 +285,15 @@ impl ReplicationNode {
         if content.len() > CARRIED_BYTES_MAX.saturating_sub(others) {
             return Err(conflict(format!("those of all replicas exceed {} MiB", CARRIED_BYTES_MAX >> 20)));
         }
+        Ok(())
+    }
+
+    pub(super) async fn put_carried(&self, fs: FsId, content: Bytes) -> Result<(), ControlError> {
+        if self.carried(fs) == content {
+            return Ok(());
+        }
+        let _one = self.storing.lock().await;
+        self.check_carried(fs, &content)?;
         let documents: &dyn Documents = &*self.node;
         let name = carried_document(fs);
         documents.load(&name).map_err(internal)?;

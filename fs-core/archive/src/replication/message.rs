@@ -5,7 +5,7 @@ use crate::repository::{decompress, stated_length};
 use crate::{ArchiveError, Result};
 use bytes::Bytes;
 use frontend::{Acceptance, Delivery, Offer};
-use namespace::replica::Mark;
+use namespace::replica::{FileRange, Mark};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,11 @@ use serde::{Deserialize, Serialize};
 pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Bytes of a message without its file data. Decoding takes up to 30 times as many.
 const HEAD_BYTES_MAX: usize = 384 << 10;
+
+/// How the refusal of a source that lacks the replica's newest snapshot begins.
+pub const DIVERGED: &str = "it has newer files";
+/// How every release ends the refusal of a request that it does not know.
+pub(super) const UNKNOWN: &str = "damaged, or of a newer release";
 
 /// From the source to the copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,6 +33,25 @@ pub enum Request {
         /// That of the transfer.
         epoch: u64,
     },
+    /// Asks for the ranges that the open transfer lacks, because an earlier one could not read them.
+    Missing,
+}
+
+/// The snapshot that a source last saw arrive. It travels as the data of an offer, which older releases ignore.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Confirmed {
+    /// Its name.
+    pub name: String,
+    /// When it was taken, in seconds since 1970.
+    pub created: i64,
+}
+
+impl Confirmed {
+    /// Reads the data of an offer.
+    #[must_use]
+    pub fn decode(data: &[u8]) -> Option<Confirmed> {
+        decode(data).ok()
+    }
 }
 
 /// From the copy to the source.
@@ -41,6 +65,8 @@ pub enum Response {
     Accepted(Acceptance),
     /// To the others.
     Done,
+    /// To [`Request::Missing`]; `None` before cluster version 13.
+    Missing(Option<Vec<FileRange>>),
 }
 
 fn seal(head: &[u8], data: &[u8]) -> Bytes {
@@ -63,7 +89,7 @@ fn split(message: &[u8]) -> Option<(Bytes, Bytes)> {
 fn open<T: DeserializeOwned>(message: &[u8]) -> Result<(T, Bytes)> {
     let invalid = |why: &str| ArchiveError::Invalid(format!("a message of replication is {why}"));
     let (head, data) = split(message).ok_or_else(|| invalid("damaged"))?;
-    Ok((decode(&head).map_err(|_| invalid("damaged, or of a newer release"))?, data))
+    Ok((decode(&head).map_err(|_| invalid(UNKNOWN))?, data))
 }
 
 impl Request {
@@ -85,8 +111,10 @@ impl Request {
 }
 
 impl Response {
-    pub(super) fn encode(&self) -> Result<Bytes> {
-        Ok(seal(&encode(self)?, &[]))
+    /// The inverse of [`Self::decode`].
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        seal(&encode(self).unwrap_or_default(), &[])
     }
 
     /// Reads a reply.

@@ -76,7 +76,9 @@ impl Side {
         to: &Side,
         change: impl Fn(Bytes) -> Option<Bytes> + Send + Sync + 'static,
     ) -> Result<Sent, ArchiveError> {
-        self.replicator().send(self.top.fs, name, Arc::new(Wire(to.replicator(), to.top, change))).await
+        self.replicator()
+            .send(self.top.fs, name, Arc::new(Wire(to.replicator(), to.top, change)), Default::default())
+            .await
     }
 
     /// Takes a snapshot and sends it.

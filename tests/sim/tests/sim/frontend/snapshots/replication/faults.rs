@@ -90,7 +90,7 @@ async fn interrupt(source: &mut Side, copy: &mut Side, name: &str, random: &Seed
     };
     tokio::select! {
         biased;
-        _ = sender.send(source.top.fs, name, link.clone()) => {}
+        _ = sender.send(source.top.fs, name, link.clone(), Default::default()) => {}
         () = due => {}
     }
     lose(0);
