@@ -217,6 +217,8 @@ class LocalDirectory(ImportCase):
         self.assertIn("not a directory", self.run_import(old, "default/new/planted", status=FAILED)["error"])
         self.assertIn("is the target", self.run_import(new.parent / "other", "default/other/in", status=INCOMPLETE)["listed"]["in"])
         self.assertIn("empty", self.run_import(self.scratch / "directory", "default/new", "--delete", status=FAILED)["error"])
+        self.assertEqual(set(self.run_import(old, "default/new", "--delete", status=INCOMPLETE)["listed"]), {"planted"})
+        (new / "planted").unlink()
         self.run_import(old, "default/new", "--delete", "--exclude", "extra")
         self.assertEqual(describe(new), describe(old) | {"extra": describe(new)["extra"]})
         self.assertEqual(describe(new.parent / "other")["file"], other["file"])
@@ -270,6 +272,102 @@ class LocalDirectory(ImportCase):
         self.assertEqual(self.node.get("/v1/imports"), {"imports": []})
 
 
+class Origins(ImportCase):
+    """Each check imports a directory of its own."""
+
+    def target(self) -> Daemon:
+        return self.daemon(size="64M")
+
+    def test_what_a_pass_deletes_replaces_and_reports(self) -> None:
+        top = self.fuse(self.node)
+        for name in ["strangers", "volumes", "types", "replaced", "adopted", "permissions", "leftovers"]:
+            with self.subTest(name):
+                self.old, self.new = self.scratch / name, top / name
+                self.write(self.old, "stays")
+                getattr(self, f"check_{name}")(self.old, self.new)
+
+    def write(self, top: Path, *names: str) -> None:
+        for name in names:
+            (top / name).parent.mkdir(parents=True, exist_ok=True)
+            (top / name).write_text(name)
+            os.utime(top / name, (1, 1))
+
+    def mirror(self, *options: str, status: int = 0) -> Json:
+        return self.run_import(self.old, f"default/{self.new.name}", "--delete", *options, status=status)
+
+    def check_strangers(self, old: Path, new: Path) -> None:
+        self.write(other := self.scratch / "other", "d/both", "d/other")
+        self.run_import(other, "default/strangers")
+        self.write(old, "d/both", "d/gone", "d/edited", "d/moved", "d/excluded", "d/e/gone")
+        os.link(old / "d/gone", old / "d/link")
+        self.mirror()
+        self.write(new, "d/users")
+        shutil.copy2(new / "d/gone", new / "d/copy")
+        (new / "d/edited").write_text("work")
+        (new / "d/moved").rename(new / "d/rescued")
+        shutil.rmtree(old / "d")
+        self.assert_counts(result := self.mirror("--exclude", "excluded"), deleted=4, extra=1)
+        self.assertEqual(set(os.listdir(new / "d")), {"both", "other", "users", "copy", "edited", "rescued", "excluded"})
+        self.assertIn("were kept", result["warnings"][0])
+
+    def check_volumes(self, old: Path, new: Path) -> None:
+        self.write(disk := self.scratch / "disk", "file")
+        (old / "mount").mkdir()
+        domain.run("mount", "--bind", disk, old / "mount")
+        self.mirror()
+        domain.run("umount", old / "mount")
+        for _ in range(2):
+            self.assertEqual(set(self.mirror(status=INCOMPLETE)["listed"]), {"mount/file"})
+        (old / "mount").rmdir()
+        self.mirror(status=INCOMPLETE)
+        old.rename(self.scratch / "away")
+        self.write(old, "stray")
+        self.mirror(status=INCOMPLETE)
+        self.assertEqual(set(contents(new)), {"stays", "mount/file", "stray"})
+
+    def check_types(self, old: Path, new: Path) -> None:
+        self.write(old, "a/file", "b/file", "c")
+        self.mirror()
+        self.write(new, "b/users")
+        domain.run("rm", "-r", old / "a", old / "b", old / "c")
+        self.write(old, "a", "b", "c/file")
+        self.assertEqual(set(self.mirror(status=INCOMPLETE)["listed"]), {"b"})
+        self.assertEqual(set(contents(new)), {"stays", "a", "b/users", "c/file"})
+
+    def check_replaced(self, old: Path, new: Path) -> None:
+        self.write(old, "one", "two")
+        self.mirror()
+        (old / "two").rename(old / "one")
+        overwrite(old / "stays", 0, b"S")
+        os.utime(old / "stays", (1, 1))
+        self.mirror()
+        self.assertEqual(contents(new), {"one": b"two", "stays": b"Stays"})
+
+    def check_adopted(self, old: Path, new: Path) -> None:
+        self.write(old, "d/file")
+        self.write(new, "stays", "d/file", "unknown", f".plexus-import-{0:032}")
+        self.assertEqual(self.mirror()["copied"], 0)
+        shutil.rmtree(old / "d")
+        self.mirror()
+        self.assertEqual(set(os.listdir(new)), {"stays", "unknown"})
+
+    def check_permissions(self, old: Path, new: Path) -> None:
+        self.write(old, *(names := {"security.NTACL", "user.NTACL", "security.nfs4acl_xdr"}))
+        for name in names:
+            os.setxattr(old / name, name, b"\4\0")
+        self.assertEqual(set(self.mirror(status=INCOMPLETE)["listed"]), names)
+        self.assertEqual({(new / name).stat().st_mode & 0o777 for name in names}, {0o600})
+
+    def check_leftovers(self, old: Path, new: Path) -> None:
+        (old / "z").mkdir()
+        (old / "z/large").write_bytes(b"data" * 20 * MIB)
+        self.assertIn("no space", self.mirror(status=FAILED)["error"])
+        shutil.rmtree(old / "z")
+        (old / "fits").write_bytes(b"data" * 5 * MIB)
+        self.run_import(old, "default/leftovers")
+        self.assertEqual({path.name for path in new.rglob("*")}, {"stays", "fits", "z"})
+
+
 class Samba(ImportCase):
     def assert_same_files(self, name: str = "new") -> None:
         """SMB has no mode, and times in steps of 100 ns. Samba keeps its own data in further attributes."""
@@ -316,6 +414,8 @@ class Samba(ImportCase):
         self.assert_counts(self.run_import("repeat", 1), updated=1)
         self.assertFalse(back_up(new, "new/tree/report")[0].sacl)
         wait_for("the end of the alert", lambda: "import_incomplete" not in self.node.alerts())
+        shutil.rmtree(self.old / "a/b")
+        self.assertEqual(self.run_import("repeat", 1, "--delete")["deleted"], 4)
 
     @long_run("import")
     def test_kills(self) -> None:
@@ -370,6 +470,14 @@ class Ganesha(ImportCase):
         self.import_with_kills(self.relay, *self.arguments)
         self.assertEqual(describe(self.copy()), describe(self.old))
 
+    def test_holes_are_not_read_and_hidden_acls_are_named(self) -> None:
+        overwrite(self.old / "sparse", 100 * MIB, b"data" * 1024)
+        os.truncate(self.old / "sparse", 200 * MIB)
+        result = self.run_import(*self.arguments)
+        self.assertLess(self.relay.passed, 30 * MIB)
+        self.assertEqual(describe(self.copy()), describe(self.old))
+        self.assertIn("shows no ACLs", result["warnings"][0])
+
     def test_a_restart_continues_a_pass_into_a_tenant(self) -> None:
         self.node.plexus("tenant", "create", "acme")
         with self.stalled(self.relay, 2 * MIB, *self.arguments, "--tenant", "acme"):
@@ -381,7 +489,12 @@ class Ganesha(ImportCase):
 
     def test_the_console(self) -> None:
         new = self.copy()
-        (new / "zero").mkdir(parents=True)
+        (self.old / "zero").unlink()
+        (self.old / "zero").mkdir()
+        self.run_import(*self.arguments)
+        self.node.plexus("import", "remove", 1)
+        (self.old / "zero").rmdir()
+        (self.old / "zero").touch()
         self.node.plexus("admin", "create", "admin", "--role", "admin", "--password-stdin")
         console = f"http://127.0.0.1:{self.node.ports['admin.']}"
         variables = {"PLEXUS_CONSOLE": console, "PLEXUS_SOURCE": self.arguments[0]}
