@@ -346,6 +346,25 @@ async function backUpAndRestore(page) {
   await row(page, "home").waitFor();
 }
 
+/** @param {Page} page */
+async function aStaleDialogIsRefused(page) {
+  await visit(page, "SMB shares");
+  await button(page, "Edit share home").click();
+  const change = {
+    headers: { "X-Plexus-Request": "1", "Content-Type": "application/json" },
+    method: "PUT",
+    body: '{"name":"home","read_only":true}',
+  };
+  assert.ok(await page.evaluate(async (request) => (await fetch("/v1/shares", request)).ok, change));
+  await submit(page);
+  await page.getByText("This has changed since the dialog was opened").waitFor();
+  await button(page, "Cancel").click();
+  await row(page, "home").getByText("Read-only").waitFor();
+  await button(page, "Edit share home").click();
+  await page.getByLabel("Read-only", { exact: true }).uncheck();
+  await confirm(page);
+}
+
 /**
  * Opens every page, and returns the names of all buttons on them.
  * @param {Page} page
@@ -428,6 +447,7 @@ await inBrowser(async (page) => {
   await grantAccess(page);
   await shareWithATeam(page, `${data}-team`);
   await backUpAndRestore(page);
+  await aStaleDialogIsRefused(page);
   await setAndRemoveAQuota(page);
   await manageATenant(page);
   assert.ok((await tour(page, "admin")).includes("Create share"));

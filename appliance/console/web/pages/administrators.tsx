@@ -113,7 +113,14 @@ function Logins() {
                     <p>{name} is logged out, and can then log in with the password alone.</p>
                   </Action>
                 )}
-                <Action label={`Edit login ${name}`} icon={Pencil} look="icon" submit="Save" run={save(name)}>
+                <Action
+                  label={`Edit login ${name}`}
+                  basis={role}
+                  icon={Pencil}
+                  look="icon"
+                  submit="Save"
+                  run={save(name)}
+                >
                   <RoleSelect role={role} />
                   <Input
                     label="New password"

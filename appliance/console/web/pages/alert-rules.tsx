@@ -126,6 +126,7 @@ export function Thresholds() {
             actions={(it) => (
               <Action
                 label={`Change ${it.name}`}
+                basis={it.value}
                 icon={Pencil}
                 look="icon"
                 submit="Save"

@@ -34,7 +34,13 @@ function SetUp({ name, archive, schedules }: { name: string; archive?: Report; s
     );
   }
   return (
-    <Action label={archive ? "Archive settings" : "Set up archive"} icon={Settings} submit="Save" run={save}>
+    <Action
+      label={archive ? "Archive settings" : "Set up archive"}
+      basis={[archive?.schedule, archive?.keep]}
+      icon={Settings}
+      submit="Save"
+      run={save}
+    >
       {!archive && <Select label="Object store" name="store" required options={options(stores)} />}
       <div className="columns">
         <Select

@@ -60,7 +60,7 @@ export function Audit() {
     return save(name, values);
   }
   const add = (
-    <Action label="Audit a filesystem" icon={Plus} look="primary" submit="Start" run={create}>
+    <Action label="Audit a filesystem" basis={null} icon={Plus} look="primary" submit="Start" run={create}>
       <FilesystemSelect />
       <SinkFields />
     </Action>
@@ -113,6 +113,7 @@ export function Audit() {
                 <>
                   <Action
                     label={`Edit the audit of ${it.filesystem}`}
+                    basis={[it.kind, it.target]}
                     icon={Pencil}
                     look="icon"
                     submit="Save"

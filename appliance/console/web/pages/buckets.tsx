@@ -38,7 +38,7 @@ function BucketList() {
     return `Published bucket ${text("name")}`;
   }
   const add = (
-    <Action label="Publish a directory" icon={Plus} submit="Publish" run={publish}>
+    <Action label="Publish a directory" basis={null} icon={Plus} submit="Publish" run={publish}>
       <Input label="Bucket name" name="name" hint="3 to 63 lower-case letters, digits, “-” and “.”." />
       <div className="columns">
         <FilesystemSelect />

@@ -93,6 +93,7 @@ export function Join({ kind, joined }: { kind: Joined["kind"]; joined?: Joined }
   return (
     <Action
       label={joined ? "Join again" : label}
+      basis={{ ...joined, password_changed: undefined, server: undefined, outage: undefined }}
       icon={joined ? Pencil : Plus}
       submit="Join"
       run={(values) => join(kind, values)}

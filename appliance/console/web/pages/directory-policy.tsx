@@ -68,7 +68,13 @@ async function save(values: Values) {
 
 function Ids({ settings, isLdap }: { settings: Settings; isLdap: boolean }) {
   const change = (
-    <Action label="Change the policy" icon={Pencil} submit="Save" run={save}>
+    <Action
+      label="Change the policy"
+      basis={[settings.sid_history, settings.lowest_gid]}
+      icon={Pencil}
+      submit="Save"
+      run={save}
+    >
       {!isLdap && (
         <Check
           label="Use SID history"

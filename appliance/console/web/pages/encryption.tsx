@@ -53,7 +53,14 @@ export function ChangeEncoding({ name, encoding }: { name: string; encoding: Enc
     return `Changed how ${name} is stored`;
   }
   return (
-    <Action label={`Compression and encryption of ${name}`} icon={Settings2} look="icon" submit="Save" run={run}>
+    <Action
+      label={`Compression and encryption of ${name}`}
+      basis={[encoding?.compression, encoding?.encrypted]}
+      icon={Settings2}
+      look="icon"
+      submit="Save"
+      run={run}
+    >
       <EncodingFields encoding={encoding} />
     </Action>
   );

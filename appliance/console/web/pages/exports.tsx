@@ -92,7 +92,7 @@ export function Exports() {
     return save(values);
   }
   const add = (
-    <Action label="Create export" icon={Plus} look="primary" submit="Create" run={create}>
+    <Action label="Create export" basis={null} icon={Plus} look="primary" submit="Create" run={create}>
       <ExportFields />
     </Action>
   );
@@ -145,7 +145,14 @@ export function Exports() {
               ]}
               actions={(it) => (
                 <>
-                  <Action label={`Edit export ${it.path}`} icon={Pencil} look="icon" submit="Save" run={save}>
+                  <Action
+                    label={`Edit export ${it.path}`}
+                    basis={it}
+                    icon={Pencil}
+                    look="icon"
+                    submit="Save"
+                    run={save}
+                  >
                     <ExportFields of={it} />
                   </Action>
                   {it.source === "set" && (

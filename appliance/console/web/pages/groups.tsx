@@ -32,7 +32,14 @@ function Members({ group, users }: { group: Group; users: User[] }) {
     return `Saved the members of ${group.name}`;
   }
   return (
-    <Action label={`Members of ${group.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
+    <Action
+      label={`Members of ${group.name}`}
+      basis={[group, users.map((it) => it.uid)]}
+      icon={Pencil}
+      look="icon"
+      submit="Save"
+      run={save}
+    >
       <div className="stack tight">
         {users.length === 0 && <p>There are no users yet.</p>}
         {users.map((it) => (
@@ -81,6 +88,7 @@ export function Groups({ users }: { users: User[] }) {
               <>
                 <Members group={group} users={users} />
                 <Remove
+                  basis={group.gid}
                   what={`group ${group.name}`}
                   run={() => call(api.DELETE("/v1/groups/{name}", { params: { path: { name: group.name } } }))}
                 >

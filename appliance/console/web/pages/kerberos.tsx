@@ -33,7 +33,7 @@ async function setDomain(values: Values) {
 
 function State({ report }: { report: Report }) {
   const edit = (
-    <Action label="Set NFS domain" icon={Pencil} submit="Save" run={setDomain}>
+    <Action label="Set NFS domain" basis={report.nfs_domain} icon={Pencil} submit="Save" run={setDomain}>
       <Input
         label="Domain"
         name="nfs_domain"

@@ -43,7 +43,14 @@ export function Protection() {
   const [data, parity] = protection.split("+");
   const domains = status.cluster ? "nodes" : "drives";
   const change = (
-    <Action label="Change" title="Change the protection" icon={ShieldCheck} submit="Change" run={setProtection}>
+    <Action
+      label="Change"
+      title="Change the protection"
+      basis={protection}
+      icon={ShieldCheck}
+      submit="Change"
+      run={setProtection}
+    >
       <Input
         label="Protection"
         name="protection"

@@ -153,7 +153,7 @@ function Trial({ appliance: { trial, settings }, readAt }: { appliance: Applianc
 function SettingsCard({ appliance, interfaces }: { appliance: Appliance; interfaces: Report["interfaces"] }) {
   const { settings, trial, undone, dns_in_use, clock_synchronized } = appliance;
   const edit = !trial && (
-    <Action label="Change" title="Change the network" icon={Pencil} submit="Try" run={change}>
+    <Action label="Change" title="Change the network" basis={settings} icon={Pencil} submit="Try" run={change}>
       <Fields settings={settings} ports={interfaces.filter((it) => it.physical)} />
     </Action>
   );

@@ -77,7 +77,13 @@ export function OwnerAndMode({ path, acl }: { path: string; acl: Acl }) {
     return `Saved the permissions of ${fileName(path)}`;
   }
   return (
-    <Action label="Owner and mode" icon={UserCog} submit="Save" run={save}>
+    <Action
+      label="Owner and mode"
+      basis={[acl.owner.who, acl.group.who, acl.mode]}
+      icon={UserCog}
+      submit="Save"
+      run={save}
+    >
       <Fields acl={acl} />
     </Action>
   );

@@ -138,7 +138,13 @@ async function targetOf(values: Values): Promise<Target> {
   const [name, filesystem] = [values.text("name"), values.text("filesystem")];
   if (kind === "default_user") return { kind: "user", name: DEFAULT_UID, filesystem };
   if (kind !== "user" && kind !== "group") return { kind, name, filesystem };
-  const id = /^\d+$/.test(name) ? Number(name) : await idOf(kind, name);
+  // Digits are a name if an account has that name, and +N is always a number.
+  const id = /^\+\d+$/.test(name)
+    ? Number(name)
+    : await idOf(kind, name).catch((error: unknown) => {
+        if (/^\d+$/.test(name)) return Number(name);
+        throw error;
+      });
   return { kind, name: String(id), filesystem };
 }
 
@@ -202,6 +208,7 @@ export function Quotas() {
                       <>
                         <Action
                           label={`Edit the quota of ${describe(it)}`}
+                          basis={[it.bytes.hard, it.bytes.soft, it.files.hard, it.files.soft, it.grace_seconds]}
                           icon={Pencil}
                           look="icon"
                           submit="Save"

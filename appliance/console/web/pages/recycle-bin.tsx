@@ -89,7 +89,14 @@ export function RecycleBin() {
         <TypeToConfirm word={name} />
       </Action>
       {settings && (
-        <Action label="Settings" icon={Pencil} look="primary" submit="Save" run={save}>
+        <Action
+          label="Settings"
+          basis={[settings.enabled, settings.keep_seconds]}
+          icon={Pencil}
+          look="primary"
+          submit="Save"
+          run={save}
+        >
           <Check label="Keep deleted files" name="enabled" defaultChecked={settings.enabled} />
           <Input
             label="Days to keep them"

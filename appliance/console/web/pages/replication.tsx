@@ -113,7 +113,13 @@ function SourceActions({ report: { filesystem: name, state, source } }: { report
     call(api.POST(`/v1/replications/{name}/${verb}`, at(name))).then((it) => `Sending ${it.snapshot}`);
   return (
     <>
-      <Action label="Change" icon={icons.Settings} submit="Save" run={save}>
+      <Action
+        label="Change"
+        basis={[source?.to, source?.every_seconds, source?.bandwidth, source?.users, state === "paused"]}
+        icon={icons.Settings}
+        submit="Save"
+        run={save}
+      >
         <SourceFields source={source} />
         <Check label="Paused" name="paused" defaultChecked={state === "paused"} />
       </Action>
@@ -140,7 +146,10 @@ function CarriedTable({ settings, applied }: Carried & { applied: boolean }) {
       columns={[
         ["Setting", (it) => `${sentence(it.kind)} ${it.name}`, "name"],
         applied
-          ? ["Result", (it) => (it.skipped ? `Skipped: ${it.skipped}` : "Switched on")]
+          ? [
+              "Result",
+              (it) => (it.skipped ? `Skipped: ${it.skipped}` : `Switched on${it.adjusted ? `; ${it.adjusted}` : ""}`),
+            ]
           : ["Details", (it) => it.details],
       ]}
     />
@@ -175,7 +184,7 @@ function ReplicaActions({ report: { filesystem: name, state, snapshot, policy } 
       )}
       {state === "receiving" && (
         <>
-          <Action label="Retention" icon={icons.History} submit="Save" run={retain}>
+          <Action label="Retention" basis={[policy]} icon={icons.History} submit="Save" run={retain}>
             <PolicyFields policy={policy} />
           </Action>
           <Remove

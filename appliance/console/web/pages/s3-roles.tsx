@@ -103,7 +103,7 @@ export function S3Roles() {
     return `Revoked the keys of ${name}`;
   };
   const add = (
-    <Action label="Create role" icon={Plus} submit="Create" run={create}>
+    <Action label="Create role" basis={null} icon={Plus} submit="Create" run={create}>
       <Input label="Name" name="name" />
       <Fields />
     </Action>
@@ -137,6 +137,7 @@ export function S3Roles() {
               <>
                 <Action
                   label={`Edit role ${name}`}
+                  basis={settings}
                   icon={Pencil}
                   look="icon"
                   submit="Save"

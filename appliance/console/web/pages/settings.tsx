@@ -122,11 +122,18 @@ function SettingActions({ setting }: { setting: Setting }) {
   return (
     <>
       {setting.value != null && (
-        <Action label={`Reset ${label}`} icon={RotateCcw} look="icon" submit="Reset" run={reset}>
+        <Action
+          label={`Reset ${label}`}
+          basis={[setting.value]}
+          icon={RotateCcw}
+          look="icon"
+          submit="Reset"
+          run={reset}
+        >
           <p>Every node returns to its default.</p>
         </Action>
       )}
-      <Action label={`Change ${label}`} icon={Pencil} look="icon" submit="Save" run={save}>
+      <Action label={`Change ${label}`} basis={[setting.value]} icon={Pencil} look="icon" submit="Save" run={save}>
         <p>{setting.description}</p>
         {choices ? (
           <Select {...field} options={choices.map((it) => [it, it])} />

@@ -173,7 +173,7 @@ export function Shares() {
     return save(values);
   }
   const add = (
-    <Action label="Create share" icon={Plus} look="primary" submit="Create" run={create}>
+    <Action label="Create share" basis={null} icon={Plus} look="primary" submit="Create" run={create}>
       <ShareFields />
     </Action>
   );
@@ -233,7 +233,14 @@ export function Shares() {
                       path={share.filesystem + share.path.replace(/\/$/, "")}
                     />
                   )}
-                  <Action label={`Edit share ${share.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
+                  <Action
+                    label={`Edit share ${share.name}`}
+                    basis={share}
+                    icon={Pencil}
+                    look="icon"
+                    submit="Save"
+                    run={save}
+                  >
                     <ShareFields share={share} />
                     <Notice>Saving disconnects the clients that lose access.</Notice>
                   </Action>

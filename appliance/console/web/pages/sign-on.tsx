@@ -28,6 +28,7 @@ function Provider({ provider }: Pick<Oidc, "provider">) {
     <>
       <Action
         label={provider ? "Edit provider" : "Set provider"}
+        basis={[provider]}
         icon={provider ? Pencil : Plus}
         submit="Save"
         run={save}

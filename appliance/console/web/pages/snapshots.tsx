@@ -187,7 +187,7 @@ function Schedules({ name, schedules }: { name: string; schedules: Schedule[] })
     return save(values);
   }
   const add = (
-    <Action label="Add schedule" icon={Plus} submit="Add" run={create}>
+    <Action label="Add schedule" basis={null} icon={Plus} submit="Add" run={create}>
       <ScheduleFields />
     </Action>
   );
@@ -209,7 +209,7 @@ function Schedules({ name, schedules }: { name: string; schedules: Schedule[] })
         ]}
         actions={(it) => (
           <>
-            <Action label={`Edit schedule ${it.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
+            <Action label={`Edit schedule ${it.name}`} basis={it} icon={Pencil} look="icon" submit="Save" run={save}>
               <ScheduleFields of={it} />
             </Action>
             <Remove

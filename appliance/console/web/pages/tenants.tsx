@@ -69,7 +69,14 @@ function Actions({ tenant }: { tenant: Tenant }) {
   return (
     <>
       <LinkButton label={`Enter ${tenant.name}`} icon={LogIn} look="small" href={tenantLink(tenant.name)} />
-      <Action label={`Edit tenant ${tenant.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
+      <Action
+        label={`Edit tenant ${tenant.name}`}
+        basis={[tenant.addresses, tenant.capacity, tenant.bandwidth, tenant.operations]}
+        icon={Pencil}
+        look="icon"
+        submit="Save"
+        run={save}
+      >
         <Settings tenant={tenant} />
       </Action>
       <Remove what={`tenant ${tenant.name}`} run={remove}>

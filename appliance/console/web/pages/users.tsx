@@ -70,10 +70,11 @@ export function Users() {
                 ["Group", (it) => groupName(it.gid)],
                 ["Further groups", (it) => it.groups.map(groupName).join(", ") || NONE, "wide"],
               ]}
-              actions={({ name }) => (
+              actions={({ name, uid }) => (
                 <>
                   <Action
                     label={`Set the password of ${name}`}
+                    basis={uid}
                     icon={KeyRound}
                     look="icon"
                     submit="Save"
@@ -83,6 +84,7 @@ export function Users() {
                     <p className="muted">The user's sessions end.</p>
                   </Action>
                   <Remove
+                    basis={uid}
                     what={`user ${name}`}
                     run={() => call(api.DELETE("/v1/users/{name}", { params: { path: { name } } }))}
                   >

@@ -2,7 +2,7 @@
 // secret in it stays on the screen when the page changes below.
 
 import { CircleCheck, Trash2, X } from "lucide-react";
-import { useEffect, useRef, type ReactElement, type ReactNode } from "react";
+import { useEffect, useLayoutEffect, useRef, type ReactElement, type ReactNode } from "react";
 import { messageOf, refresh, useIsAdmin, useIsOperator } from "../api/client";
 import { createStore } from "../store";
 import { Button, Notice, type ButtonLook } from "./basics";
@@ -62,6 +62,14 @@ export function showForm({ title, run, ...form }: FormDialog) {
   });
 }
 
+interface Guarded {
+  /**
+   * The stored settings on which the form is based, without usage or state. The page is read again before the form
+   * runs, and the form is refused if they have changed. With `null`, `run` only gets to check the page's new data.
+   */
+  basis?: unknown;
+}
+
 /** A button that opens a form. Only the admin role sees it, and with `operator` that role too. */
 export function Action({
   label,
@@ -69,27 +77,49 @@ export function Action({
   look,
   title = label,
   operator,
+  basis,
+  run,
   ...form
-}: ButtonLook & Omit<FormDialog, "title"> & { title?: string; operator?: boolean }) {
+}: ButtonLook & Guarded & Omit<FormDialog, "title"> & { title?: string; operator?: boolean }) {
   const [isAdmin, isOperator] = [useIsAdmin(), useIsOperator()];
+  const shown = JSON.stringify([label, basis]);
+  const latest = useRef<{ shown: string; run: FormDialog["run"] } | null>(null);
+  useLayoutEffect(() => {
+    latest.current = { shown, run };
+    return () => {
+      latest.current = null;
+    };
+  });
+  // An open dialog keeps the function of the render in which it was opened.
+  async function runIfCurrent(values: Values) {
+    if (basis === undefined) return run(values);
+    await refresh();
+    // The cache notifies the page from a timer.
+    await new Promise((resolve) => setTimeout(resolve));
+    const now = latest.current;
+    if (now?.shown === shown) return now.run(values);
+    throw new Error("This has changed since the dialog was opened. Nothing was saved: cancel, and open it again.");
+  }
   return (
     (operator ? isOperator : isAdmin) && (
-      <Button label={label} icon={icon} look={look} onClick={() => showForm({ title, ...form })} />
+      <Button label={label} icon={icon} look={look} onClick={() => showForm({ title, run: runIfCurrent, ...form })} />
     )
   );
 }
 
 /** The button at the end of a row that deletes it after a confirmation. */
-export function Remove(props: {
-  verb?: string;
-  what: string;
-  run: (values: Values) => Promise<unknown>;
-  children: ReactNode;
-}) {
+export function Remove(
+  props: Guarded & {
+    verb?: string;
+    what: string;
+    run: (values: Values) => Promise<unknown>;
+    children: ReactNode;
+  },
+) {
   const { verb = "Delete", what } = props;
   const run = (values: Values) => props.run(values).then(() => `${verb}d ${what}`);
   return (
-    <Action label={`${verb} ${what}`} icon={Trash2} look="icon" submit={verb} danger run={run}>
+    <Action label={`${verb} ${what}`} icon={Trash2} look="icon" submit={verb} danger basis={props.basis} run={run}>
       {props.children}
     </Action>
   );
