@@ -153,6 +153,9 @@ pub struct CarriedSetting {
     pub details: String,
     /// Why it was not switched on.
     pub skipped: Option<String>,
+    /// How it was changed to keep out users whose ids differ between the sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adjusted: Option<String>,
 }
 
 /// `plexus replication settings` and `activate`.

@@ -378,7 +378,11 @@ async fn wait(
 }
 
 fn outcome(setting: &CarriedSetting) -> String {
-    setting.skipped.as_ref().map_or_else(|| "switched on".to_owned(), |why| format!("skipped: {why}"))
+    match (&setting.skipped, &setting.adjusted) {
+        (Some(why), _) => format!("skipped: {why}"),
+        (None, Some(how)) => format!("switched on; {how}"),
+        (None, None) => "switched on".to_owned(),
+    }
 }
 
 fn settings(all: &CarriedSettings, heading: &str, last: fn(&CarriedSetting) -> String) -> String {

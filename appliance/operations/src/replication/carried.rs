@@ -4,6 +4,7 @@
 //! would create it, is bound to the replica whatever filesystem it names, and replaces nothing.
 
 use super::tables::SourceRow;
+use super::transport::{Request, Uplink};
 use super::{Site, internal};
 use admin::errors::{conflict, invalid};
 use admin::{
@@ -17,7 +18,7 @@ use heads::Heads;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use settings::table_file;
-use settings::users::CarriedUser;
+use settings::users::{CarriedUser, SiteAccounts, SiteComparison};
 use types::FsId;
 
 const FORMAT: &str = "replica-settings";
@@ -31,10 +32,34 @@ pub(super) enum Setting {
     Share(Box<SetShare>),
     Export(Box<SetExport>),
     Quota(SetQuota),
+    /// Only in version 2. It is compared with the receiver's accounts, and never switched on.
+    Accounts(SiteAccounts),
+}
+
+/// Sends the settings of a source, and returns the reason for a failure.
+pub(super) async fn send(site: &Site, row: &SourceRow, link: &Uplink) -> Option<String> {
+    let mut failure = None;
+    // A receiver below cluster version 13 refuses version 2.
+    for version in [2, 1] {
+        failure = Some(match collect(site, row, version).await {
+            Ok(settings) => link.request(Request::Settings, settings).await.err()?,
+            Err(error) => error.message,
+        });
+    }
+    failure
+}
+
+/// Refuses settings that a node of this cluster could not read.
+pub(super) fn check(site: &Site, sent: &[u8]) -> Result<(), ControlError> {
+    let is_new = decode(sent)?.iter().any(|setting| matches!(setting, Setting::Accounts(_)));
+    if is_new && site.local.node.cluster_version() < namespace::VERSION_13 {
+        return Err(conflict("these settings need cluster version 13"));
+    }
+    Ok(())
 }
 
 /// The settings of a source, as they are sent and stored.
-pub(super) async fn collect(site: &Site, row: &SourceRow) -> Result<Bytes, ControlError> {
+async fn collect(site: &Site, row: &SourceRow, version: u32) -> Result<Bytes, ControlError> {
     let (heads, name) = (site.local.heads_of(&row.filesystem).await?, vfs::tenant::local(&row.filesystem));
     let (handler, mut all): (&dyn HeadsHandler, Vec<Setting>) = (&*heads, Vec::new());
     if row.users {
@@ -56,7 +81,10 @@ pub(super) async fn collect(site: &Site, row: &SourceRow) -> Result<Bytes, Contr
     for quota in site.quotas.quotas(row.filesystem.clone()).await?.quotas {
         all.push(Setting::Quota(quota_request(&quota)));
     }
-    let text = table_file::encode_as(FORMAT, 1, &all)?;
+    if version > 1 {
+        all.push(Setting::Accounts(heads.user_store().site_accounts()));
+    }
+    let text = table_file::encode_as(FORMAT, version, &all)?;
     check_size(text.len())?;
     Ok(text.into())
 }
@@ -115,7 +143,7 @@ pub(super) fn decode(stored: &[u8]) -> Result<Vec<Setting>, ControlError> {
     if stored.is_empty() {
         return Ok(Vec::new());
     }
-    table_file::decode_up_to(FORMAT, 1, &String::from_utf8_lossy(stored))
+    table_file::decode_up_to(FORMAT, 2, &String::from_utf8_lossy(stored))
         .map_err(|_| invalid("the replica's settings are damaged, or from a newer release"))
 }
 
@@ -129,7 +157,7 @@ fn quota_name(quota: &SetQuota) -> String {
 }
 
 impl Setting {
-    pub(super) fn report(&self) -> CarriedSetting {
+    pub(super) fn report(&self) -> Option<CarriedSetting> {
         let (kind, name, fields) = match self {
             Setting::Group(group) => ("group", group.name.clone(), json!(group)),
             Setting::User(user) => (
@@ -140,6 +168,7 @@ impl Setting {
             Setting::Share(share) => ("share", share.name.clone(), json!(share)),
             Setting::Export(export) => ("export", export.path.clone(), json!(export)),
             Setting::Quota(quota) => ("quota", quota_name(quota), json!(quota.limits)),
+            Setting::Accounts(_) => return None,
         };
         let unset = [Value::Null, json!(false), json!([])];
         let set = fields
@@ -148,20 +177,38 @@ impl Setting {
             .flatten()
             .filter(|(key, value)| *key != "name" && !unset.contains(value));
         let details = set.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ");
-        CarriedSetting { kind: kind.to_owned(), name, details, skipped: None }
+        Some(CarriedSetting { kind: kind.to_owned(), name, details, skipped: None, adjusted: None })
     }
 }
 
 /// Switches on the settings that came with the replica `name`, and reports on each.
 pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<CarriedSetting>, ControlError> {
     let (all, heads) = (decode(&site.local.carried(fs))?, site.local.heads_of(name).await?);
-    let foreign = foreign_groups(&*heads, &all).await?;
+    let (source, store) = (source_accounts(&all), heads.user_store());
+    // A later user of this site must not get the replica's files with a default id.
+    store.retire_ids(source.ids(), site.local.node.cluster_version()).await?;
+    let sites = SiteComparison::new(source, &store.site_accounts());
+    let mut foreign = foreign_groups(&*heads, &all).await?;
+    foreign.extend(&sites.clashing_gids);
     let quotas = site.quotas.quotas(name.to_owned()).await?.quotas;
     let quotas: Vec<String> = quotas.iter().map(|it| quota_name(&quota_request(it))).collect();
     let mut reports = Vec::new();
-    for setting in all {
-        let report = setting.report();
+    for mut setting in all {
+        let Some(report) = setting.report() else { continue };
+        let adjusted = match &mut setting {
+            Setting::Share(share) => sites.fit_share(store, share),
+            _ => None,
+        };
         let outcome = match setting {
+            Setting::Group(CreateGroup { gid: Some(gid), .. }) if sites.clashing_gids.contains(&gid) => {
+                Err(conflict("its id belongs to another group here"))
+            }
+            Setting::Export(export) if !sites.clashing_users.is_empty() && uses_kerberos(&export) => {
+                let names = Vec::from_iter(sites.clashing_users.iter().cloned()).join(", ");
+                Err(conflict(format!(
+                    "Kerberos could admit local users with the ids of others at the source: {names}"
+                )))
+            }
             // A quota would also bind the snapshots that arrive.
             Setting::Quota(_) if site.is_read_only(fs) => Err(conflict("it waits for the promotion")),
             Setting::Quota(_) if quotas.contains(&report.name) => Err(exists()),
@@ -179,9 +226,34 @@ pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<Ca
                 adding.await.map_err(internal)?
             }
         };
-        reports.push(CarriedSetting { skipped: outcome.err().map(|error| error.message), ..report });
+        let adjusted = adjusted.filter(|_| outcome.is_ok());
+        reports.push(CarriedSetting {
+            adjusted,
+            skipped: outcome.err().map(|error| error.message),
+            ..report
+        });
     }
     Ok(reports)
+}
+
+fn uses_kerberos(export: &SetExport) -> bool {
+    export.security.iter().flatten().any(|flavor| flavor.starts_with("krb5"))
+}
+
+/// In version 1, only the users and groups that come along are known.
+fn source_accounts(all: &[Setting]) -> SiteAccounts {
+    let mut carried = SiteAccounts::default();
+    for setting in all.iter().cloned() {
+        match setting {
+            Setting::Accounts(accounts) => return accounts,
+            Setting::User(CarriedUser { name, uid, gid, groups, .. }) => {
+                carried.users.push(admin::UserReport { name, uid, gid, groups })
+            }
+            Setting::Group(CreateGroup { name, gid }) => carried.groups.extend(gid.zip(Some(name))),
+            _ => {}
+        }
+    }
+    carried
 }
 
 /// The ids of the local groups that the source does not have under the same name.
@@ -225,6 +297,6 @@ async fn add(heads: &Heads, filesystem: String, setting: Setting) -> Result<(), 
             };
             handler.export_set(SetExport { filesystem: Some(filesystem), ..*export }).await
         }
-        Setting::Quota(_) => Err(invalid("a quota is no setting of the protocol servers")),
+        Setting::Quota(_) | Setting::Accounts(_) => Err(invalid("it is no setting of the protocol servers")),
     }
 }

@@ -286,7 +286,7 @@ impl ReplicationHandler for CoreAdmin {
         let site = &*self.replication.site;
         let fs = replica_row(site, &name).await?.fs();
         let all = carried::decode(&site.local.carried(fs))?;
-        Ok(CarriedSettings { settings: all.iter().map(carried::Setting::report).collect() })
+        Ok(CarriedSettings { settings: all.iter().filter_map(carried::Setting::report).collect() })
     }
 
     async fn replica_activate(&self, name: String) -> Result<CarriedSettings, ControlError> {

@@ -76,7 +76,7 @@ async fn answer(site: &Site, call: Call, payload: Bytes) -> Result<Bytes, Contro
             }
         }
         Request::Settings => {
-            carried::decode(&payload)?;
+            carried::check(site, &payload)?;
             site.local.check_carried(row.fs(), &payload)?;
             site.inboxes.with(row.fs(), |it| it.settings = Some(Bytes::copy_from_slice(&payload)));
         }

@@ -2,7 +2,7 @@
 
 use super::history::{self, REGULAR, SWITCH};
 use super::tables::SourceRow;
-use super::transport::{Request, Uplink};
+use super::transport::Uplink;
 use super::{Site, carried, internal};
 use crate::archives::refused;
 use admin::errors::{conflict, failed};
@@ -253,10 +253,7 @@ async fn round(site: &Site, row: &SourceRow) -> Result<(), ControlError> {
         site.rounds.with(fs, |it| it.has_taken = true);
     }
     let Some(newest) = pending(site, row).pop() else { return Err(conflict("the snapshot to send is gone")) };
-    let settings_error = match carried::collect(site, row).await {
-        Ok(settings) => link.request(Request::Settings, settings).await.err(),
-        Err(error) => Some(error.message),
-    };
+    let settings_error = carried::send(site, row, &link).await;
     site.rounds.with(fs, |it| it.settings_error = settings_error);
     let unfinished = site.engine.unfinished(fs, &*link).await.map_err(refused)?;
     // The receiver can ask only for a snapshot that was taken for it.

@@ -134,6 +134,10 @@ impl SiteComparison {
         {
             for entry in list.iter_mut().flatten() {
                 let new = match entry.strip_prefix('@') {
+                    // The members of that group are not known here, so all users may only read.
+                    Some(group) if !grants && self.group(&own, group) != group => {
+                        format!("@{}", tombstone(group))
+                    }
                     Some(group) => format!("@{}", self.group(&own, group)),
                     None if grants => self.user(&own, entry),
                     None => continue,
