@@ -71,6 +71,9 @@ pub struct SnapshotReport {
     pub locked_until: Option<i64>,
     /// The schedule that took it.
     pub schedule: Option<String>,
+    /// A recovery of the cluster may have changed it. It can be read, but not restored, cloned, archived or replicated.
+    #[serde(default)]
+    pub damaged: bool,
 }
 
 /// When to take snapshots, and how many to keep.

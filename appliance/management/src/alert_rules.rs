@@ -55,6 +55,7 @@ pub(super) const KINDS: &[&str] = &[
     "replication_lag",
     "setting_not_applied",
     "sink_failing",
+    "snapshot_damaged",
     "snapshot_failed",
     "tenant_not_served",
     "tier_copy",

@@ -19,6 +19,7 @@ const DIFF_BYTES: usize = 2 << 20;
 const DIFF_SKIP_BYTES: usize = 64 << 20;
 
 const ALERT: &str = "snapshot_failed";
+const DAMAGE_ALERT: &str = "snapshot_damaged";
 const ALERT_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct SnapshotAdmin {
@@ -67,10 +68,11 @@ fn check_lock(until: i64) -> Result<(), ControlError> {
     Err(invalid("a lock must end in the future, and within 100 years"))
 }
 
-fn report(info: SnapshotInfo) -> SnapshotReport {
+fn report(files: &Frontend, info: SnapshotInfo) -> SnapshotReport {
     let SnapshotInfo { id, name, created, locked_until, schedule } = info;
+    let damaged = files.snapshots().is_damaged(id);
     let id = id.snapshot_number().unwrap_or_default();
-    SnapshotReport { name, id, created: created.seconds, locked_until, schedule }
+    SnapshotReport { name, id, created: created.seconds, locked_until, schedule, damaged }
 }
 
 fn schedule_report((name, rule): (String, frontend::SnapshotSchedule)) -> SnapshotSchedule {
@@ -96,7 +98,7 @@ fn diff_entry(PathChange { path, change, kind }: PathChange) -> DiffEntry {
     }
 }
 
-/// Keeps an alert raised for each filesystem whose schedule fails.
+/// Keeps an alert raised for each filesystem whose schedule fails, or that has damaged snapshots.
 async fn report_failures(files: Weak<Frontend>) {
     let mut raised = Held::default();
     loop {
@@ -106,6 +108,13 @@ async fn report_failures(files: Weak<Frontend>) {
         let mut failing = Held::default();
         for (name, fs) in filesystems {
             let list = files.snapshots().list(fs);
+            if let Some(oldest) = list.snapshots.iter().find(|it| files.snapshots().is_damaged(it.id)) {
+                let message = format!(
+                    "a recovery of the cluster has damaged snapshot {} of {name}: `plexus snapshot list` shows all",
+                    oldest.name
+                );
+                failing.raise(DAMAGE_ALERT, format!("filesystem {name}"), Severity::Warning, message);
+            }
             let why = match list.schedule_error {
                 _ if list.schedules.is_empty() => continue,
                 _ if files.snapshots().is_replica(fs) => {
@@ -134,6 +143,17 @@ impl SnapshotAdmin {
         SnapshotAdmin { files: files.clone(), shared: shared.clone() }
     }
 
+    /// The shards refuse a damaged snapshot too, but without the reason.
+    async fn require_intact(&self, name: &str, snapshot: &str) -> Result<(), ControlError> {
+        let all = self.files.snapshots().list(self.filesystem(name).await?).snapshots;
+        if all.iter().any(|it| it.name == snapshot && self.files.snapshots().is_damaged(it.id)) {
+            return Err(conflict(format!(
+                "snapshot {snapshot} was damaged in a recovery of the cluster: use another, or copy files from it"
+            )));
+        }
+        Ok(())
+    }
+
     async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
         let known = self.files.filesystems().await.map_err(|error| failed("filesystems", error))?;
         let found = known.into_iter().find(|(other, _)| other == name).map(|(_, fs)| fs);
@@ -149,7 +169,7 @@ impl SnapshotHandler for SnapshotAdmin {
             self.files.snapshots().preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;
         let list = self.files.snapshots().list(fs);
         Ok(SnapshotList {
-            snapshots: list.snapshots.into_iter().map(report).collect(),
+            snapshots: list.snapshots.into_iter().map(|it| report(&self.files, it)).collect(),
             schedules: list.schedules.into_iter().map(schedule_report).collect(),
             deleting: list.deleting as u64,
             kept_for_clones: list.kept_for_clones as u64,
@@ -166,7 +186,7 @@ impl SnapshotHandler for SnapshotAdmin {
         let (fs, snapshot) = (self.filesystem(&name).await?, &request.name);
         request.locked_until.map_or(Ok(()), check_lock)?;
         let created = self.shared.create_snapshot(fs, snapshot, request.locked_until).await;
-        created.map(report).map_err(|error| match error {
+        created.map(|it| report(&self.files, it)).map_err(|error| match error {
             FsError::Invalid => invalid(format!("a snapshot name has 1 to 64 {NAME_RULE}")),
             FsError::Exists => conflict(format!("{name} already has a snapshot {snapshot}")),
             FsError::QuotaExceeded => conflict(format!(
@@ -179,7 +199,7 @@ impl SnapshotHandler for SnapshotAdmin {
     async fn snapshot_delete(&self, name: String, snapshot: String) -> Result<SnapshotReport, ControlError> {
         let fs = self.filesystem(&name).await?;
         let deleted = self.shared.delete_snapshot(fs, &snapshot).await;
-        deleted.map(report).map_err(|error| match error {
+        deleted.map(|it| report(&self.files, it)).map_err(|error| match error {
             FsError::Busy if self.files.snapshots().is_replica(fs) => conflict(format!(
                 "the replica {name} needs snapshot {snapshot} until a newer one has arrived"
             )),
@@ -202,7 +222,7 @@ impl SnapshotHandler for SnapshotAdmin {
             .snapshots()
             .lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until)
             .await;
-        locked.map(report).map_err(|error| match error {
+        locked.map(|it| report(&self.files, it)).map_err(|error| match error {
             FsError::NotPermitted => conflict(format!("the lock of snapshot {snapshot} cannot be shortened")),
             error => refused(&name, &snapshot, error),
         })
@@ -214,9 +234,10 @@ impl SnapshotHandler for SnapshotAdmin {
         snapshot: String,
         request: RestoreSnapshot,
     ) -> Result<SnapshotReport, ControlError> {
+        self.require_intact(&name, &snapshot).await?;
         let restored =
             self.shared.restore_snapshot(self.filesystem(&name).await?, &snapshot, request.force).await;
-        restored.map(report).map_err(|error| match error {
+        restored.map(|it| report(&self.files, it)).map_err(|error| match error {
             RestoreError::Open(_) => {
                 conflict(format!("files of {name} are open: close them first, or use --force"))
             }
@@ -234,6 +255,7 @@ impl SnapshotHandler for SnapshotAdmin {
         request: admin::CreateClone,
     ) -> Result<admin::CloneReport, ControlError> {
         let (origin, clone) = (self.filesystem(&name).await?, name_in_tenant_of(&name, &request.name)?);
+        self.require_intact(&name, &snapshot).await?;
         let created = self.files.snapshots().clone_filesystem(origin, &snapshot, &clone).await;
         let id = created.map_err(|error| match error {
             FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),

@@ -317,6 +317,9 @@ fn list(list: &SnapshotList) -> String {
     };
     let rows: Vec<_> = list.snapshots.iter().map(row).collect();
     let mut text = table(["NAME", "CREATED", "LOCKED UNTIL", "SCHEDULE"], &rows);
+    for it in list.snapshots.iter().filter(|it| it.damaged) {
+        let _ = writeln!(text, "{} is DAMAGED by a recovery of the cluster", printable(&it.name));
+    }
     text.extend(list.schedules.iter().map(schedule));
     if list.preserved_bytes > 0 {
         let _ = writeln!(

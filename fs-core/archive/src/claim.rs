@@ -157,11 +157,13 @@ impl Writer<'_> {
         change: &(dyn Fn(&mut Archive) + Sync),
     ) -> Result<Archive> {
         let [a, b, c, ..] = *crypto::Key::generate().as_bytes();
+        // Clones of a running machine may draw the same random bits, and would overwrite each other's objects.
+        let [x, y, z, _] = env::Clock::now(&env::SystemClock::new()).nanoseconds.to_le_bytes();
         self.update(|now| {
             if now.last_upload != seen {
                 return Err(FsError::Delay.into());
             }
-            now.last_upload = successor(highest, [a, b, c])?;
+            now.last_upload = successor(highest, [a ^ x, b ^ y, c ^ z])?;
             change(now);
             Ok(now.clone())
         })

@@ -177,7 +177,13 @@ impl Replicator {
         let own = snapshots.list(fs).snapshots;
         let new = own.iter().find(|it| it.name == snapshot);
         let new = new.ok_or_else(|| ArchiveError::NotFound(format!("there is no snapshot {snapshot}")))?;
-        let confirmed = options.confirmed.as_ref().map(encode).transpose()?.unwrap_or_default();
+        if snapshots.is_damaged(new.id) {
+            return Err(ArchiveError::Blocked("it was damaged in a recovery of the cluster".to_owned()));
+        }
+        // The replica has the only intact copy of a damaged snapshot, so it must not follow without an administrator.
+        let is_damaged = |name: &str| own.iter().any(|it| it.name == name && snapshots.is_damaged(it.id));
+        let confirmed = options.confirmed.as_ref().filter(|it| !is_damaged(&it.name));
+        let confirmed = confirmed.map(encode).transpose()?.unwrap_or_default();
         let (offer, mut sent) =
             (Request::Offer(snapshots.offer(fs, new).await?).encode(&confirmed)?, Sent::default());
         let (epoch, base, positions) = loop {

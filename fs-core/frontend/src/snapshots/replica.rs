@@ -218,8 +218,13 @@ impl Snapshots<'_> {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn offer(&self, fs: FsId, snapshot: &SnapshotInfo) -> Result<Offer, FsError> {
-        let bases =
-            self.list(fs).snapshots.iter().filter(|it| it.id < snapshot.id).map(SnapshotInfo::mark).collect();
+        let bases = self
+            .list(fs)
+            .snapshots
+            .iter()
+            .filter(|it| it.id < snapshot.id && !self.is_damaged(it.id))
+            .map(SnapshotInfo::mark)
+            .collect();
         let floor = self.state.catalog(fs).state.replication.floor;
         Ok(Offer { snapshot: snapshot.mark(), bases, hash_key: self.hash_key(snapshot.id).await?, floor })
     }
@@ -236,7 +241,8 @@ impl Snapshots<'_> {
         if find(&offer.snapshot).is_some_and(|it| it.id == FsId::snapshot(now.shown)) {
             return Ok(Acceptance::Shown);
         }
-        let mut common = offer.bases.iter().rev().take(namespace::snapshots::SNAPSHOTS_MAX).find_map(find);
+        let intact = |mark: &Mark| find(mark).filter(|it| !self.is_damaged(it.id));
+        let mut common = offer.bases.iter().rev().take(namespace::snapshots::SNAPSHOTS_MAX).find_map(intact);
         if let Some(found) = common
             && self.hash_key(found.id).await? != offer.hash_key
         {
