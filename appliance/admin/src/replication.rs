@@ -45,6 +45,9 @@ pub struct AcceptReplica {
     /// Whether it may be writable, or have newer files than its source. Its present state is kept in a snapshot.
     #[serde(default)]
     pub replace: bool,
+    /// Whether `replace` may also replace objects under S3 object lock.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retained: bool,
     /// Whether a new filesystem is encrypted.
     #[serde(default)]
     pub encrypted: bool,

@@ -385,7 +385,7 @@ impl Removals<'_> {
     pub async fn has_retained(&self, fs: FsId) -> Result<bool, FsError> {
         let root =
             self.core.query_stale(|map| namespace::queries::inode::inode(map, types::FileId::root(fs)));
-        Ok(root.await?.guard().stands(self.core.clock.now()))
+        Ok(root.await?.guard().stands(self.core.clock.earliest()))
     }
 
     /// The filesystems being removed, with their remaining inodes and bytes, or zeros if an owner is absent.

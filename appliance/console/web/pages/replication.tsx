@@ -93,7 +93,12 @@ async function create(values: Values) {
 }
 
 async function accept(values: Values) {
-  const body = { replace: values.flag("replace"), encrypted: values.flag("encrypted"), policy: policyOf(values) };
+  const body = {
+    replace: values.flag("replace"),
+    retained: values.flag("retained"),
+    encrypted: values.flag("encrypted"),
+    policy: policyOf(values),
+  };
   const { token, kept } = await call(api.POST("/v1/replicas/{name}", { ...at(values.text("name")), body }));
   return (
     <>
@@ -270,6 +275,7 @@ export function Replication() {
           name="replace"
           hint="It becomes read-only. Its present state is kept in a snapshot."
         />
+        <Check label="Also if it has objects under retention or legal hold" name="retained" />
         <PolicyFields />
       </Action>
       <Action label="Replicate a filesystem" icon={icons.Plus} look="primary" submit="Start" run={create}>

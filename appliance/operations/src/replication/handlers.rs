@@ -77,6 +77,16 @@ async fn supersede_pending(site: &Site, row: &SourceRow) {
     }
 }
 
+/// Refuses to give objects under object lock up to another source, unless the request allows it.
+async fn check_retained(site: &Site, fs: FsId, request: &AcceptReplica) -> Result<(), ControlError> {
+    if request.replace && !request.retained && replica::has_retained(site, fs).await? {
+        return Err(conflict(
+            "objects in the filesystem are retained or on hold: use --retained to replace them anyway",
+        ));
+    }
+    Ok(())
+}
+
 /// Checks that an existing filesystem may become a replica.
 async fn check_existing(
     site: &Site,
@@ -217,6 +227,7 @@ impl ReplicationHandler for CoreAdmin {
         let row = old.unwrap_or_default().with(request.policy)?;
         if let Some(fs) = existing {
             check_existing(site, &name, fs, &request).await?;
+            check_retained(site, fs, &request).await?;
         }
         site.local.open_port().await?;
         let authority = site.local.node.authority().map_err(crate::control_error)?;
@@ -234,7 +245,16 @@ impl ReplicationHandler for CoreAdmin {
                 FsId(self.filesystem_create(new).await?.id)
             }
         };
+        let was_writable = !site.is_read_only(fs);
         site.engine.make_copy(fs, kept.as_deref()).await.map_err(refused)?;
+        // Clients could lock objects until now.
+        if let Some(kept) = kept.as_deref().filter(|_| was_writable)
+            && let Err(refusal) = check_retained(site, fs, &request).await
+        {
+            site.engine.promote(fs).await.map_err(refused)?;
+            site.files.snapshots().delete_snapshot(fs, kept).await.map_err(|error| failed(kept, error))?;
+            return Err(refusal);
+        }
         if let Some(kept) = &kept {
             replica::release(site, fs, kept).await?;
         }

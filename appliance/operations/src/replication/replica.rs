@@ -138,11 +138,17 @@ async fn check_offer(
     if offer.snapshot == shown.mark() || offer.bases.contains(&shown.mark()) {
         return Ok(None);
     }
+    // Only an administrator gives up objects under object lock.
+    let may_rewind = !has_retained(site, fs).await?;
     match confirmed {
         // The source has deleted the snapshot.
         Some(last) if last.name == shown.name && last.created == shown.created.seconds => Ok(None),
         // This site has lost a snapshot that it confirmed. Only a clock says that it was later, so nothing is dropped.
-        Some(last) if last.created > shown.created.seconds && all.iter().all(|it| it.name != last.name) => {
+        Some(last)
+            if may_rewind
+                && last.created > shown.created.seconds
+                && all.iter().all(|it| it.name != last.name) =>
+        {
             let name = history::new_name(history::DIVERGED, site.now());
             keep_shown(site, fs, &name).await?;
             site.inboxes.with(fs, |it| it.kept = Some(name));
@@ -155,6 +161,11 @@ async fn check_offer(
             shown.name
         ))),
     }
+}
+
+/// Whether the files that clients see may include objects under object lock.
+pub(super) async fn has_retained(site: &Site, fs: FsId) -> Result<bool, ControlError> {
+    site.files.removals().has_retained(fs).await.map_err(|error| failed("object locks", error))
 }
 
 async fn keep_shown(site: &Site, fs: FsId, name: &str) -> Result<(), ControlError> {
