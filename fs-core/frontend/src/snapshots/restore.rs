@@ -13,13 +13,14 @@ use bytes::Bytes;
 use map::OrderedMap;
 use namespace::Action;
 use namespace::keys::{self, kind};
+use namespace::queries::Answer;
 use namespace::records::{Inode, Record};
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::queries::changed_keys;
 use namespace::snapshots::records::Restore;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use types::{FsError, FsId};
+use types::{FsError, FsId, Name, Time};
 
 /// Changed keys checked in one step.
 const KEYS: usize = 256;
@@ -38,6 +39,29 @@ pub enum RestoreError {
     /// Any other error. If the restore was decided, it is completed in the background.
     #[error(transparent)]
     Fs(#[from] FsError),
+}
+
+/// Whether a live key is the inode of a retained file, or the lock of a directory that is an S3 object. Such a
+/// directory has a guard instead of a retention. So has a bucket, but it has no object record (`docs/formats/s3.md`).
+fn is_locked(map: &dyn OrderedMap, key: &[u8], now: Time) -> Answer<bool> {
+    let (Some((_, kind::INODE | kind::SYSTEM)), Some(file)) = (keys::parse_kind(key), keys::parse_inode(key))
+    else {
+        return Ok(false);
+    };
+    let attribute = |name: &'static str| {
+        Name::new(name.as_bytes()).map(|name| keys::system(file, &name)).unwrap_or_default()
+    };
+    let is_inode = keys::inode(file) == key;
+    if !is_inode && (attribute("s3.lock") != key || map.get(&attribute("s3.object"))?.is_none()) {
+        return Ok(false);
+    }
+    let Some(value) = map.get(&keys::inode(file))? else { return Ok(false) };
+    let inode = Inode::decode(&value)?;
+    Ok(if is_inode {
+        inode.retention().holds(now)
+    } else {
+        inode.guard().itself && inode.guard().stands(now)
+    })
 }
 
 impl Snapshots<'_> {
@@ -102,11 +126,8 @@ impl Snapshots<'_> {
                 let step = |map: &dyn OrderedMap| {
                     let found = changed_keys(map, (fs, slot), number..u32::MAX, &from, KEYS)?;
                     let mut is_retained = false;
-                    for changed in
-                        found.iter().filter(|it| keys::parse_kind(&it.key) == Some((fs, kind::INODE)))
-                    {
-                        let live = map.get(&changed.key)?.map(|value| Inode::decode(&value)).transpose()?;
-                        is_retained |= live.is_some_and(|live| live.retention().holds(now));
+                    for changed in found.iter().filter(|it| keys::parse_fs(&it.key) == Some(fs)) {
+                        is_retained |= is_locked(map, &changed.key, now)?;
                     }
                     Ok((is_retained, found.get(KEYS - 1).map(|last| last.next())))
                 };
