@@ -1,0 +1,171 @@
+"""Share modes, object locks and restores, whichever command or protocol comes. Needs root."""
+
+import json
+import os
+import subprocess
+
+from botocore.exceptions import ClientError
+from harness import Owners, bearer
+from test_smb_copies import READ, WRITE, Share, create, query, set_basic
+
+SHARE_READ, SHARE_WRITE, SHARE_DELETE = 1, 2, 4
+BASIC, HIDDEN, TIB = 4, 2, 1 << 40
+UNTIL = {"ObjectLockRetainUntilDate": "2200-01-01T00:00:00Z"}
+
+
+class ProtectedCase(Share):
+    def run_parts(self, *parts):
+        self.start()
+        self.tree, self.s3 = self.connect(), self.node.s3(self.node.s3_key(), attempts=1)
+        for part in parts:
+            with self.subTest(part.__name__):
+                part()
+
+    def bucket(self, name):
+        (self.mount / name).mkdir()
+        self.node.plexus("bucket", "set", name, "--filesystem", "default", "--path", f"/{name}")
+        return {"Bucket": name}
+
+    def assert_in_use(self, request, **arguments):
+        with self.assertRaisesRegex(ClientError, "has the object open"):
+            request(**arguments)
+
+    def share_modes(self):
+        bucket = self.bucket("docs")
+        (self.mount / "docs/other").write_text("other")
+        # Top-level directories are spread over the owners, so a moved file may have another owner than its name.
+        for number, sharing in enumerate([SHARE_WRITE, SHARE_DELETE] * 3):
+            made, name = self.mount / f"from-{number}/file", f"file-{number}"
+            made.parent.mkdir()
+            os.mknod(made)
+            made.chmod(0o666)
+            file, path = made.rename(self.mount / "docs" / name), f"default/docs/{name}"
+            handle = create(self.tree, f"docs\\{name}", READ | WRITE, sharing=SHARE_READ | sharing)
+            requests = [
+                ("PUT", f"/v1/files/content?path={path}&replace=true", "new"),
+                ("POST", f"/v1/files/copy?path=default/docs/other&to={path}&replace=true"),
+            ]
+            for size in [1, 100_000]:
+                self.assert_in_use(self.s3.put_object, **bucket, Key=name, Body=bytes(size))
+            self.assert_in_use(self.s3.copy_object, **bucket, Key=name, CopySource="docs/other")
+            if sharing != SHARE_DELETE:
+                requests.append(("DELETE", f"/v1/files?path={path}"))
+                self.assert_in_use(self.s3.delete_object, **bucket, Key=name)
+            for request in requests:
+                self.assertIn(b"has it open", self.node.request(*request).body)
+            handle.write(b"saved")
+            handle.close()
+            self.assertEqual(file.read_text(), "saved")
+            self.s3.put_object(**bucket, Key=name)
+
+    def whole_file(self):
+        key, file, fork = self.bucket("whole") | {"Key": "file"}, self.mount / "whole/file", os.urandom(60_000)
+        self.s3.put_object(**key, Body="data", ContentType="font/ttf", Tagging="a=b")
+        os.chown(file, 2000, 2000)
+        stream, handle = create(self.tree, "whole\\file:fork"), create(self.tree, "whole\\file", WRITE)
+        stream.write(fork)
+        stream.close()
+        set_basic(handle, attributes=HIDDEN)
+        handle.close()
+        os.setxattr(file, "user.colour", b"blue")
+        file.chmod(0o4750)
+        subprocess.run(["chattr", "+i", file], check=True)
+        with (self.mount / "whole/sparse").open("wb") as sparse:
+            os.pwrite(sparse.fileno(), b"middle", TIB)
+            sparse.truncate(2 * TIB)
+        self.node.plexus("snapshot", "create", "default", "whole")
+
+        def describe(name):
+            path, head = file.with_name(name), self.s3.head_object(Bucket="whole", Key=name)
+            times = query(create(self.tree, f"whole\\{name}", READ), BASIC)
+            return {
+                "created, modified and attributes": (times[:8], times[16:24], times[32:]),
+                "owner and mode": (path.stat().st_uid, path.stat().st_mode),
+                "flags": subprocess.check_output(["lsattr", path]).split()[0],
+                "xattrs": {it: os.getxattr(path, it) for it in os.listxattr(path)},
+                "s3": (head["ETag"], head["ContentType"], self.s3.get_object_tagging(Bucket="whole", Key=name)["TagSet"]),
+            }
+
+        def copy(source, name):
+            self.node.request("POST", f"/v1/files/copy?path=default/{source}&to=default/whole/{name}").json()
+
+        for source, name in [(".snapshots/whole/whole/file", "restored"), ("whole/file", "cloned")]:
+            copy(source, name)
+            self.assertEqual(describe(name), describe("file"))
+            self.assertEqual(create(self.tree, f"whole\\{name}:fork", READ).read(0, len(fork)), fork)
+        copy(".snapshots/whole/whole/sparse", "holes")
+        with file.with_name("holes").open("rb", buffering=0) as holes:
+            self.assertEqual((holes.seek(0, os.SEEK_DATA), holes.read(6)), (TIB, b"middle"))
+            self.assertEqual(holes.seek(0, os.SEEK_END), 2 * TIB)
+
+
+class OneNode(ProtectedCase):
+    def test_guards_and_restores(self):
+        self.run_parts(self.share_modes, self.refused_deletes, self.whole_file, self.chosen_entry, self.object_locks)
+
+    def enable_locks(self, bucket):
+        self.s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
+        self.s3.put_object_lock_configuration(**bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+
+    def refused_deletes(self):
+        bucket = self.bucket("versions")
+        self.enable_locks(bucket)
+        key = bucket | {"Key": "file"}
+        version = self.s3.put_object(**key, ObjectLockMode="GOVERNANCE", **UNTIL)["VersionId"]
+        create(self.tree, "versions\\file", READ, sharing=SHARE_READ)
+        self.assert_in_use(self.s3.put_object, **key)
+        self.assert_in_use(self.s3.delete_object, **key)
+        self.assert_in_use(self.s3.delete_object, **key, VersionId=version, BypassGovernanceRetention=True)
+        listed = self.s3.list_object_versions(**bucket)
+        self.assertEqual((len(listed["Versions"]), listed.get("DeleteMarkers")), (1, None))
+        self.assertEqual(self.s3.head_object(**key)["ObjectLockMode"], "GOVERNANCE")
+
+    def chosen_entry(self):
+        self.node.plexus("recycle-bin", "set", "default")
+        file = self.mount / "again/file"
+        for text in ["older", "newer"]:
+            file.parent.mkdir()
+            file.write_text(text)
+            file.unlink()
+            if text == "older":
+                file.parent.rmdir()
+        _, older = json.loads(self.node.plexus("--json", "recycle-bin", "list", "default", "/again/file"))["entries"]
+        restore = ["recycle-bin", "restore", "default", "/again/file", "--id", older["id"]]
+        self.node.plexus(*restore)
+        self.assertEqual(file.read_text(), "older")
+        self.assertIn("no entry", self.node.plexus(*restore, "--to", "/other", status=1))
+
+    def object_locks(self):
+        plexus = self.node.plexus
+        plexus("filesystem", "create", "worm")
+        plexus("bucket", "set", "worm", "--filesystem", "worm")
+        self.enable_locks({"Bucket": "worm"})
+        plexus("snapshot", "create", "worm", "before")
+        lock = {"Bucket": "worm", "ObjectLockMode": "COMPLIANCE", **UNTIL}
+        self.s3.put_object(Key="directory/", **lock)
+        with self.subTest("a key that ends in a slash"):
+            self.assertIn("retained", plexus("snapshot", "restore", "worm", "before", "--yes", status=1))
+        self.s3.put_object(Key="file", **lock)
+        replace = ["replication", "accept", "worm", "--replace"]
+        self.assertIn("--retained", plexus(*replace, status=1))
+        self.s3.put_object(Bucket="worm", Key="still writable")
+        plexus(*replace, "--retained")
+        self.assertIn("--retained", plexus(*replace, status=1))
+
+
+class SeveralOwners(ProtectedCase):
+    def daemon(self, options=""):
+        nodes = Owners(self.scratch / "node", options, "128M")
+        self.addCleanup(nodes.kill)
+        nodes.start()
+        return nodes
+
+    def test_guards_and_restores(self):
+        self.run_parts(self.share_modes, self.whole_file, self.direct_writes)
+
+    def direct_writes(self):
+        self.node.plexus("tenant", "create", "acme")
+        own = bearer(self.node.plexus("--tenant", "acme", "admin", "token", "create", "own", "--role", "admin").strip())
+        for name, caller, is_direct, status in [("a", own, True, 403), ("b", own, False, 200), ("c", None, True, 200)]:
+            body = {"name": name, "filesystem": "default", "direct_writes": is_direct}
+            self.assertEqual(self.node.request("POST", "/v1/mount-tokens?tenant=acme", body, caller).status, status)
