@@ -125,7 +125,16 @@ fn is_due(site: &Site, row: &SourceRow) -> bool {
     // After a switch is undone, the replica must soon learn that it no longer has the last word.
     let is_outdated = row.confirmed.as_deref().is_none_or(|name| history::is_named(name, SWITCH))
         || site.now().abs_diff(row.since) >= row.every_seconds;
-    !row.paused && ((is_outdated && !site.is_read_only(row.fs())) || !pending(site, row).is_empty())
+    // The space of entries that a full recycle bin has purged returns with the next snapshot.
+    let pins_space = site
+        .files
+        .recycle_bins()
+        .pinning_snapshot(row.fs(), frontend::Holder::Replication)
+        .is_some_and(|id| {
+            site.snapshots(row.fs()).iter().any(|it| it.id == id && row.confirmed.as_ref() == Some(&it.name))
+        });
+    !row.paused
+        && (((is_outdated || pins_space) && !site.is_read_only(row.fs())) || !pending(site, row).is_empty())
 }
 
 /// Runs the rounds of all sources, at most one of each at a time.
