@@ -1,0 +1,133 @@
+"""Quotas, the recycle bin, and drives that fill and age."""
+
+import contextlib
+import random
+from functools import partial
+from typing import Any
+
+from .. import judge, work
+from ..exceptions import is_on
+from ..faults import DAY
+from ..model import USERS, Doubt, File, Tree
+from ..step import Step, action
+from ..verdict import TIMEOUT_SECONDS, check, require, until
+
+SCOPES: dict[str, dict[str, Any]] = {
+    "filesystem": {},
+    "directory": {"directory": "/data"},
+    "user": {"uid": USERS["ann"]},
+}
+
+
+@action("quota")
+def reach_quota(step: Step) -> None:
+    """Users work at a hard limit. The quota is then lifted, or stays with a high limit."""
+    site, volume, kind = step.site, step.volume, step.pick("scope", SCOPES)
+    protocol = step.pick("protocol", ["fuse", "nfs", "smb", "library"])
+    path, stays = work.new_path(volume, step), step.flag("stays")
+    client = step.world.client(volume, protocol, "ann")
+    limit = partial(site.insist, "quota_set", name=volume.name, **SCOPES[kind])
+    limit(limits={"bytes": 1 << 40})
+    until("a quota is counted", lambda: site.insist("quotas", name=volume.name), lambda it: not it["counting"])
+    allowed = step.pick("bytes", [10_000, 300_000])
+    limit(limits={"bytes": allowed})
+    data = random.Random(allowed).randbytes(allowed + 100_000)
+    volume.begin(path, Doubt(File(data), atomic=False, in_order=is_on("hole-after-failed-write")))
+    step.launch(may_fail=True)
+    with contextlib.suppress(OSError):
+        client("create", path, data)
+        check(False, f"{protocol} has written {len(data)} bytes under a {kind} quota of {allowed} bytes")
+    step.join()
+    limit(limits={"bytes": 1 << 40})
+    volume.bin.clear()
+    if not stays:
+        step.command(
+            "quota_remove", step.lacks("quotas", {"kind": kind}, name=volume.name), name=volume.name, **SCOPES[kind]
+        )
+    step.acted()
+
+
+@action("recycle-bin")
+def delete_into_bin(step: Step) -> None:
+    volume, path = step.volume, step.pick("path", step.volume.tree.documents())
+    step.site.insist("recycle_bin_set", name=volume.name, enabled=True, keep_seconds=2 * DAY)
+    volume.has_bin = True
+    volume.begin(path, Doubt(None))
+    step.launch()
+    client = step.world.client(volume, "nfs", "root")
+    if work.Request(volume, "nfs", "root", client, "delete", [path], [path], False).run(step.world, may_fail=False):
+        step.acted()
+
+
+@action("recycle-bin", weight=3)
+def restore_from_bin(step: Step) -> None:
+    volume = step.volume
+    # S3 removes a directory with its last key, and the directory's entries then have other paths.
+    path = step.pick("path", sorted(it for it in volume.bin if it.rpartition("/")[0] in volume.tree.directories()))
+    target = work.new_path(volume, step)
+    file = volume.bin.pop(path)
+    volume.begin(target, Doubt(file))
+    if path in volume.tree.files:
+        work.reserve(volume, path)
+    reply = step.command("recycle_bin_restore", name=volume.name, path=f"/{path}", to=f"/{target}")
+    volume.decide([target], reply.done)
+    check(reply.status != 404, f"{volume.name}/{path} is not in the recycle bin")
+    if reply:
+        judge.check_tags(step.world, volume, Tree({target: file}))
+
+
+@action("recycle-bin", weight=0.4, exclusive=True)
+def empty_bin(step: Step) -> None:
+    require(step.volume.bin)
+    step.volume.bin.clear()
+    name = step.volume.name
+    step.command("recycle_bin_empty", step.lacks("recycle_bin_entries", {"directory": False}, name=name), name=name)
+
+
+@action("full-drives", weight=0.25)
+def fill_drives(step: Step) -> None:
+    """Fills the site in mixed sizes, deletes every other file, and fills the gaps while users work."""
+    site, name = step.site, step.name("ballast")
+    # It takes as long as fifty other steps.
+    require(not any("full-drives" in it.features for it in step.world.volumes_at(site)))
+    generator, paths = random.Random(name), list[str]()
+    data = generator.randbytes(8 << 20)
+    capacity = site.insist("status")["capacity"]
+    site.ensure("filesystem_create", "filesystems", {"name": name}, name=name)
+
+    def fill() -> None:
+        for _ in range(capacity["total"] >> 19):
+            paths.append(f"{name}/{generator.getrandbits(64)}")
+            if not site.call(
+                "file_upload", path=paths[-1], body=data[: generator.randint(1, 1 << generator.randint(18, 23))]
+            ):
+                return
+        check(False, f"{site.name} takes more data than its drives hold")
+
+    def thin_out() -> None:
+        for path in paths[::2]:
+            site.remove("file_delete", path=path)
+        del paths[::2]
+
+    for protocol in work.protocols_of(step.world):
+        step.world.client(step.volume, protocol, "root")
+    fill()
+    step.launch(requests=16, may_fail=True)
+    thin_out()
+    fill()
+    step.join()
+    if is_on("rebuild-on-aged-drives"):
+        thin_out()
+        thin_out()
+    else:
+        site.remove("filesystem_delete", name=name, force=True)
+        paths.clear()
+    until(
+        "the space of deleted files returns",
+        lambda: site.insist("status")["capacity"],
+        lambda it: it["live"] + it["garbage"] < capacity["live"] + capacity["total"] * (0.3 if paths else 0.1),
+        2 * TIMEOUT_SECONDS,
+    )
+    for volume in step.world.volumes_at(site):
+        volume.bin.clear()
+    step.acted(site)

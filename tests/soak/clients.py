@@ -1,0 +1,333 @@
+"""One client for each protocol, with the same methods. A change is durable when its method returns."""
+
+import contextlib
+import errno
+import os
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import harness
+import nfs_gss
+from nfs_gss import xdr
+
+from .model import USERS
+from .verdict import TIMEOUT_SECONDS
+
+IN_PLACE = ["create", "write", "truncate", "rename", "delete"]
+CHANGES = {
+    "fuse": [*IN_PLACE, "copy"],
+    "write-behind": [*IN_PLACE, "unpack", "unpack"],
+    "nfs": IN_PLACE,
+    "smb": [*IN_PLACE, "tag"],
+    "s3": ["create", "replace", "multipart", "copy", "delete"],
+    "library": ["create", "rename", "delete"],
+}
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    protocol: str
+    # The filesystem, which is also the name of its export, share and bucket.
+    name: str
+    user: str
+    # A port, a list of cluster addresses, or a data directory.
+    address: str
+    secret: str = ""
+
+
+class Mount:
+    """Shared by all users."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        node = Path(endpoint.address).parent
+        self.root = Path(tempfile.mkdtemp(prefix="mount-", dir=node.parents[1]))
+        command = [harness.PROGRAMS / "plexus", "--data", endpoint.address, "mount", endpoint.name, self.root]
+        command += ["-o", "write_behind"] if endpoint.protocol == "write-behind" else []
+        with (node / "mounts.log").open("a") as log:
+            # The mount ends with its agent, however that ends.
+            self.process = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", *command], stdout=subprocess.PIPE, stderr=log
+            )
+        if not self.process.stdout or b"mounted" not in self.process.stdout.readline():
+            raise OSError(f"plexus mount has exited with {self.process.wait()}")
+
+    def close(self) -> None:
+        subprocess.run(["umount", "--no-canonicalize", "--lazy", self.root], check=False)
+        self.process.communicate()
+
+    @contextlib.contextmanager
+    def synced(self, path: str, mode: str) -> Iterator[Any]:
+        with (self.root / path).open(mode) as file:
+            yield file
+            file.flush()
+            os.fsync(file)
+
+    def sync_directory(self, path: str) -> None:
+        descriptor = os.open((self.root / path).parent, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def read(self, path: str) -> bytes:
+        return (self.root / path).read_bytes()
+
+    def create(self, path: str, data: bytes) -> None:
+        with self.synced(path, "wb") as file:
+            file.write(data)
+
+    def write(self, path: str, offset: int, data: bytes) -> None:
+        with self.synced(path, "r+b") as file:
+            file.seek(offset)
+            file.write(data)
+
+    def truncate(self, path: str, size: int) -> None:
+        with self.synced(path, "r+b") as file:
+            file.truncate(size)
+
+    def copy(self, path: str, source: str) -> None:
+        with (self.root / source).open("rb") as origin, self.synced(path, "wb") as file:
+            while os.copy_file_range(origin.fileno(), file.fileno(), 1 << 30):
+                pass
+
+    def unpack(self, files: dict[str, bytes]) -> None:
+        """Fills a new directory, which is the work that write-behind buffers."""
+        directory = (self.root / next(iter(files))).parent
+        directory.mkdir(exist_ok=True)
+        directory.chmod(0o777)
+        with contextlib.ExitStack() as stack:
+            for path, data in files.items():
+                file = stack.enter_context(self.synced(path, "wb"))
+                file.write(data)
+                file.flush()
+
+    def rename(self, path: str, target: str) -> None:
+        (self.root / path).replace(self.root / target)
+        self.sync_directory(target)
+
+    def delete(self, path: str) -> None:
+        (self.root / path).unlink()
+        self.sync_directory(path)
+
+
+class Nfs(nfs_gss.Client):
+    """Looks up and reads with version 4.0, and changes with version 3."""
+
+    SETATTR, WRITE, CREATE, REMOVE, RENAME, COMMIT, READ_4 = 2, 7, 8, 12, 14, 21, 25
+    TRY_AGAIN = (("nfs", 10008), ("nfs", 10013))
+    PIECE = 512 << 10
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        super().__init__(int(endpoint.address))
+        self.export = endpoint.name
+        self.sys = xdr(0, "soak", USERS[endpoint.user], USERS[endpoint.user], 0)
+
+    def call(self, *call: Any) -> Any:
+        for _ in range(100):
+            reply = super().call(*call)
+            if ("nfs", int.from_bytes(reply.data[:4], "big")) not in self.TRY_AGAIN:
+                break
+            time.sleep(0.2)
+        return reply
+
+    def entry(self, path: str) -> tuple[bytes, str]:
+        directory, _, name = f"{self.export}/{path}".rpartition("/")
+        return self.handle_of(directory), name
+
+    def read(self, path: str) -> bytes:
+        data, is_at_end = b"", False
+        while not is_at_end:
+            reply = self.at(f"{self.export}/{path}", xdr(self.READ_4, bytearray(16), 0, len(data), self.PIECE))
+            is_at_end = reply.word()
+            data += reply.opaque()
+        return data
+
+    def create(self, path: str, data: bytes) -> None:
+        self.version_3(self.CREATE, *self.entry(path), 0, 1, 0o666, 0, 0, 0, 0, 0)
+        self.write(path, 0, data)
+
+    def write(self, path: str, offset: int, data: bytes) -> None:
+        handle, verifiers = self.handle_of(f"{self.export}/{path}"), set()
+        while piece := data[: self.PIECE]:
+            # The reply ends with the count, the stability and the verifier.
+            reply = self.version_3(self.WRITE, handle, 0, offset, len(piece), 0, piece).data
+            count = int.from_bytes(reply[-16:-12], "big")
+            verifiers.add(reply[-8:])
+            offset, data = offset + count, data[count:]
+        if verifiers - {self.version_3(self.COMMIT, handle, 0, 0, 0).data[-8:]}:
+            raise OSError("the write verifier has changed")
+
+    def truncate(self, path: str, size: int) -> None:
+        self.version_3(self.SETATTR, self.handle_of(f"{self.export}/{path}"), 0, 0, 0, 1, 0, size, 0, 0, 0)
+
+    def rename(self, path: str, target: str) -> None:
+        self.version_3(self.RENAME, *self.entry(path), *self.entry(target))
+
+    def delete(self, path: str) -> None:
+        self.version_3(self.REMOVE, *self.entry(path))
+
+
+class Smb:
+    def __init__(self, endpoint: Endpoint) -> None:
+        # Each agent imports only the library of its own protocol.
+        import smbclient
+
+        self.smb, self.share = smbclient, endpoint.name
+        self.options: dict[str, Any] = {
+            "username": endpoint.user,
+            "password": harness.PASSWORD,
+            "auth_protocol": "ntlm",
+        }
+        self.options |= {"port": int(endpoint.address), "connection_cache": {}}
+
+    def close(self) -> None:
+        for connection in self.options["connection_cache"].values():
+            connection.disconnect(close=False)
+
+    def unc(self, path: str) -> str:
+        return f"//127.0.0.1/{self.share}/{path}".replace("/", "\\")
+
+    def open(self, path: str, mode: str, sharing: str = "rwd") -> Any:
+        return self.smb.open_file(self.unc(path), mode, buffering=0, share_access=sharing, **self.options)
+
+    @staticmethod
+    def store(file: Any, offset: int, data: bytes) -> None:
+        with file:
+            file.seek(offset)
+            while data:
+                data = data[file.write(data) :]
+            # smbprotocol hides the failure of a close whose handle was lost.
+            file.fd.flush()
+
+    def enter(self) -> None:
+        self.smb.listdir(self.unc(""), **self.options)
+
+    def read(self, path: str) -> bytes:
+        with self.open(path, "rb") as file:
+            return bytes(file.read())
+
+    def create(self, path: str, data: bytes) -> None:
+        self.store(self.open(path, "wb"), 0, data)
+
+    def write(self, path: str, offset: int, data: bytes) -> None:
+        self.store(self.open(path, "r+b"), offset, data)
+
+    def truncate(self, path: str, size: int) -> None:
+        with self.open(path, "r+b") as file:
+            file.truncate(size)
+
+    def rename(self, path: str, target: str) -> None:
+        self.smb.replace(self.unc(path), self.unc(target), **self.options)
+
+    def delete(self, path: str) -> None:
+        """`smbclient.remove` also asks for the right to write attributes."""
+        from smbclient._io import SMBFileIO, SMBFileTransaction, set_info
+        from smbprotocol.file_info import FileDispositionInformation
+        from smbprotocol.open import FilePipePrinterAccessMask as Access
+
+        disposition = FileDispositionInformation()
+        disposition["delete_pending"] = True
+        file = SMBFileIO(self.unc(path), mode="r", share_access="rwd", desired_access=Access.DELETE, **self.options)
+        with SMBFileTransaction(file) as transaction:
+            set_info(transaction, disposition)
+
+    def tag(self, path: str, tag: bytes) -> None:
+        self.create(f"{path}:tag", tag)
+        self.smb.setxattr(self.unc(path), b"TAG", tag, **self.options)
+
+    def tags(self, path: str) -> list[bytes | None]:
+        try:
+            return [self.read(f"{path}:tag"), self.smb.getxattr(self.unc(path), b"TAG", **self.options)]
+        except OSError as error:
+            if error.errno != errno.ENOENT:
+                raise
+            return [None]
+
+    def hold(self, path: str) -> None:
+        """Opens a document as an office program does: others may only read it."""
+        self.held = self.open(path, "r+b", sharing="r")
+
+    def save(self, data: bytes) -> None:
+        self.store(self.held, 0, data)
+
+
+class S3:
+    """Each top directory is a bucket."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        from botocore.handlers import add_expect_header
+
+        key = dict(zip(["access_key", "secret_key"], endpoint.secret.split(), strict=True))
+        self.s3, self.name = harness.s3_client(f"127.0.0.1:{endpoint.address}", key, attempts=1), endpoint.name
+        self.s3.meta.events.unregister("before-call.s3", add_expect_header)
+
+    def close(self) -> None:
+        self.s3.close()
+
+    def object(self, path: str) -> dict[str, str]:
+        top, _, key = path.partition("/")
+        return {"Bucket": f"{self.name}-{top}", "Key": key}
+
+    def enter(self) -> None:
+        self.s3.list_buckets()
+
+    def read(self, path: str) -> bytes:
+        return bytes(self.s3.get_object(**self.object(path))["Body"].read())
+
+    def create(self, path: str, data: bytes) -> None:
+        self.s3.put_object(**self.object(path), Body=data)
+
+    replace = create
+
+    def multipart(self, path: str, data: bytes) -> None:
+        upload = self.object(path) | {"UploadId": self.s3.create_multipart_upload(**self.object(path))["UploadId"]}
+        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=data)["ETag"]}
+        self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+
+    def copy(self, path: str, source: str) -> None:
+        self.s3.copy_object(**self.object(path), CopySource=self.object(source))
+
+    def delete(self, path: str) -> None:
+        self.s3.delete_object(**self.object(path))
+
+    def retain(self, path: str, data: bytes, until: int) -> None:
+        bucket = self.object(path)["Bucket"]
+        self.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        self.s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+        lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": until}
+        self.s3.put_object(**self.object(path), Body=data, **lock)
+
+
+class Library:
+    def __init__(self, endpoint: Endpoint) -> None:
+        # cargo leaves a library that it builds as a dependency in deps.
+        name = "libplexus_client.so"
+        os.environ["PLEXUS_LIBRARY"] = str(next(harness.PROGRAMS.glob(f"deps/{name}"), harness.PROGRAMS / name))
+        from plexusfs import PlexusFileSystem
+
+        self.fs = PlexusFileSystem(
+            endpoint.address, token=endpoint.secret, timeout=TIMEOUT_SECONDS, skip_instance_cache=True
+        )
+
+    def close(self) -> None:
+        del self.fs
+
+    def read(self, path: str) -> bytes:
+        return bytes(self.fs.cat_file(path))
+
+    def create(self, path: str, data: bytes) -> None:
+        self.fs.pipe_file(path, data)
+
+    def rename(self, path: str, target: str) -> None:
+        self.fs.mv(path, target)
+
+    def delete(self, path: str) -> None:
+        self.fs.rm_file(path)
+
+
+CLIENTS = {"fuse": Mount, "write-behind": Mount, "nfs": Nfs, "smb": Smb, "s3": S3, "library": Library}
