@@ -267,7 +267,7 @@ impl HeadsHandler for Heads {
         if request.role == admin::Role::Operator {
             settings::sign_on::require_version((self.cluster_version)(), "the operator role")?;
         }
-        self.users.directory.set_role(request).await
+        self.users.directory.set_role(request, (self.cluster_version)()).await
     }
 
     async fn directory_role_remove(&self, group: String) -> Result<(), ControlError> {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 /// Whether a table binds names to accounts in a way that needs cluster version 13.
 fn needs_version_13(text: &str) -> bool {
     ["plexus-shares 4 ", "plexus-kerberos 2 ", "version = 5\n"].iter().any(|header| text.starts_with(header))
+        || (text.starts_with("plexus-directory ") && text.contains(r#""pin":"#))
         || (text.starts_with("plexus-api-tokens ") && text.contains(r#""creator":"#))
 }
 

@@ -50,13 +50,19 @@ impl DirectoryStore {
 
     /// Gives the members of a group a role in the console.
     #[env::boxed]
-    pub async fn set_role(&self, GroupRole { group, role }: GroupRole) -> Result<(), ControlError> {
+    pub async fn set_role(
+        &self,
+        GroupRole { group, role }: GroupRole,
+        cluster_version: u32,
+    ) -> Result<(), ControlError> {
         self.service()?;
         let missing = || {
             ControlError::new(ErrorKind::NotFound, format!("the directory has no group {group:?} with a gid"))
         };
         let found = self.directory.group(&group).await.map_err(unavailable)?.ok_or_else(missing)?;
-        let new = RoleRow { group: self.qualify(&found.name)?, gid: found.gid, role };
+        let pin = (cluster_version >= namespace::VERSION_13)
+            .then(|| (found.gid, found.sid.as_ref().map(ToString::to_string)));
+        let new = RoleRow { group: self.qualify(&found.name)?, gid: found.gid, role, pin };
         let set = move |rows: &mut Vec<Row>| {
             let roles = roles(rows)?;
             roles.retain(|old| old.gid != new.gid && old.group != new.group);
@@ -87,9 +93,20 @@ impl DirectoryStore {
         self.rows.update(remove).await
     }
 
-    fn describe(&self, user: &DirectoryUser) -> Result<UserExplanation, ControlError> {
+    async fn describe(&self, user: &DirectoryUser) -> Result<UserExplanation, ControlError> {
         let mut roles = self.row().ok_or_else(not_joined)?.roles;
         roles.retain(|role| user.enabled && user.cred().in_group(role.gid));
+        let mut role = None;
+        for row in roles {
+            // The directory may have given the gid to another group. During an outage no password is accepted.
+            if let Some(pin) = &row.pin
+                && let Ok(found) = self.directory.pinned(&row.group, pin, true).await
+                && found.is_none_or(|(_, gid)| gid != row.gid)
+            {
+                continue;
+            }
+            role = role.max(Some(row.role));
+        }
         Ok(UserExplanation {
             name: self.qualify(&user.name)?,
             source: UserSource::Directory,
@@ -99,7 +116,7 @@ impl DirectoryStore {
             sid: user.sid.as_ref().map(ToString::to_string),
             dn: user.has_entry().then(|| user.dn.clone()),
             enabled: user.enabled,
-            role: roles.iter().map(|role| role.role).max(),
+            role,
         })
     }
 
@@ -107,7 +124,8 @@ impl DirectoryStore {
     #[env::boxed]
     pub async fn explain(&self, name: &str) -> Result<Option<UserExplanation>, ControlError> {
         self.refresh();
-        self.directory.user(name).await.map_err(unavailable)?.map(|user| self.describe(&user)).transpose()
+        let Some(user) = self.directory.user(name).await.map_err(unavailable)? else { return Ok(None) };
+        self.describe(&user).await.map(Some)
     }
 
     /// Has the directory check a user's password.
@@ -121,7 +139,7 @@ impl DirectoryStore {
         let user =
             user.ok_or_else(|| invalid("the directory has no enabled user of this name with a uid and gid"))?;
         match service.check_password(&user, directory::Secret(password.0)).await {
-            Ok(()) => self.describe(&user),
+            Ok(()) => self.describe(&user).await,
             Err(LogonError::Refused(why) | LogonError::Restricted(_, why)) => Err(invalid(why)),
             Err(LogonError::Unavailable(error)) => Err(unavailable(error)),
         }
