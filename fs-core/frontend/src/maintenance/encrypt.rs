@@ -63,8 +63,13 @@ impl Maintenance<'_> {
                 is_done = false;
                 continue;
             }
+            let before = moved.load(Ordering::Relaxed);
             let converted = self.convert(fs, moved).await;
-            self.note_outcome("encryption", Some(fs), converted.err());
+            let is_stuck = converted == Ok(false) && moved.load(Ordering::Relaxed) == before;
+            let stuck = is_stuck.then(|| {
+                "some data stay unencrypted: snapshots hold them, or they are unreadable".to_owned()
+            });
+            self.note_outcome("encryption", Some(fs), converted.err().map(|it| it.to_string()).or(stuck));
             is_done &= converted.unwrap_or_else(|error| {
                 tracing::warn!(filesystem = fs.0, %error, "encrypting existing data failed; will retry");
                 false
@@ -149,6 +154,9 @@ impl Maintenance<'_> {
                     }
                     // Freed concurrently; otherwise the next pass finds it again.
                     Err(StripeError::Gone(_)) => {}
+                    Err(StripeError::Failed(error)) if !record.is_tiered() => {
+                        tracing::warn!(stripe = stripe.0, error, "encryption skips an unreadable stripe");
+                    }
                     Err(error) => return Err(data_error(error)),
                 }
             }

@@ -130,6 +130,7 @@ pub(super) async fn run(weak: Weak<Core>) {
             let pass = this.tier().reclaim_objects(&mut lists).await.inspect_err(|error| {
                 tracing::warn!(%error, "objects not reclaimed; will retry");
             });
+            this.maintenance().note_outcome("deletion of tiered objects", None, pass.as_ref().err());
             took = this.clock.monotonic().saturating_sub(start);
             let condemned_revisit = start + CONDEMNED_REVISIT.min(this.options.tier_delete_after);
             revisit = match pass {
