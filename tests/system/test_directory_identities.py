@@ -87,6 +87,14 @@ class Identities(Case):
             of_nfs = [failure_of(lambda it=it: it.owners("both")) for it in [self.nfs(ticket), truncated]]
             return [self.smbclient(ticket, "ls").split()[-1], *of_nfs]
 
+        self.add("fred", 5040)
+        self.daemon.plexus("share", "set", "his", "--filesystem", "default", "--users", "fred@example.test")
+        self.daemon.plexus("kerberos", "map", "bob@EXAMPLE.TEST", "fred@example.test")
+        self.change("fred", "modrdn\nnewrdn: uid=fritz\ndeleteoldrdn: 1")
+        wait_for("the rename", lambda: self.identity("fred").status == 404)
+        wait_for("the rule and the share to follow", lambda: self.smbclient(kdc.kinit("bob"), "ls", share="his") == "ok")
+        self.daemon.plexus("kerberos", "unmap", "bob@EXAMPLE.TEST")
+
         later = ["NT_STATUS_NO_LOGON_SERVERS", DELAY, DELAY]
         self.slapd.stop()
         self.daemon.kill()
