@@ -443,6 +443,8 @@ class Guards(ReplicationCase):
         # Another filesystem takes the token, and offers other content under the name of the good snapshot.
         source.plexus("replication", "delete", "data")
         source.plexus("replication", "create", "default", *self.create[3:])
+        wait_for("the replica to refuse it", lambda: report(source, "default").get("diverged"))
+        source.plexus("replication", "set", "default", "--token-file", self.accept(target, "data", "--replace"))
         wait_for("its first snapshot", lambda: report(source, "default")["snapshot"])
         source.plexus("snapshot", "create", "default", good)
         wait_for("the refusal", lambda: report(source, "default")["source"]["error"])
@@ -450,12 +452,15 @@ class Guards(ReplicationCase):
         self.assertFalse((copy / "ledger").exists())
         self.assertEqual((copy / ".snapshots" / good / "ledger").read_text(), "true")
         self.assertEqual(snapshots(target, "default"), [])
+        self.accept(target, "data", "--replace")
         source.plexus(*self.create)
         sync(source)
+        diverged = [it for it in snapshots(target) if it.startswith("diverged-")]
+        self.assertEqual(len(diverged), 2)
 
         target.plexus("replication", "retain", "data", "--keep", "none", "--keep-daily", "none", "--lock", "1h")
         locked = [sync(source), sync(source)]
-        wait_for("the replica to prune", lambda: snapshots(target) == locked)
+        wait_for("the replica to prune", lambda: snapshots(target) == diverged + locked)
         self.assertIn("locked", target.plexus("snapshot", "delete", "data", locked[0], status=1))
 
     def rehearsal(self) -> None:
@@ -527,7 +532,7 @@ class Guards(ReplicationCase):
         ]:
             self.assertEqual(target.request("DELETE", path, headers=login).status, 403, path)
         (self.top / "large").write_bytes(os.urandom(8 * MIB))
-        self.assertIn("quota", source.plexus("replication", "sync", "data", status=1))
+        self.assertIn("quota of tenant acme", source.plexus("replication", "sync", "data", status=1))
 
 
 @long_run("replication")

@@ -23,6 +23,18 @@ fn keys_and_records_are_frozen() {
 }
 
 #[test]
+fn a_missing_range_is_frozen_and_needs_cluster_version_13() {
+    let (ino, range) = (InodeId(9), ByteRange::new(1, 2));
+    let extent = crate::records::Extent { length: 5, source: crate::records::Source::Missing };
+    assert_eq!(extent.encode(), b"\x01\x05\x04"[..]);
+    let changes = vec![super::missing::set_list(&[(ino, range)]).unwrap(), Change::Missing { ino, range }];
+    let bytes = b"\x13replication.missing\x01\0\x05\x01\x01\x09\x01\x03\x09\x09\x01\x03";
+    assert!(postcard::to_stdvec(&changes).unwrap().ends_with(bytes));
+    let action = ReplicaAction::Apply { slot: Slot(0), changes, position: None };
+    assert_eq!(Action::Replica { epoch: 4, action }.required_version(), crate::VERSION_13);
+}
+
+#[test]
 fn changes_are_frozen_in_logs_and_on_the_wire() {
     let (ino, name, value) = (InodeId(9), Name::new("n").unwrap(), Bytes::from_static(b"v"));
     let changes = vec![
