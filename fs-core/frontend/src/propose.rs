@@ -303,7 +303,7 @@ fn in_replica(action: &Action, role: Role) -> Option<Outcome> {
         Action::NoteRead { .. } | Action::NoteListed { .. } => Some(Ok(Reply::Done)),
         // Dirty data are written back while the filesystem closes.
         Action::Commit { .. } | Action::Relocate { .. } => None,
-        _ => (changes_files(action) || matches!(action, Action::MakeSystem))
+        _ => (changes_files(action) || matches!(action, Action::MakeSystem | Action::MakeSystemKeepingMtime))
             .then_some(Err(Failure::Fs(FsError::ReadOnly))),
     }
 }

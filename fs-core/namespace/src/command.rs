@@ -520,6 +520,8 @@ pub enum Action {
         /// At most [`crate::sizes::PER_COMMAND`]. The command is at home with the first.
         sizes: Vec<(InodeId, crate::sizes::Size)>,
     },
+    /// Like [`Action::MakeSystem`], but keeps the root's modification time, since no client sees the new entry.
+    MakeSystemKeepingMtime,
 }
 
 /// Channels of a client.
@@ -563,6 +565,7 @@ impl Action {
             | Action::CreateUnnamed { .. }
             | Action::CreateStream { .. }
             | Action::MakeSystem
+            | Action::MakeSystemKeepingMtime
             | Action::SplitDirectory { .. }
             | Action::SetSizes { .. }
             | Action::ReserveInodes { .. }

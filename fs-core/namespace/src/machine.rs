@@ -101,6 +101,7 @@ impl Command {
             | Action::RemoveFilesystem { .. }
             | Action::ForgetFilesystem { .. }
             | Action::MakeSystem
+            | Action::MakeSystemKeepingMtime
             | Action::KeepClient { .. }
             | Action::DisownClients { .. }
             | Action::EndClients { .. }
@@ -455,7 +456,8 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::SplitDirectory { dir } => work.split(dir),
         Action::Encoding(action) => crate::encoding::run(work, action),
         Action::SetSizes { sizes } => crate::sizes::set(work, &sizes),
-        Action::MakeSystem => system::make(work),
+        Action::MakeSystem => system::make(work, false),
+        Action::MakeSystemKeepingMtime => system::make(work, true),
         Action::SetSystem { ino, name, value, if_content, if_value } => {
             system::set(work, ino, &name, value, if_content, if_value)
         }

@@ -43,6 +43,7 @@ impl Action {
             Action::Snapshot(crate::snapshots::SnapshotAction::Reconcile { .. }) => VERSION_13,
             Action::Snapshot(_) => VERSION_2,
             Action::Arrival(_) => VERSION_5,
+            Action::MakeSystemKeepingMtime => VERSION_13,
             Action::Replica { action, .. } if action.marks_missing() => VERSION_13,
             Action::Replica { .. } => VERSION_10,
             Action::Relocate { moves, .. } if moves.iter().any(|it| it.seen == crate::Seen::Archived) => {

@@ -14,7 +14,9 @@ pub(crate) async fn system(fe: &Frontend, _: &Ctx, request: System) -> Result<Sy
     if let Some(dir) = fe.unlocked(look).await? {
         return Ok(SystemReply { dir });
     }
-    match fe.propose_as(Cred::root(), request.fs, Action::MakeSystem).await? {
+    let is_current = fe.cluster_version() >= namespace::VERSION_13;
+    let make = if is_current { Action::MakeSystemKeepingMtime } else { Action::MakeSystem };
+    match fe.propose_as(Cred::root(), request.fs, make).await? {
         Reply::Created { attr, .. } => Ok(SystemReply { dir: attr.file }),
         reply => Err(unexpected(&reply)),
     }

@@ -24,7 +24,7 @@ pub(crate) fn name() -> Step<Name> {
 }
 
 /// See [`crate::Action::MakeSystem`].
-pub(crate) fn make(work: &mut Work<'_>) -> Step<Reply> {
+pub(crate) fn make(work: &mut Work<'_>, keeps_mtime: bool) -> Step<Reply> {
     let name = name()?;
     let root = work.read().directory(InodeId::ROOT)?;
     let (holder, mut root) = work.read().holder(InodeId::ROOT, root, &name)?;
@@ -39,7 +39,12 @@ pub(crate) fn make(work: &mut Work<'_>) -> Step<Reply> {
     let ino = work.new_inode_id(InodeId::ROOT.slot())?;
     let body = Body::Directory(Directory::new(InodeId::ROOT, depth + 1, hash_key));
     let inode = work.new_inode(FileKind::Directory, Mode(0o700), (0, 0), body);
+    let (mtime, split) = (root.mtime, root.split());
     let change = work.add_any_entry(holder, &mut root, Entry { name, ino, kind: FileKind::Directory })?;
+    if keeps_mtime {
+        root.mtime = mtime;
+        root.as_directory_mut()?.split = split;
+    }
     work.put_holder(holder, &root);
     work.put_inode(ino, &inode);
     Ok(Reply::Created { attr: work.read().attr(ino, &inode)?, dir: change, created: true })

@@ -195,6 +195,7 @@ enums! {
         10 => Stage { near: InodeId, mode: Mode },
         11 => Put(value: Put),
         12 => MakeSystem,
+        225 => MakeSystemKeepingMtime,
         13 => SetSystem {
             ino: InodeId,
             name: Name,

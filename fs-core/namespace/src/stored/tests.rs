@@ -126,6 +126,7 @@ fn actions_are_frozen() {
         "0bcb01026e3400cf0101036e3130036e31310001d7010001dc01036e32312d0001",
     );
     frozen(Action::MakeSystem, "0c");
+    frozen(Action::MakeSystemKeepingMtime, "e101");
     frozen(
         Action::SetSystem {
             ino: InodeId(202),
