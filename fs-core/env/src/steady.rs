@@ -51,6 +51,8 @@ struct State {
     /// The smallest offset of the wall clock during the last `lasted` seconds; 0 if the clock is not in doubt.
     jump: i64,
     lasted: i64,
+    /// The last jump that this run has accepted. It is not stored.
+    accepted: i64,
     ranges: Vec<Range>,
 }
 
@@ -75,6 +77,9 @@ impl State {
         }
         if self.lasted >= doubt_seconds(self.jump) {
             self.time += self.jump;
+            if !agree(self.jump, 0) {
+                self.accepted = self.jump;
+            }
             (self.jump, self.lasted) = (wall - self.time, 0);
         }
         if agree(wall, self.time) {
@@ -84,6 +89,14 @@ impl State {
         }
         // Correct stamps are about to fall into these ranges.
         self.ranges.retain(|range| range.offset < 0 || range.to > self.time + MARGIN_SECONDS);
+    }
+
+    fn adopt(&mut self, time: i64) {
+        // Nodes accept a jump one by one. If each returned to the majority's time, the doubt would never end.
+        let has_left = self.jump == 0 && agree(time + self.accepted, self.time);
+        if !has_left && !agree(time, self.time) {
+            (self.time, self.jump, self.lasted, self.accepted) = (time, 0, 0, 0);
+        }
     }
 
     fn record(&mut self, wall: i64) {
@@ -120,7 +133,7 @@ impl State {
         let [time, jump, lasted] = lines.next()??;
         let ranges =
             lines.take(RANGES_MAX).map(|line| line.map(|[from, to, offset]| Range { from, to, offset }));
-        Some(State { time, jump, lasted, ranges: ranges.collect::<Option<_>>()? })
+        Some(State { time, jump, lasted, accepted: 0, ranges: ranges.collect::<Option<_>>()? })
     }
 }
 
@@ -201,11 +214,9 @@ pub fn set_correction(seconds: i64) {
 pub fn adopt(times: &[i64], quorum: usize) {
     let is_shared = |time: &i64| times.iter().filter(|other| agree(**other, *time)).count() >= quorum;
     let shared = times.iter().copied().filter(|time| time.unsigned_abs() < SECONDS_MAX).find(is_shared);
-    with_state(|state| {
-        if let Some(time) = shared.filter(|time| !agree(*time, state.time)) {
-            (state.time, state.jump, state.lasted) = (time, 0, 0);
-        }
-    });
+    if let Some(time) = shared {
+        with_state(|state| state.adopt(time));
+    }
 }
 
 /// The cluster's wall clock.
@@ -298,6 +309,20 @@ mod tests {
     }
 
     #[test]
+    fn the_first_node_to_accept_a_jump_waits_for_the_others() {
+        for jump in [DAY, -DAY] {
+            let mut state = State { time: START, ..State::default() };
+            let wall = run(&mut state, START + jump, DAY / 4 + 120);
+            state.adopt(wall - jump);
+            assert_eq!(state.time, wall);
+            // The clock is corrected before the others have accepted the jump.
+            state.advance(0, wall - jump);
+            state.adopt(wall - jump);
+            assert_eq!(state.time, wall - jump);
+        }
+    }
+
+    #[test]
     fn a_second_jump_has_its_own_wait() {
         let mut state = State { time: START, ..State::default() };
         let wall = run(&mut state, START + YEAR, 6 * DAY);
@@ -318,8 +343,13 @@ mod tests {
 
     #[test]
     fn version_1_is_frozen() {
-        let state =
-            State { time: 9, jump: -4, lasted: 1, ranges: vec![Range { from: 4, to: 5, offset: -4 }] };
+        let state = State {
+            time: 9,
+            jump: -4,
+            lasted: 1,
+            accepted: 0,
+            ranges: vec![Range { from: 4, to: 5, offset: -4 }],
+        };
         assert_eq!(state.encode(), "plexus-clock 1\n9 -4 1\n4 5 -4\n");
         for text in ["", HEADER, "plexus-clock 2\n9 0 0\n", "plexus-clock 1\n9223372036854775807 0 0\n"] {
             assert_eq!(State::decode(text), None);
