@@ -136,6 +136,13 @@ class Replica(ClockCase):
         wait_for("expiry", lambda: set(replica.snapshots("data")) < history)
         replica.plexus("snapshot", "delete", "default", "audit")
 
+        # A source whose clock is behind keeps its interval.
+        source.restart(-1)
+        wait_for("a transfer", lambda: [source.plexus("replication", "sync", "data")], retry_on=AssertionError)
+        sent = set(source.snapshots("data"))
+        time.sleep(3)
+        self.assertLessEqual(set(source.snapshots("data")), sent)
+
 
 class Cluster(ClockCase):
     def test_one_wrong_clock_and_then_all(self):

@@ -105,6 +105,11 @@ impl Site {
         self.local.node.clock().latest().seconds
     }
 
+    /// The clock that stamps snapshots. After a jump back it is behind [`Self::now`].
+    fn wall_time(&self) -> i64 {
+        self.local.node.clock().now().seconds
+    }
+
     fn is_read_only(&self, fs: FsId) -> bool {
         self.files.snapshots().is_replica(fs)
     }

@@ -231,7 +231,7 @@ impl ReplicationHandler for CoreAdmin {
         }
         site.local.open_port().await?;
         let authority = site.local.node.authority().map_err(crate::control_error)?;
-        let credentials = authority.issue_for_sender(site.now()).map_err(internal)?;
+        let credentials = authority.issue_for_sender(site.wall_time()).map_err(internal)?;
         let has_own_files =
             |fs: &FsId| !site.is_read_only(*fs) || history::required(&site.snapshots(*fs)).is_some();
         let kept = existing

@@ -124,7 +124,7 @@ pub(super) fn pending(site: &Site, row: &SourceRow) -> Vec<String> {
 fn is_due(site: &Site, row: &SourceRow) -> bool {
     // After a switch is undone, the replica must soon learn that it no longer has the last word.
     let is_outdated = row.confirmed.as_deref().is_none_or(|name| history::is_named(name, SWITCH))
-        || site.now().abs_diff(row.since) >= row.every_seconds;
+        || site.wall_time().abs_diff(row.since) >= row.every_seconds;
     // The space of entries that a full recycle bin has purged returns with the next snapshot.
     let pins_space = site
         .files
