@@ -452,7 +452,11 @@ fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
     for peer in polled.iter().filter_map(|id| node.peer(*id)).filter(|peer| peer.report().is_some()) {
         runs.extend(&peer.seen.lock().runs);
     }
-    for id in node.topology().nodes.iter().map(|it| it.id).filter(|id| !polled.contains(id)) {
+    // A node that polls all members asks for no further lists, so its last list can name a removed node.
+    let topology = node.topology();
+    let members: BTreeSet<u32> = topology.members().map(|member| member.id).collect();
+    runs.retain(|id, _| members.contains(id));
+    for id in topology.nodes.iter().map(|it| it.id).filter(|id| !polled.contains(id)) {
         let Some(peer) = node.peer(id) else { continue };
         *peer.heartbeats.lock() = None;
         let mut seen = peer.seen.lock();
