@@ -49,6 +49,10 @@ impl Transfer {
 
     /// Lists the range before it marks it, so that no missing extent is ever unlisted.
     pub(super) async fn mark_missing(&self, (ino, range): FileRange) -> Result<()> {
+        // The data return with their store, but the copy's snapshot would lack them for good.
+        if !self.files.tier().tier_report().outages.is_empty() {
+            return Err(types::FsError::Io.into());
+        }
         let mut missing = self.missing.lock().await;
         let Some(listed) = missing.as_mut() else {
             let why = "the receiver needs cluster version 13 to go on without it";
