@@ -155,6 +155,11 @@ fn format_13_zones_killed() {
 }
 
 #[test]
+fn format_14_identities_killed() {
+    check("format-14/identities-killed");
+}
+
+#[test]
 #[ignore = "run by the long run growth"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
