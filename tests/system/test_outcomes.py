@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 
 from harness import Case, long_run, wait_for
 from test_archive import ArchiveCase, alert, archive
@@ -74,6 +75,36 @@ class Replicated(ReplicationCase):
         wait_for("the space", lambda: write(top / "next", data), retry_on=OSError)
         wait_for("the alert", lambda: "replica" in alert(target, "snapshot_failed"))
         self.assertEqual(os.listdir(top / ".recycle-bin"), ["newer"])
+
+
+class Scheduled(Case):
+    def test_a_shortage_is_purged_once_for_all_filesystems_and_runs(self):
+        node = self.daemon(size="64M")
+        node.plexus("filesystem", "create", "data")
+        tops = {name: self.fuse(node, name) for name in ["data", "default"]}
+
+        def available():
+            space = os.statvfs(tops["data"])
+            return space.f_bavail * space.f_frsize
+
+        def kept():
+            return [name for name in tops if "deleted-file" in node.plexus("recycle-bin", "list", name)]
+
+        total = available()
+        for name, top in tops.items():
+            node.plexus("recycle-bin", "set", name)
+            write(top / "deleted-file", b"x" * (total // 3))
+            node.plexus("snapshot", "schedule", "set", name, "yearly", "--every", "365d", "--keep", 1)
+            wait_for("the snapshot", lambda name=name: node.get(f"/v1/filesystems/{name}/snapshots")["snapshots"])
+            (top / "deleted-file").unlink()
+            time.sleep(1)  # Deletions are dated in seconds.
+        write(tops["data"] / "filler", b"x" * (available() - total // 16))
+        wait_for("the purge", lambda: "purged early" in node.log.read_text())
+        self.assertEqual(kept(), ["default"])
+        node.kill()
+        node.start()
+        time.sleep(5)
+        self.assertEqual(kept(), ["default"])
 
 
 class UnreadableCase(ArchiveCase):

@@ -23,6 +23,8 @@ const URGENT_SETTLE_TIME: Duration = Duration::from_secs(3);
 const METADATA_PURGE_FILES: u64 = 10_000;
 /// A pass ends when this many purges have failed, since the cause is then not in the entries.
 const FAILURES_MAX: usize = 16;
+/// The kinds of snapshots that go by themselves, in the order in which their entries are purged.
+const ROTATING: [Holder; 2] = [Holder::Replication, Holder::Schedule];
 
 /// Purges entries of recycle bins, after recalling them from clients.
 pub struct BinSweeper {
@@ -75,7 +77,9 @@ async fn follow_expiry(weak: WeakSweeper) {
 
 async fn follow_space(weak: WeakSweeper) {
     let (mut purged, mut metadata_was_ample) = (None::<Instant>, Instant::now());
+    let mut at_start = None;
     while let Some(this) = poll(&weak).await {
+        let inherited = at_start.get_or_insert_with(|| ROTATING.map(|it| this.newest_snapshots(it)));
         let bins = this.files.recycle_bins();
         let shortage =
             if bins.filesystems().is_empty() { None } else { bins.shortage().await.ok().flatten() };
@@ -89,6 +93,12 @@ async fn follow_space(weak: WeakSweeper) {
             _ => SETTLE_TIME,
         };
         if purged.is_some_and(|last| last.elapsed() < pause) {
+            continue;
+        }
+        if matches!(shortage, Shortage::Data { .. })
+            && logged(this.estimate_pinned(inherited).await).is_none()
+        {
+            purged = Some(Instant::now());
             continue;
         }
         let entries = this.make_space(shortage).await;
@@ -230,6 +240,28 @@ impl BinSweeper {
         Ok(found)
     }
 
+    /// The newest snapshot of this kind, by filesystem with a recycle bin.
+    fn newest_snapshots(&self, holder: Holder) -> BTreeMap<FsId, FsId> {
+        let bins = self.files.recycle_bins();
+        let newest = |fs: FsId| Some((fs, bins.newest_snapshot(fs, |it| it == holder)?));
+        bins.filesystems().into_iter().filter_map(newest).collect()
+    }
+
+    /// What an earlier owner has purged is not stored. So all that only snapshots hold counts as purged, until the
+    /// snapshots `inherited` from that owner are gone. Each is counted once.
+    async fn estimate_pinned(&self, inherited: &mut [BTreeMap<FsId, FsId>; 2]) -> FsResult<()> {
+        for (index, newest) in inherited.iter_mut().enumerate() {
+            while let Some((&fs, &snapshot)) = newest.first_key_value() {
+                let bytes = self.files.snapshots().preserved_bytes(fs).await?;
+                if bytes > 0 && self.files.snapshots().list(fs).snapshots.iter().any(|it| it.id == snapshot) {
+                    self.files.recycle_bins().note_pinned(fs, ROTATING[index], snapshot, bytes);
+                }
+                newest.remove(&fs);
+            }
+        }
+        Ok(())
+    }
+
     /// Purges entries that relieve a shortage, and returns their number.
     ///
     /// Entries that no snapshot has go first. Snapshots that are replaced regularly would hold the others until they
@@ -238,32 +270,36 @@ impl BinSweeper {
         let bins = self.files.recycle_bins();
         let (mut entries, freed) = self.purge_oldest(shortage, bins.filesystems(), None).await;
         let Shortage::Data { bytes: wanted, is_urgent } = shortage else { return entries };
-        for fs in bins.filesystems() {
-            let mut bytes = wanted.saturating_sub(freed);
-            for holder in [Holder::Replication, Holder::Schedule] {
-                bytes = bytes.saturating_sub(bins.pinned_bytes(fs, holder));
-                let Some(snapshot) = bins.newest_snapshot(fs, |it| it == holder).filter(|_| bytes > 0) else {
-                    continue;
-                };
-                let (more, pinned) =
-                    self.purge_oldest(Shortage::Data { bytes, is_urgent }, vec![fs], Some(holder)).await;
-                if pinned > 0 {
+        let mut bytes = freed.into_values().fold(wanted, u64::saturating_sub);
+        for holder in ROTATING {
+            let newest = self.newest_snapshots(holder);
+            bytes = newest.keys().map(|fs| bins.pinned_bytes(*fs, holder)).fold(bytes, u64::saturating_sub);
+            if bytes == 0 {
+                break;
+            }
+            let filesystems: Vec<FsId> = newest.keys().copied().collect();
+            let (more, gains) =
+                self.purge_oldest(Shortage::Data { bytes, is_urgent }, filesystems, Some(holder)).await;
+            entries += more;
+            for (fs, snapshot) in newest {
+                if let Some(pinned @ 1..) = gains.get(&fs).copied() {
                     bins.note_pinned(fs, holder, snapshot, pinned);
+                    bytes = bytes.saturating_sub(pinned);
                 }
-                (entries, bytes) = (entries + more, bytes.saturating_sub(pinned));
             }
         }
         entries
     }
 
     /// Purges the oldest entries that no snapshot beyond the kind `ignored` has, and returns their number and their
-    /// gain. One walk finds the age from which on there is enough. A filesystem that fails does not stop the others.
+    /// gain by filesystem. One walk finds the age from which on there is enough.
+    /// A filesystem that fails does not stop the others.
     async fn purge_oldest(
         &self,
         shortage: Shortage,
         mut filesystems: Vec<FsId>,
         ignored: Option<Holder>,
-    ) -> (u64, u64) {
+    ) -> (u64, BTreeMap<FsId, u64>) {
         let bins = self.files.recycle_bins();
         let now = bins.now();
         let (least, mut wanted) = match shortage {
@@ -298,9 +334,9 @@ impl BinSweeper {
             }
         }
         if by_age.values().copied().fold(0, u64::saturating_add) < least {
-            return (0, 0);
+            return (0, BTreeMap::new());
         }
-        let (mut youngest, mut purged, mut gained) = (0, 0, 0_u64);
+        let (mut youngest, mut purged, mut gained) = (0, 0, BTreeMap::<FsId, u64>::new());
         for (age, sum) in by_age.into_iter().rev() {
             if sum >= wanted {
                 youngest = age;
@@ -318,7 +354,8 @@ impl BinSweeper {
                 let Some(gain) = gain_of(&entry).filter(|_| is_due) else { continue };
                 let Some(is_purged) = logged(self.try_purge(&entry, &mut failures).await) else { break };
                 purged += u64::from(is_purged && !entry.names.is_empty());
-                gained = gained.saturating_add(gain * u64::from(is_purged));
+                let sum = gained.entry(fs).or_default();
+                *sum = sum.saturating_add(gain * u64::from(is_purged));
                 if is_purged && age == youngest {
                     wanted = wanted.saturating_sub(gain);
                 }
