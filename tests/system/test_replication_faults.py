@@ -31,6 +31,10 @@ class Pair(test_replication.ReplicationCase):
         for site in [self.source, self.target]:
             wait_for(f"{kind} to be {is_raised}", lambda site=site: (kind in site.alerts()) == is_raised)
 
+    def await_health(self, health: str) -> None:
+        for site in [self.source, self.target]:
+            wait_for(f"the health {health}", lambda site=site: site.get("/v1/status")["health"] == health)
+
     def expire_at_once(self) -> None:
         self.target.plexus("replication", "retain", "data", "--keep", "none", "--keep-daily", "none")
 
@@ -129,6 +133,7 @@ class BadItems(Pair):
         wait_for("others to expire", lambda: snapshots(target) == [whole, report(target)["snapshot"]])
         self.assertEqual((copy / ".snapshots" / whole / "dir/returns").read_bytes(), old)
         self.await_alerts("replication_incomplete", True)
+        self.await_health("lost")
         self.assertEqual(report(target)["missing_files"], ["/dir/returns"])
         self.assertRegex(self.failure("switch"), "cannot read /dir/returns.*read-only")
         self.assertIn("not checked: the tree of data", target.plexus("fsck"))
@@ -139,6 +144,7 @@ class BadItems(Pair):
         sync(source)
         self.assertEqual(describe(copy), describe(top))
         self.await_alerts("replication_incomplete", False)
+        self.assertEqual(target.get("/v1/status")["health"], "healthy")
         target.plexus("fsck")
 
     def too_large(self) -> None:

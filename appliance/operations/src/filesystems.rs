@@ -136,8 +136,9 @@ impl CoreAdmin {
             self.files.cluster_version() >= namespace::VERSION_6 && lost.len() < repair::LOST_MAX;
         let scrubbed = if is_recorded { 0 } else { background.scrubbed.lost };
         background.scrubbed.lost = scrubbed.max(lost.len() as u64);
+        let lacks_data = self.replication.lacks_data() || !self.files.tier().tier_report().damaged.is_empty();
         let health = match (damage, metadata) {
-            _ if background.scrubbed.lost > 0 => Health::Lost,
+            _ if background.scrubbed.lost > 0 || lacks_data => Health::Lost,
             (0, Some(left)) if left >= parity && storage.metadata_left > 0 => Health::Healthy,
             (n, Some(_)) if n <= parity => Health::Degraded,
             _ => Health::Lost,

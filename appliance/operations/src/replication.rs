@@ -72,6 +72,12 @@ impl ReplicationAdmin {
         ReplicationAdmin { _service: replica::serve(&site), site, changing: Mutex::new(()), _tasks: tasks }
     }
 
+    /// Whether a replica, or a former one, has files with data that its source could not read.
+    pub(crate) fn lacks_data(&self) -> bool {
+        let replicas = self.site.local.replicas.rows();
+        replicas.iter().any(|row| self.site.inboxes.with(row.fs(), |it| !it.missing_files.is_empty()))
+    }
+
     /// Removes the token and the settings of a deleted filesystem.
     pub(crate) async fn forget_deleted(&self, fs: FsId) {
         let _one = self.changing.lock().await;

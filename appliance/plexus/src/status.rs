@@ -57,6 +57,12 @@ fn reason(status: &Status) -> Option<String> {
     };
     Some(match (status.health, status.background.scrubbed.lost) {
         (Health::Healthy, _) => return None,
+        (Health::Lost, 0)
+            if status.failures_left.data.min(status.failures_left.metadata) > 0
+                || (nodes_down == 0 && !has_fault) =>
+        {
+            "some files cannot be read; see `plexus alert list`".to_owned()
+        }
         (Health::Lost, 0) if nodes_down > 0 => {
             format!(
                 "{down}, and some data cannot be read until enough drives are back; see `plexus node list`"
