@@ -111,6 +111,12 @@ class SingleNode(ClockCase):
             self.assertEqual(node.request("GET", "/v1/status", headers=session).status, 403)
         self.assertIn(first, node.snapshots())
 
+    def test_a_clock_file_of_an_unknown_version_is_refused(self):
+        node, newer = self.node(), b"plexus-clock 2\n\xff"
+        with self.assertRaisesRegex(AssertionError, "unknown version 2"):
+            node.restart(0, lambda: (node.data / "clock").write_bytes(newer))
+        self.assertEqual((node.data / "clock").read_bytes(), newer)
+
 
 class Replica(ClockCase):
     def test_history_stays_until_a_jump_has_lasted(self):

@@ -28,7 +28,7 @@ pub(crate) async fn run(config: &Config, options: &Options) -> Result<Ending, Bo
     }
     control::permissions::create_data_directory(&config.data)
         .map_err(|error| format!("{}: {error}", config.data.display()))?;
-    env::steady::load(&config.data);
+    crate::load_steady_time(&config.data)?;
     env::spawn(env::steady::keep());
     let mut signals = Signals::register()?;
     telemetry::record_metrics();

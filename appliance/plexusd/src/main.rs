@@ -119,6 +119,22 @@ fn run_until_stopped(
     }
 }
 
+/// Refuses a `clock` file of an unknown version, which would otherwise be replaced like a damaged one.
+fn load_steady_time(directory: &std::path::Path) -> Result<(), String> {
+    let path = directory.join("clock");
+    let bytes = std::fs::read(&path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let word = text.strip_prefix("plexus-clock ").and_then(|rest| rest.split_whitespace().next());
+    if let Some(version) = word.and_then(|it| it.parse::<u64>().ok()).filter(|it| *it != 1) {
+        return Err(format!(
+            "{} has the unknown version {version}; run the release that wrote it",
+            path.display()
+        ));
+    }
+    env::steady::load(directory);
+    Ok(())
+}
+
 async fn run(
     mut config: Config,
     options: args::Options,
@@ -132,7 +148,7 @@ async fn run(
     if !Box::pin(setup::complete(&mut config, &options)).await? {
         return Ok(Ending::Exit);
     }
-    env::steady::load(&config.data);
+    load_steady_time(&config.data)?;
     operations::location::init(&config.data);
     env::spawn(disks::smart::watch(config.data.clone()));
     let (stop, mut stopped) = serve::shutdown();
