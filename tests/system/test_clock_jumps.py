@@ -7,6 +7,7 @@ import json
 import time
 
 from harness import Case, Daemon, form_cluster, wait_for, wait_for_cluster
+from test_replication import report
 
 DAY = 86_400
 
@@ -148,6 +149,9 @@ class Replica(ClockCase):
         sent = set(source.snapshots("data"))
         time.sleep(3)
         self.assertLessEqual(set(source.snapshots("data")), sent)
+        self.assertLess(report(source)["lag_seconds"], DAY / 2)
+        self.assertNotIn("replication_lag", source.alerts())
+        self.assertLess(report(replica)["lag_seconds"], DAY / 2)
 
 
 class Cluster(ClockCase):

@@ -22,7 +22,7 @@ pub(super) async fn reports(site: &Site) -> Result<Vec<ReplicationReport>, Contr
 fn report(site: &Site, filesystem: String, fs: FsId) -> Option<ReplicationReport> {
     let (replica, is_read_only) = (site.local.replica(fs), site.is_read_only(fs));
     let policy = replica.as_ref().map(|row| row.policy());
-    let age = |time: i64| site.now().abs_diff(env::steady::dated(time).min(time));
+    let age = |time: i64| site.now().abs_diff(env::steady::dated(time));
     if let Some(row) = site.local.source(fs) {
         let source = source::report(site, &row);
         let source::Trouble { diverged, mut missing_files, .. } = site.rounds.trouble(fs);
@@ -58,14 +58,17 @@ fn report(site: &Site, filesystem: String, fs: FsId) -> Option<ReplicationReport
     };
     let (row, all) = (replica.unwrap_or_default(), site.snapshots(fs));
     let newest = history::newest_received(&all);
-    // The source's clock may be ahead.
-    let since =
-        newest.and_then(|it| Some(history::arrival(it)?.min(it.created.seconds))).unwrap_or(row.since);
+    let since = newest.and_then(|newest| {
+        // The source's clock may be ahead. It has jumped back if an earlier snapshot has a later time.
+        let (arrival, created) = (history::arrival(newest)?, newest.created.seconds);
+        let has_jumped = all.iter().any(|it| history::arrival(it).is_some() && it.created.seconds > created);
+        Some(if has_jumped { arrival } else { arrival.min(created) })
+    });
     Some(ReplicationReport {
         filesystem,
         state,
         snapshot: newest.map(|it| it.name.clone()),
-        lag_seconds: (state == ReplicationState::Receiving).then_some(age(since)),
+        lag_seconds: (state == ReplicationState::Receiving).then_some(age(since.unwrap_or(row.since))),
         alert_seconds: row.alert_seconds,
         source: None,
         missing_files: site.inboxes.with(fs, |it| it.missing_files.clone()),
