@@ -28,6 +28,7 @@ class Settings(Case):
         top = self.fuse(node)
         node.plexus("user", "create", "ann", "--uid", 2000, "--gid", 2000, "--password-stdin")
         s3 = node.s3(node.request("POST", "/v1/s3/keys", {"name": "ann", "user": "ann"}).json())
+        s3.create_bucket(Bucket="plain")
         for name in ["moved", "gone", "replaced", "kept"]:
             (top / name).mkdir(0o755)
             node.plexus("share", "set", name, "--filesystem", "default", "--path", f"/{name}")
@@ -53,6 +54,9 @@ class Settings(Case):
         moved = {"share moved", "export /moved", "bucket moved"}
         wait_for("the alerts", lambda: subjects(node, "path_missing") == lasting | moved)
         wait_for("the key", lambda: "of-root" in alert(node, "lifecycle_failed"))
+        (top / "buckets").rename(top / "pails")
+        wait_for("the root's alert", lambda: "option s3.root" in subjects(node, "path_missing"))
+        (top / "pails").rename(top / "buckets")
         (top / "elsewhere").rename(top / "moved")
         (top / "kept/of-root").unlink()
         wait_for("their end", lambda: subjects(node, "path_missing") == lasting and "lifecycle_failed" not in node.alerts())

@@ -114,6 +114,7 @@ pub struct Heads {
     _nfs_clients: Arc<dyn Source>,
     nfs_server: nfs::Server,
     s3_server: s3::Server,
+    s3_root: String,
     export_paths: Vec<String>,
     ports: Arc<NodePorts>,
 }
@@ -200,6 +201,7 @@ impl Listeners {
             clients: identity.clients.clone(),
             _nfs_clients: identity.clients.add(Arc::new(nfs_server.clone())),
             nfs_server: nfs_server.clone(),
+            s3_root: config.s3_root.clone(),
             s3_server: s3::Server::new(files.clone(), s3_config, keys.accounts(), clock, random),
             ports: self.ports.clone(),
             files: files.clone(),

@@ -25,18 +25,40 @@ pub enum RootKind {
     Bucket,
     /// The directory may have moved since it had the path.
     Inode(FileId),
+    /// The directory is created when it is needed, so it is missing only if it has moved.
+    OnDemand,
+}
+
+async fn inode_exists(files: &dyn Vfs, ctx: &Ctx, file: FileId) -> FsResult<bool> {
+    match files.getattr(ctx, vfs::GetAttr { file }).await {
+        Err(FsError::Stale) => Ok(false),
+        found => found.map(|_| true),
+    }
 }
 
 impl Root {
     /// Whether the directory exists in `files`, which has all tenants. An error leaves that open.
+    ///
+    /// The caller keeps `seen` between calls: the directory that was last found for [`RootKind::OnDemand`].
     #[env::boxed]
-    pub async fn exists(&self, files: &dyn Vfs) -> FsResult<bool> {
+    pub async fn exists(&self, files: &dyn Vfs, seen: &mut Option<FileId>) -> FsResult<bool> {
         let ctx = Ctx::new(Cred::root());
         if let RootKind::Inode(file) = self.kind {
-            return match files.getattr(&ctx, vfs::GetAttr { file }).await {
-                Err(FsError::Stale) => Ok(false),
-                found => found.map(|_| true),
+            return inode_exists(files, &ctx, file).await;
+        }
+        if matches!(self.kind, RootKind::OnDemand) {
+            let found = match vfs::find_directory(files, &self.path).await {
+                Err(FsError::NotFound | FsError::NotDirectory) => None,
+                found => Some(found?),
             };
+            if let Some(earlier) = *seen
+                && found != Some(earlier)
+                && inode_exists(files, &ctx, earlier).await?
+            {
+                return Ok(false);
+            }
+            *seen = found;
+            return Ok(true);
         }
         match vfs::find_directory(files, &self.path).await {
             Ok(file) if matches!(self.kind, RootKind::Bucket) => {
@@ -49,7 +71,7 @@ impl Root {
 }
 
 impl Heads {
-    /// The directories of this tenant's shares, exports and published buckets.
+    /// The directories of this tenant's shares, exports and buckets.
     #[env::boxed]
     pub async fn roots(&self) -> Vec<Root> {
         let (exports, mut all) = (self.exports.list().await, Vec::new());
@@ -64,6 +86,7 @@ impl Heads {
                 kind,
             });
         };
+        add("option", "s3.root", format!("default{}", self.s3_root), RootKind::OnDemand);
         for share in self.shares.list() {
             add("share", &share.name, share.filesystem + &share.path, RootKind::Path);
         }

@@ -6,7 +6,7 @@
 use crate::MountTokenStore;
 use frontend::Frontend;
 use heads::TenantHeads;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use telemetry::alerts::{Held, Severity};
@@ -25,6 +25,7 @@ pub async fn watch_paths(
     tokens: Arc<MountTokenStore>,
 ) {
     let (mut raised, mut missing) = (Held::default(), BTreeSet::<String>::new());
+    let mut seen = BTreeMap::<String, types::FileId>::new();
     while files.strong_count() > 0 {
         sleep(PERIOD).await;
         let (mut roots, mut alerts, before) = (tokens.roots(), Held::default(), std::mem::take(&mut missing));
@@ -32,11 +33,15 @@ pub async fn watch_paths(
         for heads in servers {
             roots.extend(heads.roots().await);
         }
+        let seen_before = std::mem::take(&mut seen);
         for root in roots {
             sleep(PAUSE).await;
             let Some(files) = files.upgrade() else { return };
             let was_missing = before.contains(&root.setting);
-            if root.exists(&*files).await.unwrap_or(!was_missing) {
+            let mut directory = seen_before.get(&root.setting).copied();
+            let exists = root.exists(&*files, &mut directory).await.unwrap_or(!was_missing);
+            seen.extend(directory.map(|it| (root.setting.clone(), it)));
+            if exists {
                 continue;
             }
             // A directory that is being replaced or restored is missing only once.
