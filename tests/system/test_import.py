@@ -280,7 +280,7 @@ class Origins(ImportCase):
 
     def test_what_a_pass_deletes_replaces_and_reports(self) -> None:
         top = self.fuse(self.node)
-        for name in ["strangers", "volumes", "types", "replaced", "adopted", "permissions", "leftovers"]:
+        for name in ["strangers", "overwrites", "volumes", "types", "replaced", "adopted", "permissions", "leftovers"]:
             with self.subTest(name):
                 self.old, self.new = self.scratch / name, top / name
                 self.write(self.old, "stays")
@@ -309,6 +309,18 @@ class Origins(ImportCase):
         self.assert_counts(result := self.mirror("--exclude", "excluded"), deleted=4, extra=1)
         self.assertEqual(set(os.listdir(new / "d")), {"both", "other", "users", "copy", "edited", "rescued", "excluded"})
         self.assertIn("were kept", result["warnings"][0])
+
+    def check_overwrites(self, old: Path, new: Path) -> None:
+        self.write(other := self.scratch / "second", "others")
+        self.run_import(other, "default/overwrites")
+        self.write(old, "own", "edited")
+        self.mirror()
+        for name in ["users", "edited"]:
+            (new / name).write_text("work")
+        for name in ["own", "others", "users", "edited"]:
+            (old / name).write_text("from the source")
+        self.assertRegex(self.mirror()["warnings"][-1], "replaced .*: 3, first (others|users|edited)")
+        self.assertEqual(contents(new), contents(old))
 
     def check_volumes(self, old: Path, new: Path) -> None:
         self.write(disk := self.scratch / "disk", "file")

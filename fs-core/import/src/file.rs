@@ -107,11 +107,22 @@ impl Pass {
             }
             None => Box::pin(self.build(item, &inode, &from_name)).await?,
         };
+        let is_foreign = self.replaces_foreign_file(item).await;
         let (to_name, how) = (item.name.clone(), RenameHow::Replace);
         vfs.rename(ctx, Rename { from_dir: dir, from_name, to_dir: dir, to_name, how }).await?;
         *copy = Some(file);
         self.progress.counts.lock().copied += 1;
+        if is_foreign {
+            self.progress.overwritten.lock().get_or_insert_with(|| (item.path(), 0)).1 += 1;
+        }
         Ok(())
+    }
+
+    /// Whether the target has a file of this name that is not this import's unchanged copy.
+    async fn replaces_foreign_file(&self, item: &Item) -> bool {
+        let Some(old) = item.old.as_ref().filter(|old| old.kind != FileKind::Directory) else { return false };
+        let Ok(Some(origin)) = self.origin(old.file).await else { return true };
+        origin.import != item.parent.import || origin.volume(&item.path(), old).is_none()
     }
 
     async fn is_current(

@@ -47,6 +47,8 @@ pub struct Progress {
     pub(crate) counts: Mutex<Counts>,
     list: Mutex<List>,
     pub(crate) warnings: Mutex<BTreeSet<&'static str>>,
+    /// The path of the first replaced file that was not the import's own, and the number of such files.
+    pub(crate) overwritten: Mutex<Option<(String, u64)>>,
 }
 
 #[derive(Debug, Default)]
@@ -71,7 +73,12 @@ impl Progress {
 
     /// What an administrator should know even of a complete pass.
     pub fn warnings(&self) -> Vec<String> {
-        self.warnings.lock().iter().map(|text| (*text).to_owned()).collect()
+        let overwritten = self.overwritten.lock().clone().map(|(path, count)| {
+            format!(
+                "replaced files that a user or another import may have written: {count}, first {path:.100}"
+            )
+        });
+        self.warnings.lock().iter().map(|text| (*text).to_owned()).chain(overwritten).collect()
     }
 
     /// Forgets what a repeat of both walks will find again.
