@@ -1,6 +1,7 @@
 """Settings keep meaning the same user or group when a name is reused, is made of digits, or differs between sites."""
 
 import json
+import subprocess
 import uuid
 
 import domain
@@ -130,6 +131,34 @@ class Namesakes(harness.Case):
         self.assertGreater(self.user("next"), uid)
         self.assertNotIn("dropped", self.plexus("mount-token", "list"))
 
+    def test_a_restore_of_the_settings_names_the_users_that_return(self):
+        for name in ["left", "remained"]:
+            self.user(name)
+        self.plexus("backup", "create", self.scratch / "backup")
+        self.plexus("user", "delete", "left")
+        report = self.plexus("backup", "restore", self.scratch / "backup", "--yes")
+        self.assertIn("brought back user left", report)
+        self.assertNotIn("remained", report)
+
+    def test_names_that_an_earlier_release_left_in_shares(self):
+        self.user("eve")
+        self.plexus("group", "create", "crew")
+        self.share("stale", "--users", "eve,future", "--write-list", "eve,@crew")
+        before = self.node.request("GET", "/v1/backup").json()
+        self.plexus("user", "delete", "eve")
+        self.plexus("group", "delete", "crew")
+        before["content"]["tables"] = {"shares": before["content"]["tables"]["shares"]}
+        self.node.request("POST", "/v1/restore", before).json()
+        self.assertEqual(self.share("stale")["write_list"], ["eve", "@crew"])
+        self.user("eve")
+        self.plexus("group", "create", "crew")
+        self.assertFalse(self.connect("eve", "stale"))
+        self.assertEqual(self.share("stale")["write_list"], ["absent:eve", "@absent:crew"])
+        command = [harness.PROGRAMS / "plexus", "--data", self.node.data, "user", "create", "future", "--password-stdin"]
+        created = subprocess.run(command, input=PASSWORD, capture_output=True, text=True, check=True)
+        self.assertIn("share stale already admits future", created.stderr)
+        self.assertTrue(self.connect("future", "stale"))
+
     def test_a_name_of_the_directory_stays_with_its_account(self):
         server = domain.Slapd(self.scratch, nested=False)
         self.addCleanup(server.stop)
@@ -172,3 +201,22 @@ class Namesakes(harness.Case):
                 target.plexus("share", "remove", share)
             self.assertIn("carl is not admitted", report)
         self.assertGreater(self.user("later", node=target), highest)
+
+        for name in ["owner", "same"]:
+            self.plexus("user", "delete", name)
+        self.plexus("s3", "key", "create", "publisher")
+        self.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/", "--owner", "publisher")
+        self.plexus("replication", "sync", "data")
+        target.plexus("replication", "activate", "data")
+        self.assertEqual([it for it in ["same", "carl", "later"] if self.connect(it, "all", target)], ["later"])
+
+        def alerts():
+            return json.dumps(target.get("/v1/alerts"))
+
+        target.plexus("share", "set", "own", "--filesystem", "data", "--users", "carl")
+        wait_for("the share's alert", lambda: "share own admits carl" in alerts())
+        target.plexus("share", "remove", "own")
+        wait_for("the alert's end", lambda: "replication_id_clash" not in alerts())
+        target.plexus("s3", "key", "create", "carl", "--user", "carl")
+        target.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/", "--owner", "carl")
+        wait_for("the bucket's alert", lambda: "S3 keys of carl" in alerts())

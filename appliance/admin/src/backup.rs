@@ -29,4 +29,7 @@ pub struct Restored {
     pub restored: Vec<String>,
     /// The filesystems that were missing and have been created, empty.
     pub created_filesystems: Vec<String>,
+    /// The local users that were deleted or missing, and have their access again. A tenant's are `TENANT:NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revived_users: Vec<String>,
 }

@@ -37,10 +37,35 @@ impl Heads {
         self.shares.retire(move |entry, is_group| is_group && users.gid(entry) == Some(gid)).await
     }
 
-    /// Removes the keys and rules that a former user has left under the name of a new one.
+    /// Retires a name that an earlier release has left in the shares at a deletion. Only the read and write lists and
+    /// the forced group show that, because the other lists may name future accounts.
+    pub(crate) async fn clear_share_entries(&self, name: &str, is_group: bool) -> Result<(), ControlError> {
+        self.users.refresh();
+        let table = &self.users.table;
+        let exists = if is_group {
+            table.gid(name).is_some() || table.names_administrators(name)
+        } else {
+            table.get(name).is_some()
+        };
+        if exists || name.is_empty() || name.contains(['@', '\\', ':']) {
+            return Ok(());
+        }
+        let entry = if is_group { format!("@{name}") } else { name.to_owned() };
+        let has_existed = self.shares.list().iter().any(|share| {
+            share.read_list.iter().chain(&share.write_list).any(|it| identity::same_name(it, &entry))
+                || (is_group && identity::same_name(&share.force_group, name))
+        });
+        if !has_existed {
+            return Ok(());
+        }
+        let name = name.to_owned();
+        self.shares.retire(move |it, of_group| of_group == is_group && identity::same_name(it, &name)).await
+    }
+
+    /// Removes the keys, share entries and rules that a former user has left under the name of a new one.
     pub(crate) async fn clear_user_name(&self, name: &str) -> Result<(), ControlError> {
         self.keys.delete_orphans(&self.users, name).await?;
-        self.users.refresh();
+        self.clear_share_entries(name, false).await?;
         let is_named =
             |rule: &admin::KerberosRule| rule.user.as_ref().is_some_and(|it| identity::same_name(it, name));
         if !name.contains('@')

@@ -332,6 +332,7 @@ impl HeadsHandler for Heads {
     async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
         settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.check_group_name(&request)?;
+        self.clear_share_entries(&request.name, true).await?;
         self.users.create_group(request).await
     }
 

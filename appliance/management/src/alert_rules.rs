@@ -51,6 +51,7 @@ pub(super) const KINDS: &[&str] = &[
     "path_missing",
     "quota",
     "replication_diverged",
+    "replication_id_clash",
     "replication_incomplete",
     "replication_lag",
     "setting_not_applied",

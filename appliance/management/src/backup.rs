@@ -139,7 +139,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             "{name} was encrypted: create it first, with `plexus filesystem create --encrypted`"
         )));
     }
-    let dropped_users = crate::backup_accounts::fit(front, &mut tables).await.map_err(refused)?;
+    let users = crate::backup_accounts::fit(front, &mut tables).await.map_err(refused)?;
     let mut checked = Vec::new();
     for (name, text) in tables {
         // A tenant's table may not be open yet, but has the format of the tenant `default`'s.
@@ -203,7 +203,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             .await
             .map_err(partly)?;
     }
-    for (tenant, uids) in dropped_users {
+    for (tenant, uids) in users.dropped {
         front.state.tenants.revoke_mounts(&tenant, uids).await.map_err(partly)?;
     }
     for (name, text) in checked {
@@ -220,7 +220,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
     }
     front.state.options.apply().await;
     front.state.ask_others::<bool>(crate::Question::Settle).await;
-    Ok(Restored { restored, created_filesystems: missing })
+    Ok(Restored { restored, created_filesystems: missing, revived_users: users.revived })
 }
 
 #[cfg(test)]

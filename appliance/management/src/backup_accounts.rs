@@ -13,16 +13,25 @@ fn needs_version_13(text: &str) -> bool {
         || (text.starts_with("plexus-api-tokens ") && text.contains(r#""creator":"#))
 }
 
-/// Retires those ids in a backup's `tables`, and returns the uids that lose their users, by tenant.
+/// What a restore does to the local users.
+#[derive(Default)]
+pub(super) struct UserChanges {
+    /// The uids that lose their users, by tenant.
+    pub(super) dropped: Vec<(String, Vec<u32>)>,
+    /// The names of the users that come back.
+    pub(super) revived: Vec<String>,
+}
+
+/// Retires those ids in a backup's `tables`.
 pub(super) async fn fit(
     front: &Front,
     tables: &mut BTreeMap<String, String>,
-) -> Result<Vec<(String, Vec<u32>)>, ControlError> {
+) -> Result<UserChanges, ControlError> {
     let version = front.daemon.upgrade_status().await?.version;
     if version < namespace::VERSION_13 && tables.values().any(|text| needs_version_13(text)) {
         return Err(conflict("the backup needs cluster version 13: run `plexus upgrade finish` first"));
     }
-    let (tenants, mut dropped) = (front.state.tenants.all(), Vec::new());
+    let (tenants, mut changes) = (front.state.tenants.all(), UserChanges::default());
     let prefixes: Vec<String> =
         tables.keys().filter_map(|name| name.strip_suffix("users")).map(str::to_owned).collect();
     for prefix in prefixes {
@@ -41,10 +50,19 @@ pub(super) async fn fit(
             Some((id, _)) => tenants.iter().find(|it| it.row.id == id).map(|it| it.row.name.clone()),
             None => Some(vfs::tenant::DEFAULT.to_owned()),
         };
-        dropped.extend(tenant.zip(Some(settings::users::dropped_uids(&users, &old_users)?)));
+        if let Some(tenant) = tenant {
+            for name in settings::users::revived_users(&users, &old_users)? {
+                changes.revived.push(if tenant == vfs::tenant::DEFAULT {
+                    name
+                } else {
+                    format!("{tenant}:{name}")
+                });
+            }
+            changes.dropped.push((tenant, settings::users::dropped_uids(&users, &old_users)?));
+        }
         if version >= namespace::VERSION_8 {
             tables.insert(names[1].clone(), restored);
         }
     }
-    Ok(dropped)
+    Ok(changes)
 }

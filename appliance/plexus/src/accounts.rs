@@ -75,6 +75,20 @@ pub(crate) async fn warn_of_unmatched(client: &Client, request: &SetShare) {
     }
 }
 
+/// Names the shares that list a new account already. The entry may have been made for a former one.
+pub(crate) async fn warn_of_listed(client: &Client, name: &str, is_group: bool) {
+    for share in client.shares().await.map(|all| all.shares).unwrap_or_default() {
+        let list = if is_group { &share.groups } else { &share.users };
+        if list.iter().any(|entry| entry.to_lowercase() == name.to_lowercase()) {
+            let note = format!(
+                "share {} already admits {name}: remove the entry if it meant another account",
+                share.name
+            );
+            eprintln!("plexus: {}", printable(&note));
+        }
+    }
+}
+
 fn warn(what: &str, name: &str, full_name: Option<String>) {
     let advice = match full_name {
         Some(full) if full.contains('@') && !name.contains(['@', '\\']) => format!("write {full}"),

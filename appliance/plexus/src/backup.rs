@@ -49,7 +49,14 @@ pub(crate) async fn run(command: BackupCommand, client: &Client, out: &Output) -
                     .created_filesystems
                     .iter()
                     .map(|name| format!("created filesystem {}\n", printable(name)));
-                format!("restored {}\n{}", printable(&it.restored.join(", ")), created.collect::<String>())
+                let revived = it.revived_users.iter().map(|name| {
+                    format!("brought back user {}, with the old password and rights\n", printable(name))
+                });
+                format!(
+                    "restored {}\n{}",
+                    printable(&it.restored.join(", ")),
+                    created.chain(revived).collect::<String>()
+                )
             })?;
             // The restore may have moved the console, or revoked this caller's token.
             for note in client.settings().await.map(|report| report.notes).unwrap_or_default() {

@@ -47,6 +47,7 @@ pub(crate) async fn group(command: GroupCommand, client: &Client, out: &Output) 
     match command {
         GroupCommand::Create { name, gid } => {
             let group = client.group_create(&CreateGroup { name, gid }).await?;
+            crate::accounts::warn_of_listed(client, &group.name, true).await;
             let chosen = if gid.is_none() { format!(" with gid {}", group.gid) } else { String::new() };
             out.report(&group, |group| format!("created group {}{chosen}\n", printable(&group.name)))?;
         }

@@ -51,6 +51,7 @@ pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> 
         UserCommand::Create { name, uid, gid, groups, password_stdin: _ } => {
             let password = read_password(io::stdin().lock())?;
             let user = client.user_create(&CreateUser { name, uid, gid, groups, password }).await?;
+            crate::accounts::warn_of_listed(client, &user.name, false).await;
             out.report(&user, |user| {
                 let ids = format!(" with uid {} and gid {}", user.uid, user.gid);
                 let chosen = if uid.is_none() || gid.is_none() { ids.as_str() } else { "" };

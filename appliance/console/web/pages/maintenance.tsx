@@ -13,13 +13,14 @@ const DAMAGE_SHOWN = 50;
 async function restore(values: Values) {
   // The file is sent as it is: parsing it here would round large integers.
   const text = await values.file("backup").text();
-  const { restored, created_filesystems } = await call(
+  const { restored, created_filesystems, revived_users } = await call(
     api.POST("/v1/restore", { body: {} as never, bodySerializer: () => text }),
   );
   return (
     <Notice tone="good">
       <p>Restored: {restored.join(", ") || "nothing"}.</p>
       {created_filesystems.length > 0 && <p>Created empty filesystems: {created_filesystems.join(", ")}.</p>}
+      {revived_users && <p>Users who have their old access again: {revived_users.join(", ")}.</p>}
     </Notice>
   );
 }

@@ -236,6 +236,43 @@ pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<Ca
     Ok(reports)
 }
 
+/// Names a share or bucket through which a local user reaches the replica `name` with an id of another at the source.
+pub(super) async fn exposure(site: &Site, name: &str, fs: FsId) -> Option<String> {
+    let all = decode(&site.local.carried(fs)).ok().filter(|all| !all.is_empty())?;
+    let heads = site.local.heads_of(name).await.ok()?;
+    let mut own = heads.user_store().site_accounts();
+    let clashing = SiteComparison::new(source_accounts(&all), &own).clashing_users;
+    if clashing.is_empty() {
+        return None;
+    }
+    own.users.retain(|user| clashing.contains(&user.name));
+    let (users, local) = (own.users, vfs::tenant::local(name).to_owned());
+    // As in `activate`, the protocol servers need the node's runtime.
+    let finding =
+        site.local.node.runtime().spawn_boxed(async move { find_access(&heads, &local, &users).await });
+    let access = finding.await.ok()??;
+    Some(format!(
+        "replication of {name}: {access}, whose ids may be those of another or a deleted account of the source"
+    ))
+}
+
+async fn find_access(heads: &Heads, filesystem: &str, users: &[admin::UserReport]) -> Option<String> {
+    let handler: &dyn HeadsHandler = heads;
+    let shares = handler.shares().await.ok()?.shares;
+    for share in shares.iter().filter(|share| share.filesystem == filesystem) {
+        if let Some(user) = users.iter().find(|user| heads.user_store().is_admitted(share, user)) {
+            return Some(format!("share {} admits {}", share.name, user.name));
+        }
+    }
+    let keys = handler.s3_keys().await.ok()?.keys;
+    let user = users.iter().find(|user| {
+        keys.iter().any(|key| key.user == user.name || key.user.parse::<u32>() == Ok(user.uid))
+    })?;
+    let buckets = handler.buckets().await.ok()?.buckets;
+    let bucket = buckets.iter().find(|bucket| bucket.filesystem == filesystem)?;
+    Some(format!("bucket {} may admit the S3 keys of {}", bucket.name, user.name))
+}
+
 fn uses_kerberos(export: &SetExport) -> bool {
     export.security.iter().flatten().any(|flavor| flavor.starts_with("krb5"))
 }

@@ -1,6 +1,6 @@
 //! The state and lag of each source and replica, their alerts, and the deletion of expired snapshots.
 
-use super::{Site, history, replica, source};
+use super::{Site, carried, history, replica, source};
 use admin::{ControlError, ReplicationReport, ReplicationState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use types::FsId;
 
 const LAG: &str = "replication_lag";
 const DIVERGED: &str = "replication_diverged";
+const ID_CLASH: &str = "replication_id_clash";
 const INCOMPLETE: &str = "replication_incomplete";
 const PERIOD: Duration = Duration::from_secs(3);
 /// The least default for the lag that raises an alert at a source.
@@ -91,10 +92,16 @@ fn lag(report: &ReplicationReport) -> Option<String> {
 /// The messages of alerts, by kind and subject.
 type Alerts = BTreeMap<(&'static str, String), String>;
 
-fn alerts_of(site: &Site, filesystems: Vec<(String, FsId)>) -> Alerts {
+async fn alerts_of(site: &Site, filesystems: Vec<(String, FsId)>) -> Alerts {
     let mut all = Alerts::new();
     for (name, fs) in filesystems {
         let Some(report) = report(site, name.clone(), fs) else { continue };
+        // A source's copy of the other site's accounts is out of date.
+        if report.source.is_none()
+            && let Ok(Some(message)) = tokio::time::timeout(PERIOD, carried::exposure(site, &name, fs)).await
+        {
+            all.insert((ID_CLASH, format!("filesystem {name}")), message);
+        }
         let missing = (!report.missing_files.is_empty()).then(|| {
             format!(
                 "the source could not read {}, so the replica lacks these data",
@@ -149,7 +156,7 @@ pub(super) async fn run(site: Arc<Site>) {
         if site.local.sources.rows().is_empty() && replicas.is_empty() {
             raised.set(Alerts::new());
         } else if let Ok(all) = site.filesystems().await {
-            raised.set(alerts_of(&site, all));
+            raised.set(alerts_of(&site, all).await);
         }
         for (fs, name) in obsolete(&site) {
             if replica::is_spared(&site, fs, &name).await == Ok(false)

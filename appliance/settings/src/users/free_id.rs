@@ -3,6 +3,7 @@
 use super::{GroupRow, Row, UserStore};
 use admin::ControlError;
 use admin::errors::{conflict, invalid};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// As `useradd` has it. Higher ids belong to `nobody` and to directories.
@@ -21,9 +22,9 @@ impl UserStore {
         self.groups.update(raise).await
     }
 
-    /// The highest default id that a user or group has or had.
-    pub(super) fn highest_id(&self) -> Option<u32> {
-        highest_id(&self.rows.rows(), &self.groups.rows())
+    /// The highest default id that a deleted user or group may have had.
+    pub(super) fn highest_retired_id(&self) -> Option<u32> {
+        self.groups.rows().iter().find(|row| row.retired).map(|row| row.gid)
     }
 }
 
@@ -58,13 +59,21 @@ pub fn restored_groups(present: [&str; 2], backup: [&str; 2]) -> Result<String, 
 
 /// The uids that a restore of the table of users leaves without a user.
 pub fn dropped_uids(present: &str, backup: &str) -> Result<Vec<u32>, ControlError> {
-    let kept: std::collections::BTreeSet<u32> =
-        decode(&super::format(), backup)?.iter().map(|row| row.uid).collect();
+    let kept: BTreeSet<u32> = decode(&super::format(), backup)?.iter().map(|row| row.uid).collect();
     Ok(decode(&super::format(), present)?
         .iter()
         .map(|row| row.uid)
         .filter(|uid| !kept.contains(uid))
         .collect())
+}
+
+/// The names of the users that a restore of the table of users brings back.
+pub fn revived_users(present: &str, backup: &str) -> Result<Vec<String>, ControlError> {
+    let accounts = |text: &str| -> Result<BTreeSet<(String, u32)>, ControlError> {
+        Ok(decode(&super::format(), text)?.into_iter().map(|row| (row.name, row.uid)).collect())
+    };
+    let (present, backup) = (accounts(present)?, accounts(backup)?);
+    Ok(backup.difference(&present).map(|(name, _)| name.clone()).collect())
 }
 
 /// The number after all user and group ids, retired ones too, so that it inherits no files and no rights.

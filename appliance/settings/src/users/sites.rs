@@ -5,7 +5,7 @@
 
 use super::free_id::IDS;
 use super::{SYSTEM_UIDS, UserStore};
-use admin::{SetShare, UserReport};
+use admin::{SetShare, ShareReport, UserReport};
 use identity::{same_name, tombstone};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ pub struct SiteAccounts {
     pub users: Vec<UserReport>,
     /// The names of all groups, by gid.
     pub groups: BTreeMap<u32, String>,
-    /// The highest default id that an account has or had.
+    /// The highest default id that a deleted account may have had.
     pub highest_id: Option<u32>,
 }
 
@@ -52,11 +52,22 @@ impl SiteAccounts {
 }
 
 impl UserStore {
+    /// Whether the lists of a share admit a local user.
+    pub fn is_admitted(&self, share: &ShareReport, user: &UserReport) -> bool {
+        (share.users.is_empty() && share.groups.is_empty())
+            || share.users.iter().any(|name| same_name(name, &user.name))
+            || share
+                .groups
+                .iter()
+                .filter_map(|name| self.table.gid(name))
+                .any(|gid| gids(user).any(|it| it == gid))
+    }
+
     /// The accounts of this site.
     pub fn site_accounts(&self) -> SiteAccounts {
         self.refresh();
         let groups = self.table.groups().into_iter().map(|group| (group.gid, group.name)).collect();
-        SiteAccounts { users: self.list(), groups, highest_id: self.highest_id() }
+        SiteAccounts { users: self.list(), groups, highest_id: self.highest_retired_id() }
     }
 }
 
@@ -65,7 +76,7 @@ pub struct SiteComparison {
     source: SiteAccounts,
     /// The gids that stand for different groups.
     pub clashing_gids: BTreeSet<u32>,
-    /// The receiver's users that would get the files of another user or group of the source.
+    /// The receiver's users that would get the files of another user or group of the source, or of a deleted user.
     pub clashing_users: BTreeSet<String>,
 }
 
@@ -89,8 +100,11 @@ impl SiteComparison {
         });
         let uids: BTreeSet<u32> =
             source.users.iter().map(|it| it.uid).filter(|uid| !SYSTEM_UIDS.contains(uid)).collect();
+        // The source records only the highest id of its deleted accounts.
+        let is_taken =
+            |uid: u32| uids.contains(&uid) || (IDS.contains(&uid) && Some(uid) <= source.highest_id);
         let clashes = |user: &&UserReport| {
-            (at_source(user).is_none() && uids.contains(&user.uid))
+            (at_source(user).is_none() && is_taken(user.uid))
                 || extra_gids(user).iter().any(|gid| ours.contains_key(gid))
         };
         let clashing_users = own.users.iter().filter(clashes).map(|user| user.name.clone()).collect();
