@@ -29,6 +29,9 @@ pub(crate) async fn may_use(
     if access.read {
         fe.recycle_bins().note_read(file);
     }
+    if access.write {
+        super::stream::check_write(fe, ctx, file, open).await?;
+    }
     // An open file exists, so the inode need not be read.
     if let Some(open) = open
         && allows(fe, open, file, access)

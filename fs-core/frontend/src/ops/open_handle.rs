@@ -119,6 +119,13 @@ async fn existing(
         if handle.mode.access.write {
             answer(inode::refuse_retained(&inode, fe.clock.earliest()))?;
         }
+        // Streams count among the extended attributes.
+        if cache.intent == vfs::OpenIntent::Overwrite
+            && inode.xattrs > 0
+            && let Some(deadline) = Box::pin(super::stream::check_overwrite(fe, file)).await?
+        {
+            return Ok(Attempt::Breaking(deadline));
+        }
     }
     names.check()?;
     let name = entry.map(|entry| first_name(&handle, entry));

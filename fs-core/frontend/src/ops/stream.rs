@@ -3,9 +3,10 @@
 use super::create::change;
 use super::remove::{Victim, is_through_handle};
 use crate::Frontend;
+use crate::metadata_read::answer;
 use crate::propose::unexpected;
-use locking::{Locks, OpenKey};
-use namespace::queries::inode::attr_of;
+use locking::{CacheConflict, Locks, OpenKey};
+use namespace::queries::inode::{attr_of, refuse_retained};
 use namespace::queries::stream;
 use namespace::{Action, Reply};
 use types::{FileId, FsError, Name};
@@ -66,6 +67,51 @@ pub(crate) async fn opened_stream(
     let is_named =
         entry.ancestors.is_empty() && Box::pin(is_stream(fe, (entry.dir, &entry.name), hidden)).await.ok()?;
     is_named.then_some((entry.dir, entry.name))
+}
+
+/// Fails if `open` is a handle of a stream whose file has become retained or immutable.
+pub(super) async fn check_write(
+    fe: &Frontend,
+    ctx: &Ctx,
+    hidden: FileId,
+    open: Option<OpenId>,
+) -> Result<(), FsError> {
+    // A replayed write was acknowledged before the file was protected.
+    let Some(open) = open.filter(|_| !ctx.restores) else { return Ok(()) };
+    let entry = fe.locks.read(hidden, |locks| {
+        let entry = &locks.handle_name(OpenKey(open.0))?.entry;
+        entry.ancestors.is_empty().then(|| (entry.dir, entry.name.clone()))
+    });
+    let Some((file, name)) = entry else { return Ok(()) };
+    let check = async {
+        if is_stream(fe, (file, &name), hidden).await? {
+            let inode = fe.inode(file).await?;
+            answer(refuse_retained(&inode, fe.clock.earliest()))?;
+        }
+        Ok::<(), FsError>(())
+    };
+    match Box::pin(check).await {
+        // An open stream outlives its file.
+        Err(FsError::Stale) => Ok(()),
+        checked => checked,
+    }
+}
+
+/// Overwriting a file removes its streams, so it fails if a handle denies that. Returns the deadline of a break if
+/// the handle may only be cached.
+pub(super) async fn check_overwrite(fe: &Frontend, file: FileId) -> Result<Option<u64>, FsError> {
+    let streams = fe.unlocked(|| fe.query(|map| stream::list(map, file, None))).await?;
+    let now = fe.locks.breaks(|breaks| breaks.now());
+    for (name, hidden, _) in streams {
+        if fe.locks.check_removal(Some(hidden), file, &name).is_err()
+            && let Some(deadline) =
+                fe.locks.edit(hidden, |locks| locks.break_caching(CacheConflict::Change, now))
+        {
+            return Ok(Some(deadline));
+        }
+        fe.locks.check_removal(Some(hidden), file, &name)?;
+    }
+    Ok(None)
 }
 
 /// Removes a stream. Its data stay for as long as it is open.

@@ -49,6 +49,7 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
             _ => return Err(error),
         },
     };
+    super::stream::check_write(fe, ctx, file, request.open).await?;
     let mut taken = take(fe, ctx, &active, &request).await?;
     for _ in 0..TRIES {
         let Taken::HasPrivileges = taken else { break };

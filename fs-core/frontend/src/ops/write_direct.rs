@@ -98,6 +98,7 @@ async fn commit(
     grant: &mut Option<WriteGrant>,
 ) -> Result<(), FsError> {
     let &WriteDirect { file, open, range, .. } = request;
+    super::stream::check_write(fe, ctx, file, open).await?;
     fe.watches().note_writer(file, open).await;
     let active = fe.inodes.get(file);
     super::setattr::settle_doubts(fe, &active).await?;
