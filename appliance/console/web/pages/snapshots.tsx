@@ -291,7 +291,14 @@ export function Snapshots() {
                 }
                 columns={[
                   ["Name", (it) => it.name, "name"],
-                  ["Taken", (it) => dateTime(it.created)],
+                  [
+                    "Taken",
+                    (it) => (
+                      <>
+                        {dateTime(it.created)} {it.damaged && <Badge tone="critical">Damaged</Badge>}
+                      </>
+                    ),
+                  ],
                   ["Schedule", (it) => it.schedule ?? NONE],
                   [
                     "Locked until",
