@@ -51,6 +51,10 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
+    pub(crate) fn denying_writes(&self) -> impl Iterator<Item = OpenKey> {
+        self.opens.iter().filter(|(_, share)| share.deny.write).map(|(open, _)| *open)
+    }
+
     /// Adds an open, or gives one other rights; unchanged unless granted.
     pub(crate) fn set(&mut self, open: OpenKey, share: Share) -> Answer {
         let mut others =

@@ -6,10 +6,14 @@ import subprocess
 
 from botocore.exceptions import ClientError
 from harness import Owners, bearer
-from test_smb_copies import READ, WRITE, Share, create, query, set_basic
+from nfs_gss import Client, xdr
+from smbprotocol.open import Open
+from test_smb_copies import READ, WRITE, Share, change, create, query, set_basic
 
 SHARE_READ, SHARE_WRITE, SHARE_DELETE = 1, 2, 4
 BASIC, HIDDEN, TIB = 4, 2, 1 << 40
+OVERWRITES, END_OF_FILE = [0, 4, 5], 20
+ACCESS_DENIED, SHARING_VIOLATION = 0xC0000022, 0xC0000043
 UNTIL = {"ObjectLockRetainUntilDate": "2200-01-01T00:00:00Z"}
 
 
@@ -58,6 +62,41 @@ class ProtectedCase(Share):
             self.assertEqual(file.read_text(), "saved")
             self.s3.put_object(**bucket, Key=name)
 
+    def nfs_reservations(self):
+        bucket, nfs = self.bucket("reserved"), Client(self.node.ports["nfs."])
+        self.addCleanup(nfs.close)
+        nfs.open_session("holder")
+        directory = [xdr(24), xdr(15, "default"), xdr(15, "reserved")]
+        for number in range(6):
+            if number == 3:
+                self.s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
+            made, name = self.mount / f"nfs-{number}/file", f"file-{number}"
+            made.parent.mkdir()
+            os.mknod(made, 0o644)
+            made.rename(self.mount / "reserved" / name)
+            # OPEN for reading, denying writes.
+            state = nfs.in_session(*directory, xdr(18, 0, 1, 2, 0, 0, "owner", 0, 0, name)).take(16)
+            path = f"default/reserved/{name}"
+            self.assert_in_use(self.s3.put_object, **bucket, Key=name)
+            self.assert_in_use(self.s3.delete_object, **bucket, Key=name)
+            for request in [("DELETE", f"/v1/files?path={path}"), ("PUT", f"/v1/files/content?path={path}&replace=true", "new")]:
+                self.assertIn(b"has it open", self.node.request(*request).body)
+            nfs.in_session(*directory, xdr(15, name), xdr(4, 0, state))
+            self.s3.delete_object(**bucket, Key=name)
+
+    def overwritten_streams(self):
+        file, other = create(self.tree, "forked", READ | WRITE), self.connect()
+        for disposition in OVERWRITES:
+            stream = create(self.tree, "forked:fork", READ | WRITE, sharing=SHARE_READ)
+            file.write(b"data")
+            stream.write(b"fork")
+            with self.refused(SHARING_VIOLATION):
+                Open(other, "forked").create(2, WRITE, 0, 7, disposition, 0)
+            self.assertEqual(file.read(0, 4), b"data")
+            stream.close()
+            self.assertEqual(create(other, "forked:fork", READ).read(0, 4), b"fork")
+            Open(other, "forked").create(2, WRITE, 0, 7, disposition, 0)
+
     def whole_file(self):
         key, file, fork = self.bucket("whole") | {"Key": "file"}, self.mount / "whole/file", os.urandom(60_000)
         self.s3.put_object(**key, Body="data", ContentType="font/ttf", Tagging="a=b")
@@ -101,11 +140,28 @@ class ProtectedCase(Share):
 
 class OneNode(ProtectedCase):
     def test_guards_and_restores(self):
-        self.run_parts(self.share_modes, self.refused_deletes, self.whole_file, self.chosen_entry, self.object_locks)
+        opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
+        self.run_parts(*opens, self.refused_deletes, self.whole_file, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):
         self.s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
         self.s3.put_object_lock_configuration(**bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+
+    def locked_streams(self):
+        bucket = self.bucket("held")
+        self.enable_locks(bucket)
+        self.s3.put_object(**bucket, Key="file")
+        os.chown(self.mount / "held/file", 2000, 2000)
+        stream = create(self.tree, "held\\file:fork")
+        stream.write(b"kept")
+        self.s3.put_object_legal_hold(**bucket, Key="file", LegalHold={"Status": "ON"})
+        with self.refused(ACCESS_DENIED):
+            stream.write(b"lost")
+        with self.refused(ACCESS_DENIED):
+            change(stream, END_OF_FILE, bytes(8))
+        self.assertEqual(stream.read(0, 4), b"kept")
+        self.s3.put_object_legal_hold(**bucket, Key="file", LegalHold={"Status": "OFF"})
+        stream.write(b"free")
 
     def refused_deletes(self):
         bucket = self.bucket("versions")
@@ -161,7 +217,7 @@ class SeveralOwners(ProtectedCase):
         return nodes
 
     def test_guards_and_restores(self):
-        self.run_parts(self.share_modes, self.whole_file, self.direct_writes)
+        self.run_parts(self.share_modes, self.nfs_reservations, self.whole_file, self.direct_writes)
 
     def direct_writes(self):
         self.node.plexus("tenant", "create", "acme")

@@ -153,6 +153,12 @@ impl Locks {
         self.handles.denies_removal(dir, name)
     }
 
+    /// Whether an open that is no handle denies writing. It has no other way to deny deletion (RFC 8881 18.25.4).
+    #[must_use]
+    pub fn is_reserved(&self) -> bool {
+        self.shares.denying_writes().any(|open| self.handles.get(open).is_none())
+    }
+
     /// Whether the inode has any handle.
     #[must_use]
     pub fn has_handles(&self) -> bool {

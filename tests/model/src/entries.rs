@@ -156,6 +156,7 @@ impl State {
         if self.entry(dir, &name)? != file {
             return Err(FsError::NotFound);
         }
+        self.share(file.ino, None, vfs::OpenAccess { read: false, write: true }, vfs::OpenAccess::default())?;
         match self.inode(file)?.kind {
             FileKind::Directory => self.rmdir(ctx, &Rmdir { dir, name }),
             _ => self.unlink(ctx, &Unlink { dir, name }),

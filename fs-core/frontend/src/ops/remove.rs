@@ -98,6 +98,8 @@ async fn remove(
         };
         let check = if is_conditional && is_through_handle(ctx) {
             Ok(())
+        } else if is_conditional && !directory && is_reserved(fe, victim.file).await? {
+            Err(FsError::ShareConflict)
         } else {
             victim.check_removal(fe, dir, &name)
         };
@@ -121,6 +123,18 @@ async fn remove(
 /// Whether a [`RemoveIf`] acts for a handle, whose own share mode must not refuse it. The SMB head sends no others.
 pub(super) fn is_through_handle(ctx: &Ctx) -> bool {
     ctx.origin.as_ref().is_some_and(|origin| origin.protocol == Protocol::Smb)
+}
+
+/// Whether an NFSv4 open denies writing the file. Other owners can be asked from cluster version 13.
+pub(super) async fn is_reserved(fe: &Frontend, file: Option<FileId>) -> Result<bool, FsError> {
+    let Some(file) = file else { return Ok(false) };
+    match fe.holds.foreign(file) {
+        None => Ok(fe.locks.read(file, locking::Locks::is_reserved)),
+        Some(_) if fe.cluster_version() < namespace::VERSION_13 => Ok(false),
+        Some(owner) => {
+            Box::pin(fe.holds.call(owner, FileCall::IsReserved(file))).await.map_err(|_| FsError::Delay)
+        }
+    }
 }
 
 /// The result of a read whose errors the command reports too. That is not so for a shard without an owner: it may have

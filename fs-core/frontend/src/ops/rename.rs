@@ -81,8 +81,12 @@ pub(super) async fn move_entry(
             seen: seen.as_ref().map(|attr| attr.file.ino),
             keep: victim.keeps(fe),
         };
+        // S3 deletes an object of a versioned bucket by moving it aside.
+        let is_s3 = ctx.origin.as_ref().is_some_and(|origin| origin.protocol == vfs::audit::Protocol::S3);
         let check = if mover == Mover::Handle {
             Ok(())
+        } else if is_s3 && super::remove::is_reserved(fe, source).await? {
+            Err(FsError::ShareConflict)
         } else {
             let target = fe
                 .locks

@@ -41,6 +41,8 @@ pub(crate) enum FileCall {
     Submit(Vec<Claim>, Bytes),
     /// Replies whether an open denies writing a file that the caller holds. Needs cluster version 13.
     DeniesWriting(FileId),
+    /// Replies with [`locking::Locks::is_reserved`]. Needs cluster version 13.
+    IsReserved(FileId),
 }
 
 impl OwnerCall for FileCall {
@@ -90,6 +92,7 @@ impl Frontend {
             FileCall::DeniesWriting(file) => {
                 return encode(&self.locks.denies(file, vfs::OpenAccess { read: false, write: true }));
             }
+            FileCall::IsReserved(file) => return encode(&self.locks.read(file, locking::Locks::is_reserved)),
             FileCall::Step(claims, step) => return Box::pin(steps::answer(self, claims, *step)).await,
             FileCall::StoreArchived(fs, pieces) => {
                 Box::pin(self.archive_restore().store_pieces(fs, pieces)).await?
