@@ -147,3 +147,20 @@ class AclRelay(Relay):
             encoded += struct.pack(">2I", len(entries), len(entries))
             encoded += b"".join(struct.pack(">3I", tag | flag, who, bits) for tag, bits, who in entries)
         return encoded
+
+
+class RecallRelay(AclRelay):
+    """Answers the next `delays` READs of NFS 3 with JUKEBOX, like a server that recalls a file from tape."""
+
+    READ, JUKEBOX = struct.pack(">3I", 100_003, 3, 6), struct.pack(">2I", 10_008, 0)
+    delays = 0
+
+    def finish_request(self, request: socket.socket, _: object) -> None:
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.upstream)) as server:
+            while call := self.receive(request):
+                self.send(server, call)
+                reply = self.receive(server)
+                if call[12:24] == self.READ and self.delays:
+                    self.delays -= 1
+                    reply = reply[:24] + self.JUKEBOX
+                self.send(request, reply)

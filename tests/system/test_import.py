@@ -21,6 +21,7 @@ import seaweed
 from harness import PASSWORD, PROGRAMS, REPOSITORY, Daemon, bearer, long_run, wait_for
 from test_monitoring import assert_documented, metrics
 from test_moving_in import back_up, restore, sample
+from test_sign_on import account, client, key_of
 from trees import TreeCase, describe, overwrite
 
 MIB = 1 << 20
@@ -490,6 +491,22 @@ class Ganesha(ImportCase):
         self.assertEqual(describe(self.copy()), describe(self.old))
         self.assertIn("shows no ACLs", result["warnings"][0])
 
+    def test_a_subvolume_with_the_number_of_its_parent_is_copied(self) -> None:
+        inner, outer = (struct.pack(">Q", (self.old / name).stat().st_ino) for name in ["a/b", "a"])
+        self.relay.replacements = {inner: outer}
+        self.run_import(*self.arguments)
+        self.assertEqual(describe(self.copy()), describe(self.old))
+
+    def test_a_recall_outlasts_the_attempts_of_a_pass(self) -> None:
+        self.server(old_nas.Rpcbind)
+        self.ganesha.stop()
+        self.ganesha.start(top := self.old / "a/b/empty", "3", any_port=True)
+        (top / "tiered").write_text("from tape")
+        relay = self.enterContext(old_nas.RecallRelay(self.ganesha.port, top))
+        relay.delays = 8
+        self.run_import(f"nfs://127.0.0.1:{relay.port}/old", "default/new", "--nfs-version", 3)
+        self.assertEqual((contents(self.copy()), relay.delays), (contents(top), 0))
+
     def test_a_restart_continues_a_pass_into_a_tenant(self) -> None:
         self.node.plexus("tenant", "create", "acme")
         with self.stalled(self.relay, 2 * MIB, *self.arguments, "--tenant", "acme"):
@@ -608,6 +625,26 @@ class AnotherPlexus(ImportCase):
         self.run_import(f"smb://127.0.0.1:{source.ports['smb.']}/default", "default/new", "--user", "boss", "--password-stdin")
         new = self.copy()
         self.assertEqual((os.readlink(new / "link"), contents(new)), ("a/small", contents(old)))
+
+
+class TemporaryCredentials(ImportCase):
+    def test_a_session_token_and_a_virtual_host(self) -> None:
+        node, token = self.node, self.scratch / "token"
+        sts = client("sts", node, account(node, "data"))
+        role = node.plexus("s3", "role", "set", "move", "--account", "data", "--trust", "data").strip()
+        key = access_key, secret, session = key_of(sts.assume_role(RoleArn=role, RoleSessionName="job"))
+        s3 = client("s3", node, key)
+        s3.create_bucket(Bucket="old")
+        s3.put_object(Bucket="old", Key="file", Body=b"text")
+        token.write_text(session + "\n")
+        # Only the bucket's own host name leads to the server.
+        hosts = Path("/etc/hosts").read_text()
+        self.addCleanup(domain.replace_file, "/etc/hosts", hosts)
+        domain.replace_file("/etc/hosts", "127.0.0.1 old.localhost\n127.0.0.9 localhost\n")
+        arguments = ["s3://old", "default/new", "--endpoint", f"http://localhost:{node.ports['s3.']}", "--virtual-hosted"]
+        arguments += ["--access-key", access_key, "--password-stdin"]
+        self.run_import(*arguments, secret=secret, status=FAILED)
+        self.assert_counts(self.run_import(*arguments, "--session-token-file", token, secret=secret), copied=1, bytes=4)
 
 
 @long_run("import")

@@ -217,6 +217,6 @@ class Namesakes(harness.Case):
         wait_for("the share's alert", lambda: "share own admits carl" in alerts())
         target.plexus("share", "remove", "own")
         wait_for("the alert's end", lambda: "replication_id_clash" not in alerts())
-        target.plexus("s3", "key", "create", "carl", "--user", "carl")
-        target.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/", "--owner", "carl")
+        target.plexus("s3", "key", "create", "publisher", "--user", "carl")
+        target.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/", "--owner", "publisher")
         wait_for("the bucket's alert", lambda: "S3 keys of carl" in alerts())
