@@ -91,6 +91,28 @@ class OlderCopies(Pair):
         self.assertEqual((os.listdir(copy), (copy / ".snapshots" / kept / "newer").read_text()), ([], "work"))
 
 
+class Outage(Pair):
+    def test_a_transfer_waits_for_the_object_store(self) -> None:
+        source, target, store = self.daemon("tier.wait = 1"), self.daemon(name="target"), self.daemon(name="store")
+        key, data = store.s3_key(), os.urandom(100_000)
+        s3 = store.s3(key)
+        s3.create_bucket(Bucket="cold")
+        place = ["--endpoint", s3.meta.endpoint_url, "--bucket", "cold", "--access-key", key["access_key"]]
+        source.plexus("object-store", "add", "cold", *place, stdin=key["secret_key"])
+        source.plexus("filesystem", "create", "data")
+        (self.fuse(source, "data") / "file").write_bytes(data)
+        source.plexus("tier", "set", "data", "--store", "cold")
+        source.plexus("tier", "release", "data")
+        store.kill()
+        self.connect([source], [target])
+        wait_for("a round", lambda: report(source)["source"]["error"] or report(source)["snapshot"])
+        self.assertEqual(snapshots(target), [])
+        store.start()
+        wait_for("a transfer", lambda: sync(source), retry_on=AssertionError)
+        first = self.fuse(target, "data") / ".snapshots" / snapshots(target)[0]
+        self.assertEqual((first / "file").read_bytes(), data)
+
+
 class BadItems(Pair):
     def test_one_bad_item_stops_nothing_else(self) -> None:
         self.top, self.copy = (self.fuse(site, "data") for site in self.begin())

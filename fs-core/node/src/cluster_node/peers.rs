@@ -446,23 +446,26 @@ fn polled_nodes(node: &ClusterNode) -> BTreeSet<u32> {
     polled.map(|member| member.id).collect()
 }
 
+/// A node that polls all members asks for no further lists of `runs`, so its last list can name a removed node.
+fn relayed_run(runs: &BTreeMap<u32, u64>, members: &BTreeSet<u32>, id: u32) -> Option<u64> {
+    runs.get(&id).copied().filter(|_| members.contains(&id))
+}
+
 /// Takes the state of the nodes that are not `polled` from the replies of those that are.
 fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
     let mut runs = BTreeMap::<u32, u64>::new();
     for peer in polled.iter().filter_map(|id| node.peer(*id)).filter(|peer| peer.report().is_some()) {
         runs.extend(&peer.seen.lock().runs);
     }
-    // A node that polls all members asks for no further lists, so its last list can name a removed node.
     let topology = node.topology();
     let members: BTreeSet<u32> = topology.members().map(|member| member.id).collect();
-    runs.retain(|id, _| members.contains(id));
     for id in topology.nodes.iter().map(|it| it.id).filter(|id| !polled.contains(id)) {
         let Some(peer) = node.peer(id) else { continue };
         *peer.heartbeats.lock() = None;
         let mut seen = peer.seen.lock();
         (seen.report, seen.clock_offset_us) = (None, None);
         let known = seen.relayed.take();
-        if let Some(&run) = runs.get(&id) {
+        if let Some(run) = relayed_run(&runs, &members, id) {
             let new = || Arc::new(NodeReport { run, ..NodeReport::default() });
             seen.relayed = Some(known.filter(|report| report.run == run).unwrap_or_else(new));
             seen.at = awake::now();
@@ -512,6 +515,12 @@ async fn poll(node: Arc<ClusterNode>, id: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removed_node_in_an_old_list_is_not_running() {
+        let (runs, members) = (BTreeMap::from([(1, 10), (2, 20)]), BTreeSet::from([1, 3]));
+        assert_eq!([1, 2, 3].map(|id| relayed_run(&runs, &members, id)), [Some(10), None, None]);
+    }
 
     #[test]
     fn a_full_voter_limits_changes_only_if_the_majority_needs_it() {
