@@ -40,7 +40,7 @@ class MissedSnapshot(RecoveryCase):
 
     def recover_and_check(self, node):
         wait_for("the plan", lambda: "--yes" in node.plexus("cluster", "recover", status=1))
-        node.plexus("cluster", "recover", "--yes")
+        self.assertIn("deleted snapshot", node.plexus("cluster", "recover", "--yes"))
         wait_for("an owner", lambda: status(node))
         self.set_modes(node, 0o750)
         top = self.fuse(node)

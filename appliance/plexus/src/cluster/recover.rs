@@ -16,6 +16,7 @@ pub(super) async fn begin(yes: bool, client: &Client, out: &Output) -> Result<()
     Ok(out.report(&done, |done| {
         format!(
             "recovered the cluster from node {}; repeat recent revocations, remount the clients and run `plexus fsck`\n\
+             a recently deleted snapshot may be back, but incomplete: delete it again\n\
              no space is freed until you run `plexus cluster recover --confirm`\n",
             done.node
         )
