@@ -74,7 +74,8 @@ async fn an_interrupted_transfer_resumes_where_it_was() {
     }
     source.take("one").await;
     let calls = AtomicU64::new(0);
-    let cut = move |request: bytes::Bytes| (calls.fetch_add(1, Ordering::Relaxed) < 4).then_some(request);
+    // The offer, the question for missing ranges and three pages arrive.
+    let cut = move |request: bytes::Bytes| (calls.fetch_add(1, Ordering::Relaxed) < 5).then_some(request);
     source.send_through("one", &copy, cut).await.unwrap_err();
     let wire = super::Wire(copy.replicator(), copy.top, Some::<bytes::Bytes>);
     assert_eq!(source.replicator().unfinished(source.top.fs, &wire).await, Ok(Some("one".to_owned())));
