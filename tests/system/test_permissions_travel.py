@@ -143,9 +143,9 @@ class Permissions(harness.Case):
     def check_history(self):
         (self.top / "home").mkdir(0o700)
         os.chown(self.top / "home", ANN, STAFF)
-        self.shell(ANN, "umask 022; for d in moved stays; do mkdir home/$d; printf text >home/$d/file; done")
+        self.shell(ANN, "umask 022; for d in moved stays private; do mkdir home/$d; printf text >home/$d/file; done")
         self.node.plexus("snapshot", "create", "default", "old")
-        self.shell(ANN, "rm home/*/file; mv home/moved history")
+        self.shell(ANN, "rm home/*/file; mv home/moved history; mv home/private home/stays")
         version = "history/moved/.snapshots/old"
         # The owner comes first, and fills the caches.
         for uid, admitted in [(ANN, True), (BOB, False)]:
@@ -161,3 +161,7 @@ class Permissions(harness.Case):
             self.assertRaises(SMBResponseException, self.smb("bob", "moved").read, path)
             for user, share in [("ann", "moved"), ("bob", "stays")]:
                 self.assertEqual(self.smb(user, share).read(path), b"text")
+        # The same directory closes both places, but the share begins below it.
+        private = "private/.snapshots/old/file"
+        self.assertEqual(self.smb("ann", "stays").read(private), b"text")
+        self.assertRaises(SMBResponseException, self.smb("bob", "stays").read, private)

@@ -7,7 +7,6 @@
 use super::Snapshots;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{AccessMask, Attr, Cookie, FileId, FileKind, FsError, FsId, InodeId, Name, SNAPSHOTS_NAME};
@@ -179,28 +178,34 @@ impl Snapshots<'_> {
         Ok(Some(found))
     }
 
-    /// Whether the ancestors that a directory had in a snapshot admit the caller. An ancestor that also closes the
-    /// path to the `live` directory does not count: the caller's share, export or mount begins below it.
+    /// Whether the ancestors that a directory had in a snapshot admit the caller.
+    ///
+    /// An ancestor that also closes the path to the `live` directory does not count: the caller's share, export or
+    /// mount begins below it. That may be at any live ancestor in between, so the version must be below them all.
     async fn was_reachable(self, ctx: &Ctx, version: FileId, live: FileId) -> Result<bool, FsError> {
         if ctx.cred.uid == 0 {
             return Ok(true);
         }
-        let closed = self.closed_ancestors(ctx, version).await?;
-        Ok(closed.is_empty() || closed.is_subset(&self.closed_ancestors(ctx, live).await?))
+        let then = self.ancestors(ctx, version).await?;
+        if then.iter().all(|&(_, is_open)| is_open) {
+            return Ok(true);
+        }
+        let now = self.ancestors(ctx, live).await?;
+        let is_still_closed = then.iter().all(|&(ino, is_open)| is_open || now.contains(&(ino, false)));
+        let mut between = now.iter().take_while(|above| above.1);
+        Ok(is_still_closed && between.all(|above| then.contains(above)))
     }
 
-    /// The directories above `dir` that the caller may not search.
-    async fn closed_ancestors(self, ctx: &Ctx, mut dir: FileId) -> Result<BTreeSet<InodeId>, FsError> {
-        let (mut closed, mut parent) = (BTreeSet::new(), self.core.inode(dir).await?.parent());
+    /// The directories above `dir`, nearest first, and whether the caller may search each.
+    async fn ancestors(self, ctx: &Ctx, mut dir: FileId) -> Result<Vec<(InodeId, bool)>, FsError> {
+        let (mut ancestors, mut parent) = (Vec::new(), self.core.inode(dir).await?.parent());
         for _ in 0..DEPTH_MAX {
-            let Some(ino) = parent.filter(|ino| *ino != dir.ino) else { return Ok(closed) };
+            let Some(ino) = parent.filter(|ino| *ino != dir.ino) else { return Ok(ancestors) };
             dir.ino = ino;
             let above = self.core.inode(dir).await?;
-            if inode::access(&ctx.cred, &above, AccessMask::EXECUTE) != AccessMask::EXECUTE
-                && !access::may_bypass_traverse(&ctx.cred, &above.object())
-            {
-                closed.insert(ino);
-            }
+            let is_open = inode::access(&ctx.cred, &above, AccessMask::EXECUTE) == AccessMask::EXECUTE
+                || access::may_bypass_traverse(&ctx.cred, &above.object());
+            ancestors.push((ino, is_open));
             parent = above.parent();
         }
         Err(FsError::Invalid)
