@@ -430,6 +430,19 @@ class Samba(ImportCase):
         shutil.rmtree(self.old / "a/b")
         self.assertEqual(self.run_import("repeat", 1, "--delete")["deleted"], 4)
 
+    def test_a_stream_of_an_immutable_copy_stays(self) -> None:
+        server = self.server(old_nas.Samba, self.old)
+        old, new = self.clients(server)
+        old.create("zero:fork", b"kept")
+        self.run_import(f"smb://127.0.0.1:{server.port}/default", "default/new", *SMB_LOGON)
+        domain.run("chattr", "+i", self.copy() / "zero")
+        before = (self.old / "zero").stat()
+        with old.open("zero:fork", sd.WRITE) as stream:
+            stream.write(b"lost")
+        os.utime(self.old / "zero", ns=(before.st_atime_ns, before.st_mtime_ns))
+        self.assertEqual(set(self.run_import("repeat", 1, status=INCOMPLETE)["listed"]), {"zero"})
+        self.assertEqual(new.read("new/zero:fork"), b"kept")
+
     @long_run("import")
     def test_kills(self) -> None:
         server = self.server(old_nas.Samba, self.old)

@@ -175,6 +175,11 @@ impl Pass {
         if old.is_some_and(|old| old.size == stream.size) && content.is_equal().await? {
             return Ok(false);
         }
+        if old.is_some() {
+            // A write without a handle is not checked against the file's object lock and flags. Setting a time is.
+            let mtime = Some(SetTime::At(self.target.attr(file).await?.mtime));
+            self.target.set(file, SetAttr { mtime, ..SetAttr::default() }).await?;
+        }
         content.copy(0, None).await?;
         if old.is_some_and(|old| old.size > stream.size) {
             self.target.set(hidden, SetAttr { size: Some(stream.size), ..SetAttr::default() }).await?;
