@@ -287,6 +287,14 @@ class Origins(ImportCase):
                 self.write(self.old, "stays")
                 getattr(self, f"check_{name}")(self.old, self.new)
 
+    def test_leftovers_below_an_excluded_directory_yield(self) -> None:
+        (self.old / "z/below").mkdir(parents=True)
+        (self.old / "z/below/large").write_bytes(b"data" * 20 * MIB)
+        self.assertIn("no space", self.run_import(self.old, "default/new", status=FAILED)["error"])
+        (self.old / "fits").write_bytes(b"data" * 5 * MIB)
+        self.run_import(self.old, "default/new", "--exclude", "z")
+        self.assertEqual(set(contents(self.copy())), {"fits"})
+
     def write(self, top: Path, *names: str) -> None:
         for name in names:
             (top / name).parent.mkdir(parents=True, exist_ok=True)

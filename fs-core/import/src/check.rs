@@ -55,6 +55,10 @@ impl Pass {
             }
         }
         tasks.finish().await?;
+        if self.lacks_space() && !self.options.exclude.is_empty() {
+            let pruned = retried!(self, self.prune_excluded(&dir));
+            self.record(&dir.path, pruned)?;
+        }
         let has_removed = self.remove_extra(&dir, extra).await?;
         if dir.stat.mtime.is_some_and(|mtime| has_removed || mtime != dir.attr.mtime) {
             let set = SetAttr { mtime: dir.stat.mtime.map(SetTime::At), ..SetAttr::default() };

@@ -60,6 +60,35 @@ impl Pass {
         Ok(self.target.lookup(top.attr.file, name).await?.is_none())
     }
 
+    /// Removes this import's partial copies below the excluded directories in `top`, which the walks do not enter.
+    pub(crate) async fn prune_excluded(&self, top: &Directory) -> Result<()> {
+        let mut stack: Vec<(FileId, String)> = Vec::new();
+        for (name, attr) in self.target.list(top.attr.file).await? {
+            if attr.kind == FileKind::Directory && self.is_excluded(name.as_bytes()) {
+                stack.push((attr.file, top.path_of(name.as_bytes())));
+            }
+        }
+        while let Some((dir, path)) = stack.pop() {
+            if self.origin(dir).await?.is_none() {
+                continue;
+            }
+            for (name, attr) in self.target.list(dir).await? {
+                let path = format!("{path}/{}", printable(name.as_bytes()));
+                if attr.kind == FileKind::Directory {
+                    stack.push((attr.file, path));
+                } else if is_temporary(&name)
+                    && let Some(origin) = self.origin(attr.file).await?
+                    && origin.import == top.import
+                    && origin.volume(&path, &attr).is_none()
+                {
+                    self.discard(dir, &name, &attr).await?;
+                    self.has_freed.store(true, Ordering::SeqCst);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Removes a partial copy. It is emptied first, so that its data do not go to the recycle bin.
     pub(crate) async fn discard(&self, dir: FileId, name: &Name, attr: &Attr) -> Result<()> {
         if attr.kind == FileKind::File && attr.links == 1 {
