@@ -34,7 +34,7 @@ fn checkpoint_name() -> Result<XattrName> {
     XattrName::new("trusted.plexus.import.1").map_err(Error::refused)
 }
 
-pub(crate) async fn remove_checkpoint(target: &Target, file: FileId) -> Result<()> {
+async fn remove_checkpoint(target: &Target, file: FileId) -> Result<()> {
     match target.vfs.removexattr(&target.ctx, RemoveXattr { file, name: checkpoint_name()? }).await {
         Ok(_) | Err(FsError::NoAttribute) => Ok(()),
         Err(error) => Err(error.into()),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use types::{Attr, FileId, FileKind, FsError, Name};
 use vfs::{Link, Mknod, NodeKind, ReadLink, Rename, RenameHow, Symlink};
 
-const TEMPORARY_PREFIX: &str = ".plexus-import-";
+pub(crate) const TEMPORARY_PREFIX: &str = ".plexus-import-";
 const HARD_LINKED_FILES_MAX: usize = 4_000_000;
 
 /// The copy of a file with several names, once it exists.

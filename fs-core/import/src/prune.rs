@@ -1,10 +1,11 @@
 //! Deletes at the target: an import's partial copies, and with `--delete` its copies of entries that the source has lost.
 
-use crate::file::is_temporary;
+use crate::file::{TEMPORARY_PREFIX, is_temporary};
 use crate::pass::{Directory, Pass, printable};
 use crate::{Error, Result};
 use std::sync::atomic::Ordering;
 use types::{Attr, FileId, FileKind, FsError, Name, SetAttr};
+use vfs::{Rename, RenameHow};
 
 const OTHER_VOLUME: &str = "not deleted: it came from another volume, directory or account than the source has now; \
     mount the source again, or delete the copy yourself";
@@ -91,11 +92,24 @@ impl Pass {
 
     /// Removes a partial copy. It is emptied first, so that its data do not go to the recycle bin.
     pub(crate) async fn discard(&self, dir: FileId, name: &Name, attr: &Attr) -> Result<()> {
-        if attr.kind == FileKind::File && attr.links == 1 {
-            // The checkpoint must not outlive the data.
-            crate::content::remove_checkpoint(&self.target, attr.file).await?;
-            self.target.set(attr.file, SetAttr { size: Some(0), ..SetAttr::default() }).await?;
+        if attr.kind != FileKind::File || attr.links != 1 {
+            return self.target.remove(dir, name, FileKind::File).await;
         }
-        self.target.remove(dir, name, FileKind::File).await
+        // A concurrent pass may still be building the file. Under another name, that pass cannot publish it emptied,
+        // and its checkpoint is void.
+        let spare =
+            Name::new(format!("{TEMPORARY_PREFIX}{:032x}", attr.file.ino.0)).map_err(Error::refused)?;
+        let (from_name, to_name, how) = (name.clone(), spare.clone(), RenameHow::Replace);
+        let rename = Rename { from_dir: dir, from_name, to_dir: dir, to_name, how };
+        if self.target.vfs.rename(&self.target.ctx, rename).await.is_err() {
+            return self.target.remove(dir, name, FileKind::File).await;
+        }
+        if let Some(moved) = self.target.lookup(dir, &spare).await?
+            && moved.file == attr.file
+            && moved.links == 1
+        {
+            self.target.set(moved.file, SetAttr { size: Some(0), ..SetAttr::default() }).await?;
+        }
+        self.target.remove(dir, &spare, FileKind::File).await
     }
 }
