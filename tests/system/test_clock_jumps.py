@@ -8,6 +8,7 @@ import time
 
 from harness import Case, Daemon, form_cluster, wait_for, wait_for_cluster
 from test_replication import report
+from test_settings import SettingsCase
 
 DAY = 86_400
 
@@ -111,6 +112,14 @@ class SingleNode(ClockCase):
         with self.subTest("session"):
             self.assertEqual(node.request("GET", "/v1/status", headers=session).status, 403)
         self.assertIn(first, node.snapshots())
+
+    def test_a_trial_of_settings_ends_by_the_clock_that_all_nodes_share(self):
+        node, (chain, key) = self.node(), SettingsCase.certificate(self, "nas", days=(-1, 10))
+        for days in [1, 0]:
+            node.plexus("certificate", "set", "admin", chain, "--key", key)
+            self.assertGreater(node.get("/v1/settings")["trial_seconds_left"], 0)
+            node.restart(days)
+            self.assertIn("no change is being tried", node.plexus("settings", "confirm", status=1))
 
     def test_a_clock_file_of_an_unknown_version_is_refused(self):
         node, newer = self.node(), b"plexus-clock 2\n\xff"

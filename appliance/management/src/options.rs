@@ -13,7 +13,7 @@ use admin::errors::{conflict, invalid};
 use admin::{ChangeSettings, ControlError, Event, SetCertificate, SettingsReport, TlsService};
 use config::setting::{self, CONSOLE_LISTEN};
 use control::documents::Documents;
-use settings::options::{Certificate, Row, TABLE, Values};
+use settings::options::{Certificate, Row, TABLE, TRIAL_SECONDS_MAX, Values};
 use settings::table_file;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,6 @@ const APPLY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often it asks the other nodes for their settings.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const TRIAL_SECONDS_DEFAULT: u32 = 180;
-const TRIAL_SECONDS_MAX: u32 = 3600;
 
 /// Applies the settings until the task is aborted. It never waits for another node.
 pub(crate) async fn follow(state: Arc<State>) {
@@ -43,7 +42,7 @@ pub(crate) async fn follow(state: Arc<State>) {
 pub(crate) async fn poll(state: Arc<State>) {
     loop {
         let now = state.options.now();
-        let end = move |row: &mut Row| row.trial.take_if(|trial| trial.until <= now).is_some();
+        let end = move |row: &mut Row| row.trial.take_if(|trial| !trial.is_running(now)).is_some();
         if end(&mut state.options.row()) && matches!(update(&state, move |row| Ok(end(row))).await, Ok(true))
         {
             let details = "the console's new address or certificate was not confirmed in time".to_owned();
@@ -180,7 +179,7 @@ pub(crate) async fn end_trial(state: &State, is_confirmed: bool) -> Result<Setti
     let problem = state.options.apply().await.remove(CONSOLE_LISTEN);
     let now = state.options.now();
     update(state, move |row| {
-        let trial = row.trial.take().filter(|trial| now < trial.until);
+        let trial = row.trial.take().filter(|trial| trial.is_running(now));
         let trial = trial.ok_or_else(|| {
             conflict("no change is being tried; one that was not confirmed in time is undone")
         })?;

@@ -6,7 +6,7 @@
 mod row;
 
 pub use config::setting::Problems;
-pub use row::{Certificate, Row, Trial, Values};
+pub use row::{Certificate, Row, TRIAL_SECONDS_MAX, Trial, Values};
 
 use crate::table::{Table, TableError};
 use crate::table_file;
@@ -70,8 +70,7 @@ impl NodeOptions {
             None => table_file::open(&config.data, TABLE, Vec::new())?,
         };
         let row = table.rows().pop().unwrap_or_default();
-        let (started, _) =
-            config.with_settings(&row.values_at(env::steady::time(clock.now().seconds)).options, &given);
+        let (started, _) = config.with_settings(&row.values_at(clock.latest().seconds).options, &given);
         Ok(Arc::new(NodeOptions {
             table,
             file: Mutex::new(std::mem::replace(config, started.clone())),
@@ -90,9 +89,9 @@ impl NodeOptions {
         self.table.rows().pop().unwrap_or_default()
     }
 
-    /// The time by which trials end, in seconds since 1970.
+    /// The time by which trials end, in seconds since 1970. After an outage, the nodes' steady times differ.
     pub fn now(&self) -> i64 {
-        env::steady::time(self.clock.now().seconds)
+        self.clock.latest().seconds
     }
 
     /// The settings that apply now.

@@ -5,6 +5,9 @@ use config::setting::CONSOLE_LISTEN;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The longest time to confirm a change.
+pub const TRIAL_SECONDS_MAX: u32 = 3600;
+
 /// An uploaded certificate.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Certificate {
@@ -32,6 +35,13 @@ pub struct Trial {
     pub values: Values,
 }
 
+impl Trial {
+    /// Whether it applies at `now`. A deadline that only a clock that was ahead can have set counts as passed.
+    pub fn is_running(&self, now: i64) -> bool {
+        now < self.until && !env::steady::is_future(self.until.saturating_sub(TRIAL_SECONDS_MAX.into()), now)
+    }
+}
+
 /// The settings. Each node ends a trial by its clock alone, so that works after a restart and without a majority.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Row {
@@ -44,7 +54,7 @@ pub struct Row {
 impl Row {
     /// The trial, unless it has ended by `now`.
     pub fn trial_at(&self, now: i64) -> Option<&Trial> {
-        self.trial.as_ref().filter(|trial| now < trial.until)
+        self.trial.as_ref().filter(|trial| trial.is_running(now))
     }
 
     /// The values that apply at `now`.
