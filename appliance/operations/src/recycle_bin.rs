@@ -223,10 +223,11 @@ impl RecycleBinHandler for RecycleBinAdmin {
         path: Option<String>,
     ) -> Result<DeletedTotal, ControlError> {
         let mut selection = self.select(&name, &path.unwrap_or_default()).await?;
-        let (begun, mut total) = (self.0.files.recycle_bins().now(), DeletedTotal::default());
+        let begun = env::steady::latest(self.0.files.recycle_bins().now().seconds);
+        let mut total = DeletedTotal::default();
         while let Some((_, entry)) = selection.next_entry().await? {
             // Clocks of owners differ by less than a second. What is deleted later than that stays.
-            let is_due = entry.deleted.seconds <= env::steady::latest(begun.seconds) + 1
+            let is_due = entry.deleted.seconds <= begun + 1
                 || env::steady::is_future(entry.deleted.seconds, env::steady::wall());
             if is_due && self.0.purge(&entry).await.map_err(unavailable)? && !entry.names.is_empty() {
                 count(&mut total, &entry);
