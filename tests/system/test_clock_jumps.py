@@ -183,6 +183,10 @@ class Cluster(ClockCase):
             node.set_clock(4000)
         wait_for("the alerts", lambda: first.plexus("alert", "list").count("4000 days ahead") == 3)
         self.assertIn("locked", first.plexus("snapshot", "delete", "default", "audit", status=1))
+        token = first.request("POST", "/v1/cluster/tokens").json()
+        maintenance = first.request("PUT", "/v1/nodes/3/maintenance", {"seconds": 60, "force": True}).json()
+        for end in [token["expires"], maintenance["until"]]:
+            self.assertAlmostEqual((end - time.time()) / DAY, 4000, delta=10)
         for node in nodes:
             node.set_clock(0)
         wait_for("their end", lambda: "clock_jump" not in first.alerts())

@@ -311,6 +311,12 @@ impl StorageHandler for NodeAdmin {
     }
 }
 
+/// What the wall clock will show at a deadline in steady time.
+pub(crate) fn on_wall_clock(deadline: i64) -> i64 {
+    let now = env::steady::wall();
+    deadline.saturating_add(now - env::steady::time(now))
+}
+
 #[env::boxed]
 impl NodeHandler for NodeAdmin {
     async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
@@ -360,7 +366,7 @@ impl NodeHandler for NodeAdmin {
 
     async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {
         let (token, expires) = self.parts.node.issue_join_token().await.map_err(control_error)?;
-        Ok(admin::JoinTokenReport { token: token.to_string(), expires })
+        Ok(admin::JoinTokenReport { token: token.to_string(), expires: on_wall_clock(expires) })
     }
 
     async fn cluster_recovery_plan(&self) -> Result<admin::RecoveryPlan, ControlError> {
@@ -417,7 +423,7 @@ impl NodeHandler for NodeAdmin {
             owner: owner == Some(member.id),
             shards: shards.get(&member.id).copied().unwrap_or(0),
             voter: topology.has_voter(member.id),
-            maintenance_until: ends.get(&member.id).copied().filter(|until| *until > now),
+            maintenance_until: ends.get(&member.id).copied().filter(|until| *until > now).map(on_wall_clock),
         };
         let mut nodes: Vec<NodeReport> = topology.members().map(report).collect();
         if is_standalone && let [only] = &mut nodes[..] {

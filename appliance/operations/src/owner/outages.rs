@@ -68,7 +68,7 @@ impl OwnerAdmin {
             let why = format!("node {id} cannot be spared: {}", reasons.join("; "));
             return Err(ControlError::new(ErrorKind::Conflict, why));
         };
-        Ok(MaintenanceReport { until, impact })
+        Ok(MaintenanceReport { until: crate::cluster_node::on_wall_clock(until), impact })
     }
 
     pub(super) fn node_conditions(&self) -> Vec<NodeCondition> {
