@@ -1,5 +1,6 @@
 """Settings keep meaning the same user or group when a name is reused, is made of digits, or differs between sites."""
 
+import contextlib
 import json
 import subprocess
 import uuid
@@ -164,7 +165,8 @@ class Namesakes(harness.Case):
         self.addCleanup(server.stop)
         server.start()
         server.join(self.node, "--cache-seconds", 1)
-        self.addCleanup(self.plexus, "directory", "leave")
+        joined = self.enterContext(contextlib.ExitStack())
+        joined.callback(self.plexus, "directory", "leave")
         self.share("pinned", "--users", "ann@example.test", "--groups", "staff@example.test")
         self.node.request("PUT", "/v1/directory/roles", {"group": "staff", "role": "admin"}).json()
         self.assertEqual(self.node.get("/v1/identity?name=ann")["role"], "admin")
@@ -180,6 +182,9 @@ class Namesakes(harness.Case):
         wanted = {"users": ["anne@example.test"], "groups": ["absent:staff/example.test"]}
         wait_for("the new names", lambda: wanted.items() <= self.share("pinned").items(), interval=1)
         wait_for("the gid to give no role", lambda: not self.node.get("/v1/identity?name=bob").get("role"))
+        joined.close()
+        self.user("anne@example.test")
+        self.assertEqual(self.share("pinned")["users"], ["absent:anne/example.test"])
 
     def test_a_replica_admits_no_user_with_the_id_or_name_of_another(self):
         target, token = self.daemon(), self.scratch / "token"

@@ -103,8 +103,7 @@ impl Heads {
                 tokio::time::sleep(PIN_INTERVAL).await;
                 let Some((shares, kerberos)) = shares.upgrade().zip(kerberos.upgrade()) else { return };
                 let users = kerberos.service.users();
-                if users.directory().domain().is_some()
-                    && version.upgrade().is_some_and(|version| version() >= namespace::VERSION_13)
+                if version.upgrade().is_some_and(|version| version() >= namespace::VERSION_13)
                     && let Err(error) = shares.pin_accounts(users).await.and(kerberos.pin_accounts().await)
                 {
                     tracing::debug!(%error, "cannot pin the directory's accounts yet");

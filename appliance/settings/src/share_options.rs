@@ -245,6 +245,11 @@ impl StoredOptions {
         name: &str,
         is_group: bool,
     ) -> Result<(), Unavailable> {
+        // After the directory has been left, a local account can have the name.
+        let is_local = if is_group { users.group(name).is_some() } else { users.get(name).is_some() };
+        if is_local && self.pins.remove(&pin_key(name, is_group)).is_some() {
+            self.rename(|other, of_group| (other == name && of_group == is_group).then(|| tombstone(name)));
+        }
         let Some(present) = users.pin(name, is_group).await? else { return Ok(()) };
         let pin = self.pins.entry(pin_key(name, is_group)).or_insert_with(|| present.clone()).clone();
         if pin == present {
