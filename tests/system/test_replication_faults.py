@@ -92,7 +92,7 @@ class OlderCopies(Pair):
 
 
 class Outage(Pair):
-    def test_a_transfer_waits_for_the_object_store(self) -> None:
+    def test_a_transfer_waits_for_the_object_store_but_not_for_a_damaged_object(self) -> None:
         source, target, store = self.daemon("tier.wait = 1"), self.daemon(name="target"), self.daemon(name="store")
         key, data = store.s3_key(), os.urandom(100_000)
         s3 = store.s3(key)
@@ -100,7 +100,8 @@ class Outage(Pair):
         place = ["--endpoint", s3.meta.endpoint_url, "--bucket", "cold", "--access-key", key["access_key"]]
         source.plexus("object-store", "add", "cold", *place, stdin=key["secret_key"])
         source.plexus("filesystem", "create", "data")
-        (self.fuse(source, "data") / "file").write_bytes(data)
+        top = self.fuse(source, "data")
+        (top / "file").write_bytes(data)
         source.plexus("tier", "set", "data", "--store", "cold")
         source.plexus("tier", "release", "data")
         store.kill()
@@ -111,6 +112,17 @@ class Outage(Pair):
         wait_for("a transfer", lambda: sync(source), retry_on=AssertionError)
         first = self.fuse(target, "data") / ".snapshots" / snapshots(target)[0]
         self.assertEqual((first / "file").read_bytes(), data)
+
+        # Reads of a short object fail like those in an outage, but the object does not return.
+        (top / "short").write_bytes(data)
+        source.plexus("tier", "release", "data")
+        for it in s3.list_objects_v2(Bucket="cold", Prefix="tier/")["Contents"]:
+            s3.put_object(Bucket="cold", Key=it["Key"], Body=b"short")
+        self.assertRegex(source.plexus("replication", "sync", "data", status=1), "has arrived, but .*/short")
+        (top / "file").unlink()
+        source.plexus("archive", "set", "data", "--store", "cold")
+        source.plexus("snapshot", "create", "data", "monday")
+        self.assertIn("is archived, except", source.plexus("archive", "upload", "data@monday", status=1))
 
 
 class BadItems(Pair):

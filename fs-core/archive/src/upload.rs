@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use types::limits::INLINE_FILE_BYTES_MAX;
-use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
+use types::{ByteRange, Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
 use vfs::{Ctx, SeekWhat, Vfs};
 
 /// A list up to this long stays in its node.
@@ -318,10 +318,11 @@ impl Upload<'_> {
     }
 
     /// Names a file that the upload goes on without. Fails if it is better to repeat the upload.
-    async fn note_unreadable(&mut self, file: FileId) -> Result<()> {
-        // During an outage of the tier, each further read would wait in vain.
+    async fn note_unreadable(&mut self, file: FileId, index: u64) -> Result<()> {
+        let block = ByteRange::new(index * BLOCK_BYTES, BLOCK_BYTES);
+        // During an outage of the block's store, each further read would wait in vain.
         let may_skip = self.files.cluster_version() >= namespace::VERSION_13
-            && self.files.tier().tier_report().outages.is_empty();
+            && !self.files.snapshots().awaits_store(file, block).await?;
         let is_new = self.unreadable.last().is_none_or(|(last, _)| *last != file);
         if !may_skip || (is_new && self.unreadable.len() < NAMES_MAX) {
             let path = frontend::activity::path_of(self.files, file).await;
@@ -379,7 +380,7 @@ impl Upload<'_> {
                             tokio::time::sleep(RETRY_PAUSE).await;
                             reader.restart_at(index);
                         } else {
-                            self.note_unreadable(file).await?;
+                            self.note_unreadable(file, index).await?;
                             items.push(Block::unread(index));
                             reader.restart_at(index + 1);
                         }

@@ -229,6 +229,10 @@ impl TierState {
         self.wake.notify_one();
     }
 
+    fn is_damaged(&self, id: ObjectId) -> bool {
+        self.damaged.lock().contains_key(&id)
+    }
+
     fn note_damage(&self, id: ObjectId, object: &Object, what: &str) {
         let (mut damaged, key) = (self.damaged.lock(), layout::key(object));
         if damaged.len() < DAMAGED_MAX && damaged.insert(id, (object.store.clone(), key.clone())).is_none() {

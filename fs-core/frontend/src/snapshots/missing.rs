@@ -6,6 +6,8 @@ use namespace::clones::CloneView;
 use namespace::queries::Answer;
 use namespace::queries::content::Place;
 use namespace::replica::{FileRange, missing};
+use namespace::tier::records::ObjectId;
+use std::collections::BTreeSet;
 use types::{ByteRange, FileId, FsError, FsId};
 use vfs::Subject;
 
@@ -50,6 +52,34 @@ impl Snapshots<'_> {
             offset = next;
         }
         Ok(found)
+    }
+
+    /// Whether an unreadable range has data in an object store that is failing, so that they return with the store.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn awaits_store(&self, file: FileId, range: ByteRange) -> Result<bool, FsError> {
+        if self.core.tier().tier_report().outages.is_empty() {
+            return Ok(false);
+        }
+        let (mut objects, mut offset) = (BTreeSet::<ObjectId>::new(), range.offset);
+        while offset < range.end {
+            let rest = ByteRange { offset, end: range.end };
+            let (page, next) = self.read_replica(false, |map| missing::extents(map, file, rest)).await?;
+            for extent in page {
+                if let Place::Stripe { stripe, record, .. } = extent.place {
+                    objects.extend(record.object(stripe));
+                }
+            }
+            offset = next;
+        }
+        for id in objects {
+            if self.core.tier().awaits_store(id).await {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The ranges in which a filesystem or a snapshot lacks data. With `is_staged`, those of a transfer in progress.

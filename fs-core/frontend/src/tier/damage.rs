@@ -76,6 +76,17 @@ impl Tier<'_> {
         Ok(Some(damage))
     }
 
+    /// Whether the object's store has an outage that is not explained by damage to this object. A failed read of a
+    /// cold or short object is recorded as an outage too.
+    pub(crate) async fn awaits_store(self, id: ObjectId) -> bool {
+        let Ok(Some(object)) = self.object_record(id).await else { return false };
+        let (report, place) = (self.tier_report(), (object.store.clone(), layout::key(&object)));
+        if !report.outages.contains_key(&object.store) || report.damaged.contains(&place) {
+            return false;
+        }
+        !matches!(self.find_damage(&object).await, Ok(Some(_)))
+    }
+
     /// The paths of files with data in the objects of [`super::TierReport::damaged`], and whether a later call may
     /// return more.
     #[env::boxed]

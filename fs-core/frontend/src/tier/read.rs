@@ -113,6 +113,8 @@ impl Tier<'_> {
                     self.state.note_damage(id, &object, "is missing");
                     return Err(failed(&StoreError::NotFound));
                 }
+                // Waiting does not bring an object back from a cold storage class.
+                Err(error) if error.is_cold() && self.state.is_damaged(id) => return Err(failed(&error)),
                 Err(error) if self.core.clock.monotonic() + RETRY_PAUSE >= deadline => {
                     // The store may work and refuse only this object.
                     if let Ok(permit) = self.state.read_ahead.fetches.clone().try_acquire_owned() {

@@ -50,7 +50,8 @@ impl Transfer {
     /// Lists the range before it marks it, so that no missing extent is ever unlisted.
     pub(super) async fn mark_missing(&self, (ino, range): FileRange) -> Result<()> {
         // The data return with their store, but the copy's snapshot would lack them for good.
-        if !self.files.tier().tier_report().outages.is_empty() {
+        let file = FileId { fs: FsId::snapshot(self.span.new), ino };
+        if self.files.snapshots().awaits_store(file, range).await? {
             return Err(types::FsError::Io.into());
         }
         let mut missing = self.missing.lock().await;
