@@ -13,16 +13,22 @@ use types::{FileId, FsId};
 /// The time that one transfer spends on ranges that are still unreadable.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 
-/// Sorts ranges, and joins those that touch.
+/// Sorts ranges, and joins those that touch. While they are too many for the list, it also joins a file's ranges across
+/// ever larger gaps. The data in such a gap stay readable at the copy, but are sent again in each transfer.
 fn coalesce(ranges: &mut Vec<FileRange>) {
     ranges.sort_unstable();
-    ranges.dedup_by(|next, kept| {
-        let touches = next.0 == kept.0 && next.1.offset <= kept.1.end;
-        if touches {
-            kept.1.end = kept.1.end.max(next.1.end);
+    for gap in std::iter::once(0).chain((0..u64::BITS).map(|bits| 1_u64 << bits)) {
+        ranges.dedup_by(|next, kept| {
+            let is_near = next.0 == kept.0 && next.1.offset <= kept.1.end.saturating_add(gap);
+            if is_near {
+                kept.1.end = kept.1.end.max(next.1.end);
+            }
+            is_near
+        });
+        if ranges.len() <= RANGES_MAX {
+            break;
         }
-        touches
-    });
+    }
 }
 
 impl Transfer {
@@ -43,7 +49,9 @@ impl Transfer {
     async fn store_list(&self, ranges: &[FileRange]) -> Result<()> {
         match set_list(ranges) {
             Ok(change) => self.change(change).await,
-            Err(_) => Err(self.blocked(ranges, &format!("more than {RANGES_MAX} ranges are missing")).await),
+            Err(_) => {
+                Err(self.blocked(ranges, &format!("more than {RANGES_MAX} files are unreadable")).await)
+            }
         }
     }
 
@@ -85,5 +93,23 @@ impl Transfer {
             coalesce(listed);
         }
         self.store_list(listed).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{ByteRange, InodeId};
+
+    #[test]
+    fn the_scattered_ranges_of_one_file_fit_into_the_list() {
+        let (file, count) = (InodeId(9), RANGES_MAX as u64);
+        let mut ranges: Vec<FileRange> = (0..count).map(|at| (file, ByteRange::new(at * 20, 10))).collect();
+        coalesce(&mut ranges);
+        assert_eq!(ranges.len(), RANGES_MAX);
+        let others = [(file, ByteRange::new(1 << 40, 10)), (InodeId(10), ByteRange::new(0, 10))];
+        ranges.extend(others);
+        coalesce(&mut ranges);
+        assert_eq!(ranges, [(file, ByteRange::new(0, count * 20 - 10)), others[0], others[1]]);
     }
 }
