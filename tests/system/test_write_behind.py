@@ -454,7 +454,7 @@ class Failures(BufferedCase):
 
 @requires("TARBALL" in os.environ, "TARBALL, REPOSITORY and WHEEL; run it with `python3 -m unittest`")
 class Counts(BufferedCase):
-    """Prints the table in docs/reference/measurements.md. TARBALL, REPOSITORY and WHEEL name the inputs."""
+    """Prints the calls and commands of three workloads. TARBALL, REPOSITORY and WHEEL name the inputs."""
 
     def test_workloads(self):
         daemon = self.daemon(size="2G")
