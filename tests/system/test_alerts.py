@@ -1,4 +1,4 @@
-"""Raises and clears the alerts that no test of a feature does. docs/internals/testing.md has the test of each kind."""
+"""Raises and clears the alerts that no test of a feature does."""
 
 import contextlib
 import json
