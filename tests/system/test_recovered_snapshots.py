@@ -1,9 +1,11 @@
 """After `cluster recover`, all shards know the snapshots, clones and quotas that some of them had missed. Needs root."""
 
+import os
 import subprocess
 
 from harness import TIMEOUT_SECONDS, isolate_network, long_run, wait_for
 from test_recovery import RecoveryCase, members, status
+from test_replication import hosts, report, sync
 
 # Directories at the top are spread over the shards.
 NAMES = [f"dir-{number}" for number in range(24)]
@@ -53,9 +55,29 @@ class MissedSnapshot(RecoveryCase):
         wait_for("the alert", lambda: "snapshot_damaged" in node.alerts())
         self.assertEqual(node.request("POST", "/v1/fsck").json()["damage"], [])
 
+    def replicate(self, node):
+        """Sends 100 kB that cannot be compressed, and that need no drive of a lost node."""
+        self.create_filesystem(node, "data")
+        top, replica = self.fuse(node, "data"), self.daemon(name="replica")
+        for number in range(200):
+            (top / str(number)).symlink_to(os.urandom(500).hex())
+        subprocess.run(["umount", top], check=True)
+        self.last_mount.wait(TIMEOUT_SECONDS)
+        (token := self.scratch / "token").write_text(replica.plexus("replication", "accept", "data"))
+        node.plexus("replication", "create", "data", "--to", hosts([replica]), "--token-file", token)
+        sync(node)
+
+    def check_that_no_old_snapshot_is_a_base(self, node):
+        wait_for("a transfer", lambda: sync(node), retry_on=AssertionError)
+        whole = report(node)["source"]["sent_bytes"]
+        self.assertGreater(whole, 100_000)
+        sync(node)
+        self.assertLess(report(node)["source"]["sent_bytes"] - whole, 50_000)
+
     def test_with_voters_for_each_group(self):
         nodes = self.cluster(4, "1+1")
         wait_for("four owners", lambda: all(it["shards"] for it in members(nodes[0])))
+        self.replicate(nodes[0])
         self.change_before(nodes[0])
         owner = status(nodes[0])["cluster"]["owner"]
         first, behind, *lost = sorted(nodes, key=lambda node: node is not nodes[owner - 1])
@@ -66,6 +88,7 @@ class MissedSnapshot(RecoveryCase):
             node.kill()
         behind.start()
         self.recover_and_check(first)
+        self.check_that_no_old_snapshot_is_a_base(first)
 
     @long_run("recovery")
     def test_with_one_list_of_voters(self):

@@ -217,7 +217,9 @@ impl Worker {
         let old = rank
             .map(|rank| rank.number)
             .filter(|old| has_diff && *old <= number && pages > 0 && pages == base.pages.len());
-        let since = self.last_uploaded(&archive).filter(|(id, _)| id.snapshot_number() == old);
+        let oldest = self.files.snapshots().oldest_base().await?;
+        let since =
+            self.last_uploaded(&archive).filter(|(id, _)| *id >= oldest && id.snapshot_number() == old);
         let since = since.map(|(_, summary)| (Span { fs: self.fs, old, new: number }, summary));
         let snapshot = (info.id, summary, Rank { number, highest: highest.max(number) });
         let uploaded = tokio::select! {

@@ -210,10 +210,11 @@ impl Replicator {
         let span = Span { fs, old: old.map(number), new: number(new) };
         sent.base = old.map(|old| old.name.clone());
         let missing = ask_missing(&*link).await?;
-        if missing.is_none()
-            && options.confirmed.is_some_and(|last| own.iter().any(|it| it.name == last.name))
-        {
-            self.require_shown(fs, old, &*link).await?;
+        let last = options.confirmed.as_ref().and_then(|last| own.iter().find(|it| it.name == last.name));
+        if missing.is_none() && last.is_some() {
+            // After a recovery there is no base, but the copy may still show the confirmed snapshot.
+            let expected = old.or(last.filter(|it| !snapshots.is_damaged(it.id)));
+            self.require_shown(fs, expected, &*link).await?;
         }
         let (sent, missing) = (Mutex::new(sent), tokio::sync::Mutex::new(missing.flatten()));
         let transfer = Arc::new(Transfer { files: self.files.clone(), link, span, epoch, sent, missing });

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use map::OrderedMap;
 use namespace::Action;
 use namespace::clones::CloneView;
-use namespace::records::Body;
+use namespace::queries::Answer;
+use namespace::records::{Body, Record};
 use namespace::replica::{self, Mark, ReplicaAction, Replication, Role, Transition};
+use namespace::snapshots::records::Numbers;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,6 +22,8 @@ use types::{FileId, FsError, FsId};
 const REWIND_WAIT: Duration = Duration::from_secs(10);
 /// Transitions that a promotion makes before it gives way to a sender that keeps beginning transfers.
 const PROMOTION_STEPS: usize = 16;
+/// The least count of snapshot numbers that a recovery skips (`namespace::id_floor`).
+const RECOVERY_GAP: u32 = 1 << 20;
 
 /// What a replica has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +73,26 @@ impl SnapshotInfo {
     }
 }
 
+/// The last snapshot number that the cluster has given out or skipped.
+fn last_number(map: &dyn OrderedMap) -> Answer<u32> {
+    match map.get(&namespace::snapshots::keys::numbers())? {
+        Some(value) => Ok(Numbers::decode(&value)?.last),
+        None => Ok(0),
+    }
+}
+
 impl Snapshots<'_> {
+    /// The lowest ID of a snapshot that may be the base of an increment. It is above all IDs from before the last
+    /// recovery, which can bring back a deleted snapshot whose copies some shards have swept.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn oldest_base(&self) -> Result<FsId, FsError> {
+        let last = self.core.unlocked(|| self.core.query_with_removed(last_number)).await?;
+        Ok(FsId::snapshot(last.saturating_sub(RECOVERY_GAP) + 1))
+    }
+
     async fn replication(self, fs: FsId) -> Result<Replication, FsError> {
         Ok(self.reload_own_catalog(fs).await?.state.replication)
     }
@@ -218,11 +241,12 @@ impl Snapshots<'_> {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn offer(&self, fs: FsId, snapshot: &SnapshotInfo) -> Result<Offer, FsError> {
+        let oldest = self.oldest_base().await?;
         let bases = self
             .list(fs)
             .snapshots
             .iter()
-            .filter(|it| it.id < snapshot.id && !self.is_damaged(it.id))
+            .filter(|it| (oldest..snapshot.id).contains(&it.id) && !self.is_damaged(it.id))
             .map(SnapshotInfo::mark)
             .collect();
         let floor = self.state.catalog(fs).state.replication.floor;
@@ -241,7 +265,8 @@ impl Snapshots<'_> {
         if find(&offer.snapshot).is_some_and(|it| it.id == FsId::snapshot(now.shown)) {
             return Ok(Acceptance::Shown);
         }
-        let intact = |mark: &Mark| find(mark).filter(|it| !self.is_damaged(it.id));
+        let oldest = self.oldest_base().await?;
+        let intact = |mark: &Mark| find(mark).filter(|it| it.id >= oldest && !self.is_damaged(it.id));
         let mut common = offer.bases.iter().rev().take(namespace::snapshots::SNAPSHOTS_MAX).find_map(intact);
         if let Some(found) = common
             && self.hash_key(found.id).await? != offer.hash_key
