@@ -176,6 +176,16 @@ class OneNode(ProtectedCase):
         self.assertEqual((len(listed["Versions"]), listed.get("DeleteMarkers")), (1, None))
         self.assertEqual(self.s3.head_object(**key)["ObjectLockMode"], "GOVERNANCE")
 
+        # In a bucket without versions, only the removal itself checks the directory.
+        key, link = bucket | {"Key": "linked"}, self.bucket("plain") | {"Key": "link"}
+        self.s3.put_object(**key)
+        os.link(self.mount / "versions/linked", self.mount / "plain/link")
+        self.s3.put_object_retention(**key, Retention={"Mode": "GOVERNANCE", "RetainUntilDate": "2200-01-01T00:00:00Z"})
+        subprocess.run(["chattr", "+i", self.mount / "plain"], check=True)
+        self.assertRaises(ClientError, self.s3.delete_object, **link, BypassGovernanceRetention=True)
+        subprocess.run(["chattr", "-i", self.mount / "plain"], check=True)
+        self.assertEqual(self.s3.head_object(**key).get("ObjectLockMode"), "GOVERNANCE")
+
     def chosen_entry(self):
         self.node.plexus("recycle-bin", "set", "default")
         file = self.mount / "again/file"

@@ -52,6 +52,20 @@ impl Head {
         Ok(())
     }
 
+    /// Undoes [`Self::release`], unless the file has got another lock meanwhile. The way to it is still guarded.
+    pub(crate) async fn relock(&self, object: &Object) -> S3Result<()> {
+        let (file, retention) = (object.attr.file, object.lock().as_retention());
+        if object.is_directory() {
+            return self.guard(file, Guard { until: retention.guarded_until(), itself: true }).await;
+        }
+        let root = self.files(Cred::root());
+        let request = Retain { file, retention, bypass: true, seen: Some(Retention::default()) };
+        match root.vfs.retain(&root.ctx, request).await {
+            Ok(_) | Err(FsError::Busy | FsError::Stale) => Ok(()),
+            Err(error) => Err(from_fs(error)),
+        }
+    }
+
     /// Guards the way from the root of the filesystem through the bucket to what is to be retained in these directories.
     pub(crate) async fn guard_way(
         &self,

@@ -11,7 +11,7 @@ use crate::ops::{Parts, Request, parts};
 use crate::permit::{Act, Facts};
 use crate::place::Conditions;
 use crate::records::{ObjectRecord, Versioning, encode, name, of_bucket, of_object};
-use crate::versions::{Old, dirs_of};
+use crate::versions::Old;
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
@@ -244,41 +244,37 @@ async fn remove_current(
     if there.as_ref().is_some_and(|there| there.lock().holds(head.earliest(), bypass)) {
         return Err(access_denied());
     }
-    release(head, there.as_ref(), bypass).await?;
+    let released = release(head, there.as_ref(), bypass).await?;
     let file = there.as_ref().map(|there| there.attr.file);
     // A directory that is only a prefix is not deleted by its key.
     if file.is_some() || path.file.is_some() {
         let removed = head.remove_at(&files, bucket, path, file).await;
-        if !relock_if_in_use(head, bucket, path, there.as_ref(), removed).await? {
+        if !relock_unless_removed(head, released, removed).await? {
             return Ok(None);
         }
     }
     Ok(Some(Removed { changed: file.is_some(), ..Removed::default() }))
 }
 
-/// What is removed by whoever may go around governance is not retained any more.
-async fn release(head: &Head, object: Option<&Object>, bypass: bool) -> S3Result<()> {
-    match object.filter(|object| bypass && object.lock().holds(head.earliest(), false)) {
-        Some(object) => head.release(object).await,
-        None => Ok(()),
+/// Lifts the governance lock of an object that is about to be removed. Returns the object if it had such a lock.
+async fn release<'a>(head: &Head, object: Option<&'a Object>, bypass: bool) -> S3Result<Option<&'a Object>> {
+    let locked = object.filter(|object| bypass && object.lock().holds(head.earliest(), false));
+    if let Some(object) = locked {
+        head.release(object).await?;
     }
+    Ok(locked)
 }
 
-/// Undoes [`release`] if a share mode has refused the removal, and passes its result on.
-async fn relock_if_in_use(
+/// Undoes [`release`] unless the object was removed, and passes the result of the removal on.
+async fn relock_unless_removed(
     head: &Head,
-    bucket: &Bucket,
-    path: &ObjectPath,
-    object: Option<&Object>,
+    released: Option<&Object>,
     removed: S3Result<bool>,
 ) -> S3Result<bool> {
-    let refused = object.filter(|_| removed.as_ref().is_err_and(is_in_use));
-    if let Some(object) = refused.filter(|object| object.lock().as_retention() != Retention::default()) {
-        if object.is_directory() {
-            head.guard_directory(bucket, path, object.attr.file, &object.lock()).await?;
-        } else {
-            head.retain(bucket, dirs_of(path), object.attr.file, object.retention, None).await?;
-        }
+    if let Some(object) = released.filter(|_| !matches!(removed, Ok(true)))
+        && let Err(error) = head.relock(object).await
+    {
+        tracing::warn!(file = ?object.attr.file, ?error, "cannot lock an object again after a failed delete");
     }
     removed
 }
@@ -363,10 +359,10 @@ async fn remove_version(
         if there.lock().holds(now, bypass) {
             return Err(access_denied());
         }
-        release(head, Some(there), bypass).await?;
         let files = head.acting(bucket)?;
+        let released = release(head, Some(there), bypass).await?;
         let removed = head.remove_at(&files.for_good(), bucket, path, Some(there.attr.file)).await;
-        if !relock_if_in_use(head, bucket, path, Some(there), removed).await? {
+        if !relock_unless_removed(head, released, removed).await? {
             return Err(slow_down());
         }
         head.bring_back(bucket, path).await?;
@@ -395,8 +391,9 @@ async fn remove_version(
     if uncovers {
         head.check_free(&files, bucket, path).await?;
     }
-    release(head, Some(&object), bypass).await?;
-    head.forget_old(bucket, path, &old).await?;
+    let released = release(head, Some(&object), bypass).await?;
+    let removed = head.forget_old(bucket, path, &old).await.map(|()| true);
+    relock_unless_removed(head, released, removed).await?;
     if uncovers {
         head.bring_back(bucket, path).await?;
     }
