@@ -31,6 +31,13 @@ fn coalesce(ranges: &mut Vec<FileRange>) {
     }
 }
 
+/// The index of the part, among `count`, with which the transfer of `epoch` begins its retries. It differs between
+/// transfers, so that parts that are slow to fail starve no others. Multiples of the golden ratio spread evenly.
+fn first_retry(epoch: u64, count: usize) -> usize {
+    let fraction = epoch.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    ((u128::from(fraction) * count as u128) >> u64::BITS) as usize
+}
+
 impl Transfer {
     async fn change(&self, change: Change) -> Result<()> {
         let (epoch, slot) = (self.epoch, change.ino().slot());
@@ -77,21 +84,24 @@ impl Transfer {
     pub(super) async fn retry_missing(&self) -> Result<()> {
         let mut missing = self.missing.lock().await;
         let Some(listed) = missing.as_mut().filter(|listed| !listed.is_empty()) else { return Ok(()) };
-        let (fs, mut wasted) = (FsId::snapshot(self.span.new), Duration::ZERO);
+        let (fs, mut parts) = (FsId::snapshot(self.span.new), Vec::<FileRange>::new());
         for (ino, range) in std::mem::take(listed) {
             for (extent, _) in
                 self.files.snapshots().written_extents(FileId { fs, ino }, range, false).await?
             {
-                for part in messages(vec![(ino, extent)]) {
-                    let begun = Instant::now();
-                    if wasted >= RETRY_TIME || !self.try_data(ino.slot(), part.clone()).await? {
-                        wasted += begun.elapsed();
-                        listed.extend(part);
-                    }
-                }
+                parts.extend(messages(vec![(ino, extent)]).into_iter().flatten());
             }
-            coalesce(listed);
         }
+        let (first, mut wasted) = (first_retry(self.epoch, parts.len()), Duration::ZERO);
+        parts.rotate_left(first);
+        for (ino, range) in parts {
+            let begun = Instant::now();
+            if wasted >= RETRY_TIME || !self.try_data(ino.slot(), vec![(ino, range)]).await? {
+                wasted += begun.elapsed();
+                listed.push((ino, range));
+            }
+        }
+        coalesce(listed);
         self.store_list(listed).await
     }
 }
@@ -100,6 +110,16 @@ impl Transfer {
 mod tests {
     use super::*;
     use types::{ByteRange, InodeId};
+
+    #[test]
+    fn every_part_is_retried_first_in_some_transfer() {
+        assert_eq!(first_retry(7, 0), 0);
+        for epochs_per_transfer in 1..=6 {
+            let firsts: std::collections::BTreeSet<usize> =
+                (0..40).map(|transfer| first_retry(transfer * epochs_per_transfer, 10)).collect();
+            assert!(firsts.into_iter().eq(0..10));
+        }
+    }
 
     #[test]
     fn the_scattered_ranges_of_one_file_fit_into_the_list() {
