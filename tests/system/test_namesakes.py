@@ -132,6 +132,19 @@ class Namesakes(harness.Case):
         self.assertGreater(self.user("next"), uid)
         self.assertNotIn("dropped", self.plexus("mount-token", "list"))
 
+    def test_a_restore_of_the_settings_frees_no_s3_account(self):
+        self.user("abe")
+        self.plexus("backup", "create", self.scratch / "backup")
+        for account, user in [("max-by-uid", self.user("max")), ("max", "max"), ("abe", "abe")]:
+            self.plexus("s3", "key", "create", account, "--user", user)
+        # The second restore meets the records that the first has left.
+        for _ in range(2):
+            self.plexus("backup", "restore", self.scratch / "backup", "--yes")
+        self.user("max")
+        for account in ["max", "max-by-uid", "abe"]:
+            self.assertIn("former user", self.plexus("s3", "key", "create", account, "--user", "max", status=1))
+        self.plexus("s3", "key", "create", "abe", "--user", "abe")
+
     def test_a_restore_of_the_settings_names_the_users_that_return(self):
         for name in ["left", "remained"]:
             self.user(name)

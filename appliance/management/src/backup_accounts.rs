@@ -1,4 +1,5 @@
-//! A restore deletes the users and groups that are newer than its backup. Their ids must not pass to others.
+//! A restore deletes the users and groups that are newer than its backup. Their ids and S3 accounts must not pass
+//! to others.
 
 use super::{Front, conflict};
 use admin::ControlError;
@@ -62,6 +63,18 @@ pub(super) async fn fit(
         }
         if version >= namespace::VERSION_8 {
             tables.insert(names[1].clone(), restored);
+        }
+        let name = format!("{prefix}s3-keys");
+        if version >= namespace::VERSION_13
+            && let Some(table) = registry::find(&name)
+            && let Some(text) = tables.get_mut(&name)
+        {
+            let keys = table.text()?;
+            let restored = settings::s3_keys::restored_keys([&users, &keys], [&old_users, text.as_str()]);
+            // The caller reports a damaged table.
+            if let Ok(restored) = restored {
+                *text = restored;
+            }
         }
     }
     Ok(changes)

@@ -4,6 +4,7 @@ mod directory_users;
 mod former_accounts;
 mod roles;
 
+pub use former_accounts::restored_keys;
 pub use roles::restored_roles;
 
 use crate::table::{Format, Table, TableError};

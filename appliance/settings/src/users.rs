@@ -8,6 +8,7 @@ mod names;
 mod sites;
 
 pub use carried::CarriedUser;
+pub(crate) use free_id::names_and_uids;
 pub use free_id::{dropped_uids, restored_groups, revived_users};
 pub use names::check_name_version;
 pub use sites::{SiteAccounts, SiteComparison};

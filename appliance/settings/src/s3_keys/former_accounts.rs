@@ -3,10 +3,11 @@
 //! Buckets, ACLs and policies refer to an account by its name, and outlive its keys. So the account of a local or
 //! directory user leaves a row without a key, which records the user.
 
-use super::{Key, Resolver, S3Keys};
-use crate::users::SYSTEM_UIDS;
+use super::{FILE, Key, Resolver, S3Keys, decode, encode};
+use crate::users::{SYSTEM_UIDS, dropped_uids, names_and_uids};
 use admin::ControlError;
-use admin::errors::conflict;
+use admin::errors::{conflict, invalid};
+use std::collections::BTreeSet;
 
 /// The user was gone before its uid could be recorded.
 const UNKNOWN_UID: u32 = u32::MAX;
@@ -16,6 +17,28 @@ impl Key {
     pub(super) fn is_key(&self) -> bool {
         self.former_uid.is_none()
     }
+}
+
+/// The keys of a backup, with a record of each user's account that only the present table has. Each argument has the
+/// texts of the users and the keys. It needs cluster version 13.
+pub fn restored_keys(present: [&str; 2], backup: [&str; 2]) -> Result<String, ControlError> {
+    let (users, dropped) = (names_and_uids(present[0])?, dropped_uids(present[0], backup[0])?);
+    let mut rows = decode(FILE, backup[1]).map_err(invalid)?;
+    let mut accounts: BTreeSet<String> = rows.iter().map(|row| row.name.clone()).collect();
+    for mut key in decode(FILE, present[1]).map_err(invalid)? {
+        // A key that names a dropped user by uid ends with that user, as in a deletion.
+        let uid =
+            key.user.parse::<u32>().ok().filter(|uid| dropped.contains(uid) && !SYSTEM_UIDS.contains(uid));
+        if let Some((name, _)) = users.iter().find(|user| !key.plexus_user && Some(user.1) == uid) {
+            (key.user, key.plexus_user) = (name.clone(), true);
+        }
+        if (key.plexus_user || key.directory_user.is_some()) && accounts.insert(key.name.clone()) {
+            let local = users.iter().find(|user| key.plexus_user && identity::same_name(&user.0, &key.user));
+            let former_uid = Some(key.former_uid.unwrap_or(local.map_or(UNKNOWN_UID, |user| user.1)));
+            rows.push(Key { access_key: String::new(), secret_key: String::new(), former_uid, ..key });
+        }
+    }
+    encode(FILE, &rows)
 }
 
 impl Resolver {

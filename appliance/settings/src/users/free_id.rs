@@ -67,6 +67,11 @@ pub fn dropped_uids(present: &str, backup: &str) -> Result<Vec<u32>, ControlErro
         .collect())
 }
 
+/// The name and uid of each user in the text of a table of users.
+pub(crate) fn names_and_uids(text: &str) -> Result<Vec<(String, u32)>, ControlError> {
+    Ok(decode(&super::format(), text)?.into_iter().map(|row| (row.name, row.uid)).collect())
+}
+
 /// The names of the users that a restore of the table of users brings back.
 pub fn revived_users(present: &str, backup: &str) -> Result<Vec<String>, ControlError> {
     let accounts = |text: &str| -> Result<BTreeSet<(String, u32)>, ControlError> {
