@@ -295,6 +295,22 @@ class Origins(ImportCase):
         self.run_import(self.old, "default/new", "--exclude", "z")
         self.assertEqual(set(contents(self.copy())), {"fits"})
 
+    def test_volumes_without_creation_times_are_told_apart(self) -> None:
+        """As on FAT, the roots have the same inode number, and the images get the same device in turn."""
+        self.new = self.copy()
+        for name in ["first", "second"]:
+            self.write(self.scratch / name, name, f"{name}-gone")
+            domain.run("mkfs.ext2", "-q", "-I", "128", "-d", self.scratch / name, self.scratch / f"{name}.image", "1M")
+        for name, status in [("first", 0), ("second", INCOMPLETE)]:
+            domain.run("mount", "-o", "loop", self.scratch / f"{name}.image", self.old)
+            try:
+                self.mirror(status=status)
+                (self.old / f"{name}-gone").unlink()
+                self.mirror(status=status)
+            finally:
+                domain.run("umount", self.old)
+        self.assertEqual(set(contents(self.new)), {"first", "second"})
+
     def write(self, top: Path, *names: str) -> None:
         for name in names:
             (top / name).parent.mkdir(parents=True, exist_ok=True)

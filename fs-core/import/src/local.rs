@@ -3,6 +3,7 @@
 //! Each name is opened with `O_PATH | O_NOFOLLOW` in its directory's descriptor, and must be the inode that was listed.
 //! All else goes through `/proc/self/fd`, so a link, FIFO or device that is swapped in is never followed or opened.
 
+use crate::origin::hash;
 use crate::source::check_foreign_acl;
 use crate::{Entry, Error, Inode, Permissions, PosixEntry, Result, Source, Stat, Xattrs, check_listing};
 use access::PosixKind;
@@ -12,6 +13,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use types::{Device, FileKind, Time};
@@ -63,6 +65,7 @@ fn stat_of(status: &Statx) -> Stat {
     Stat {
         kind,
         filesystem: (u64::from(status.stx_dev_major) << 32) | u64::from(status.stx_dev_minor),
+        volume_id: None,
         is_mount_root: Some(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)),
         number: status.stx_ino,
         links: status.stx_nlink,
@@ -77,10 +80,27 @@ fn stat_of(status: &Statx) -> Stat {
     }
 }
 
+/// The UUID or serial number that udev has read from a block device.
+fn uuid_of(device: fs::Dev) -> Option<String> {
+    let mut links = std::fs::read_dir("/dev/disk/by-uuid").ok()?.flatten();
+    let link = links.find(|link| std::fs::metadata(link.path()).is_ok_and(|it| it.rdev() == device))?;
+    link.file_name().into_string().ok()
+}
+
+/// The `HOST:PATH` from which the file system with these device numbers is mounted.
+fn remote_address_of(major: u32, minor: u32) -> Option<String> {
+    let (bytes, device) = (std::fs::read("/proc/self/mountinfo").ok()?, format!("{major}:{minor}"));
+    let mounts = String::from_utf8_lossy(&bytes);
+    let line = mounts.lines().find(|line| line.split(' ').nth(2) == Some(device.as_str()))?;
+    let source = line.split_once(" - ")?.1.split(' ').nth(1)?;
+    (source.contains(':') && !source.starts_with('/')).then(|| source.to_owned())
+}
+
 /// An inode that is held without being open for reading.
 struct Pinned {
     fd: OwnedFd,
     status: Statx,
+    is_top: bool,
 }
 
 impl Pinned {
@@ -93,7 +113,23 @@ impl Pinned {
         if entry.stat.is_some_and(|listed| identity(listed) != identity(stat_of(&status))) {
             return Err(Error::Vanished);
         }
-        Ok(Pinned { fd, status })
+        Ok(Pinned { fd, status, is_top: entry.name == "." })
+    }
+
+    /// The next volume that is mounted gets the same device number, and many file systems report that as their id.
+    fn volume_id(&self) -> Option<u64> {
+        let (major, minor) = (self.status.stx_dev_major, self.status.stx_dev_minor);
+        let device = fs::makedev(major, minor);
+        let id = fs::fstatvfs(&self.fd).ok().map(|it| it.f_fsid).filter(|id| ![0, device].contains(id));
+        id.or_else(|| uuid_of(device).or_else(|| remote_address_of(major, minor)).as_deref().map(hash))
+    }
+
+    fn stat(&self) -> Stat {
+        let mut stat = stat_of(&self.status);
+        if self.is_top || stat.is_mount_root == Some(true) {
+            stat.volume_id = self.volume_id();
+        }
+        stat
     }
 
     fn path(&self) -> String {
@@ -156,7 +192,7 @@ impl Pinned {
     }
 
     fn inspect(&self) -> Result<Inode> {
-        let (mut inode, mut list) = (Inode::new(stat_of(&self.status)), vec![0_u8; XATTR_BYTES]);
+        let (mut inode, mut list) = (Inode::new(self.stat()), vec![0_u8; XATTR_BYTES]);
         let length = match fs::listxattr(self.path(), &mut list[..]) {
             Err(Errno::NOTSUP) => 0,
             length => length.map_err(failed)?,
@@ -220,7 +256,7 @@ impl Source for LocalDirectory {
     }
 
     async fn stat(&self, entry: &Entry) -> Result<Stat> {
-        on_thread(entry, Box::new(|it: Pinned| Ok(stat_of(&it.status)))).await
+        on_thread(entry, Box::new(|it: Pinned| Ok(it.stat()))).await
     }
 
     async fn inspect(&self, entry: &Entry) -> Result<Inode> {

@@ -12,6 +12,8 @@ use vfs::{GetXattr, SetXattr, SetXattrHow};
 pub(crate) const ORIGIN_NAME: &str = "trusted.plexus.origin.1";
 /// Further names of a file are never deleted.
 const NAMES_MAX: usize = 1024;
+/// Stands for every volume that cannot be told from others. Nothing that came from one is deleted.
+pub(crate) const UNKNOWN_VOLUME: u64 = 0;
 
 pub(crate) fn hash(text: &str) -> u64 {
     digest(text.as_bytes()) as u64
@@ -34,10 +36,10 @@ fn version_of(stat: &Stat) -> u64 {
 
 /// Identifies the volume whose root is `stat`, mounted in the volume `outer`.
 pub(crate) fn volume_of(outer: u64, stat: &Stat) -> u64 {
-    // Device numbers change at a reboot, and Samba makes up creation times.
+    // The id of an NFS server's volume can change at a reboot, and Samba makes up creation times.
     let created = nanoseconds(stat.btime.filter(|_| stat.is_mount_root.is_some()));
-    let filesystem = if created == 0 { stat.filesystem } else { 0 };
-    hash(&format!("{outer} {filesystem} {} {created}", stat.number))
+    let id = if created == 0 { stat.volume_id } else { Some(0) };
+    id.map_or(UNKNOWN_VOLUME, |id| hash(&format!("{outer} {id} {} {created}", stat.number)))
 }
 
 #[derive(Clone, PartialEq, Eq)]

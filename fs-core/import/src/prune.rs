@@ -1,6 +1,7 @@
 //! Deletes at the target: an import's partial copies, and with `--delete` its copies of entries that the source has lost.
 
 use crate::file::{TEMPORARY_PREFIX, is_temporary};
+use crate::origin::UNKNOWN_VOLUME;
 use crate::pass::{Directory, Pass, printable};
 use crate::{Error, Result};
 use std::sync::atomic::Ordering;
@@ -9,6 +10,8 @@ use vfs::{Rename, RenameHow};
 
 const OTHER_VOLUME: &str = "not deleted: it came from another volume, directory or account than the source has now; \
     mount the source again, or delete the copy yourself";
+const NO_IDENTITY: &str = "not deleted: it came from a volume that has neither a UUID nor a creation time, \
+    so the source may be another volume now; delete the copy yourself";
 
 impl Pass {
     /// Removes what may be removed of an entry that the source lacks, and below it. Returns whether it is gone.
@@ -29,7 +32,10 @@ impl Pass {
             }
             // If the source does not show mount points, each of its directories counts as a volume.
             let is_comparable = dir == top.attr.file || top.stat.is_mount_root.is_some();
-            if self.may_delete() && is_comparable && volume.is_some_and(|volume| volume != top.volume) {
+            if self.may_delete() && volume == Some(UNKNOWN_VOLUME) {
+                self.progress.add_problem(&path, NO_IDENTITY);
+            } else if self.may_delete() && is_comparable && volume.is_some_and(|volume| volume != top.volume)
+            {
                 self.progress.add_problem(&path, OTHER_VOLUME);
             } else if is_directory && !is_emptied {
                 if self.may_delete() {

@@ -49,6 +49,9 @@ pub struct Stat {
     pub kind: FileKind,
     /// The number of its file system.
     pub filesystem: u64,
+    /// Tells its volume from others that are mounted there in turn; `None` if nothing does. Only the top directory
+    /// and mount points need it.
+    pub volume_id: Option<u64>,
     /// Whether something is mounted here, even if `filesystem` does not change; `None` if the source hides mounts.
     pub is_mount_root: Option<bool>,
     /// Its number there; 0 if the source has none.
@@ -78,6 +81,7 @@ impl Stat {
         Stat {
             kind,
             filesystem: 0,
+            volume_id: Some(0),
             is_mount_root: None,
             number: 0,
             links: 1,

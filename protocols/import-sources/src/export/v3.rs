@@ -35,6 +35,7 @@ fn stat_of(attr: &Fattr) -> Stat {
     Stat {
         kind: kind_of(attr.kind),
         filesystem: attr.fsid,
+        volume_id: Some(attr.fsid),
         is_mount_root: Some(false),
         number: attr.fileid,
         links: attr.nlink,

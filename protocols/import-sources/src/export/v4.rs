@@ -63,9 +63,11 @@ fn at(state: &Stateid, offset: u64, last: u32) -> Encoder {
 fn stat_of(all: &Attributes) -> Option<Stat> {
     let time = |time: nfs_wire::Time| Time { seconds: time.seconds, nanoseconds: time.nseconds };
     let size = all.size?;
+    let filesystem = all.fsid.as_ref().map(|id| id.major ^ id.minor.rotate_left(32))?;
     Some(Stat {
         kind: kind_of(all.file_type?),
-        filesystem: all.fsid.as_ref().map(|id| id.major ^ id.minor.rotate_left(32))?,
+        filesystem,
+        volume_id: Some(filesystem),
         is_mount_root: Some(false),
         number: all.fileid.unwrap_or(0),
         links: all.numlinks.unwrap_or(1),
