@@ -154,6 +154,8 @@ class Replica(ClockCase):
 
         # A source whose clock is behind keeps its interval.
         source.restart(-1)
+        request = {"name": "short", "locked_until": int(time.time()) - DAY // 2}
+        self.assertIn(b"jumped back", source.request("POST", "/v1/filesystems/default/snapshots", request).body)
         wait_for("a transfer", lambda: [source.plexus("replication", "sync", "data")], retry_on=AssertionError)
         sent = set(source.snapshots("data"))
         time.sleep(3)

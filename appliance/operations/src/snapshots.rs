@@ -61,7 +61,14 @@ pub(crate) async fn origin(files: &Frontend, fs: FsId) -> Option<admin::CloneOri
 
 fn check_lock(until: i64) -> Result<(), ControlError> {
     // A client on a server whose clock is behind would ask for a lock that ends when the clock is corrected.
-    let ahead = until.saturating_sub(env::steady::time(env::steady::wall()));
+    let wall = env::steady::wall();
+    let ahead = until.saturating_sub(env::steady::time(wall));
+    if ahead <= 0 && until > wall {
+        return Err(invalid(
+            "the server's clock has jumped back, and this lock would end at once if the jump is undone: \
+             choose a later end, correct the clock, or accept it as the troubleshooting guide describes",
+        ));
+    }
     if ahead > 0 && ahead.unsigned_abs() <= LOCK_SECONDS_MAX {
         return Ok(());
     }
