@@ -15,6 +15,19 @@ pub struct Request {
     pub range: ByteRange,
     /// How.
     pub mode: LockMode,
+    /// The client is a head's, not a mount. Its lock of the whole file may stand for flock(2).
+    pub from_head: bool,
+    /// The owner held this lock before a restart. It is not checked against the other family: an earlier release
+    /// may have granted both, or its ranges may have merged into the whole file since.
+    pub reclaim: bool,
+}
+
+impl Request {
+    /// A mount's request for a new lock.
+    #[must_use]
+    pub const fn new(owner: Owner, space: Space, range: ByteRange, mode: LockMode) -> Request {
+        Request { owner, space, range, mode, from_head: false, reclaim: false }
+    }
 }
 
 /// Something that happens to the locks of one inode.

@@ -12,6 +12,7 @@ use crate::{
     Answer, Client, Conflict, Event, LockMode, OpenKey, Outcome, Owner, Request, Share, ShareAccess, Space,
     WaitId, Waits,
 };
+use std::collections::BTreeSet;
 use types::ByteRange;
 
 const WHOLE_FILE: ByteRange = ByteRange { offset: 0, end: u64::MAX };
@@ -42,6 +43,8 @@ pub struct Others {
 pub struct Locks {
     range: Held,
     flock: Held,
+    /// The clients of heads that have been granted a lock in `range`. Each stays until it ends.
+    head_clients: BTreeSet<Client>,
     waiters: Vec<Waiter>,
     shares: Shares,
     /// Each handle also has an entry in `shares`.
@@ -117,6 +120,8 @@ impl Locks {
     pub fn set_aside(&mut self, chosen: impl Fn(Client) -> bool, waits: &mut Waits) {
         self.shares.set_aside(&chosen);
         self.flock.set_aside(&chosen);
+        let moved: Vec<Client> = self.head_clients.iter().copied().filter(|client| chosen(*client)).collect();
+        self.head_clients.extend(moved.into_iter().map(Client::previous));
         if self.range.set_aside(&chosen) {
             self.refresh(Space::Range, WHOLE_FILE, waits);
         }
@@ -127,11 +132,36 @@ impl Locks {
     pub fn test(&self, request: &Request) -> Option<Conflict> {
         let range = in_space(request.space, request.range);
         let advisory = self.held(request.space).conflicts(request.owner, range, request.mode).next().copied();
+        let other_family = self.conflict_in_other_family(request);
         if request.space == Space::Flock {
-            return advisory;
+            return advisory.or(other_family);
         }
         let mandatory = self.handles.locks.advisory().filter(|held| held.conflicts(range, request.mode));
-        advisory.into_iter().chain(mandatory).min_by_key(|held| held.range.offset)
+        advisory.into_iter().chain(mandatory).chain(other_family).min_by_key(|held| held.range.offset)
+    }
+
+    /// A conflict between flock(2) and a lock of the whole file over NFS or SMB, in either direction.
+    fn conflict_in_other_family(&self, request: &Request) -> Option<Conflict> {
+        match request.space {
+            _ if request.reclaim => None,
+            Space::Range if request.from_head => self.conflicting_flock(request.range, request.mode),
+            Space::Range => None,
+            Space::Flock => {
+                let from_start = self.range.iter().take_while(|held| held.range.offset == 0).copied();
+                from_start
+                    .filter(|held| self.head_clients.contains(&held.owner.client))
+                    .chain(self.handles.locks.advisory())
+                    .find(|held| is_whole_file(held.range) && held.mode.conflicts(request.mode))
+            }
+        }
+    }
+
+    /// The flock(2) lock that keeps a client of NFS or SMB from locking `range`.
+    fn conflicting_flock(&self, range: ByteRange, mode: LockMode) -> Option<Conflict> {
+        if !is_whole_file(range) {
+            return None;
+        }
+        self.flock.iter().find(|held| held.mode.conflicts(mode)).copied()
     }
 
     /// Whether an access without an open (or through `except`) is denied by a share reservation.
@@ -193,9 +223,17 @@ impl Locks {
         }
     }
 
+    /// Grants a request that conflicts with nothing.
+    fn grant(&mut self, request: &Request) -> Answer {
+        if request.from_head && request.space == Space::Range {
+            self.head_clients.insert(request.owner.client);
+        }
+        self.set(request.owner, request.space, request.range, Some(request.mode))
+    }
+
     fn lock(&mut self, request: Request, wait: Option<WaitId>, waits: &mut Waits) -> Outcome {
         let request = Request { range: in_space(request.space, request.range), ..request };
-        let Request { owner, space, range, mode } = request;
+        let Request { owner, space, range, mode, .. } = request;
         if range.is_empty() || wait.is_some_and(|wait| waits.contains(wait)) {
             return Outcome { answer: Answer::Invalid, woken: Vec::new() };
         }
@@ -205,7 +243,7 @@ impl Locks {
             self.flock.remove_owner(owner);
         }
         let answer = match self.test(&request) {
-            None => self.set(owner, space, range, Some(mode)),
+            None => self.grant(&request),
             Some(conflict) => match wait {
                 None => Answer::Denied(conflict),
                 Some(wait) => self.enqueue(Waiter { wait, request }, waits),
@@ -260,6 +298,7 @@ impl Locks {
     fn release_client(&mut self, client: Client, waits: &mut Waits) -> Outcome {
         self.drop_waiters(waits, |waiter| waiter.request.owner.client == client);
         self.shares.remove_client(client);
+        self.head_clients.remove(&client);
         let mut freed = self.range.remove_client(client) | self.flock.remove_client(client);
         for open in self.handles.of_client(client) {
             self.caches.leave(open);
@@ -278,8 +317,8 @@ impl Locks {
         Outcome { answer: Answer::Granted, woken }
     }
 
-    /// Grants what can be granted, first come first, until nothing more can: a grant that weakens
-    /// what its owner held (exclusive to shared) makes room for others.
+    /// Grants what can be granted, first come first, until nothing more can: a grant that changes
+    /// the mode of a range can weaken a lock, or split a lock of the whole file, and so unblock earlier waiters.
     fn wake(&mut self, waits: &mut Waits) -> Vec<(WaitId, Answer)> {
         let mut woken = Vec::new();
         let mut again = true;
@@ -290,11 +329,10 @@ impl Locks {
                     self.waiters.push(Waiter { wait, request });
                     continue;
                 }
-                let Request { owner, space, range, mode } = request;
-                again |= mode == LockMode::Shared
-                    && self.held(space).of(owner, range).any(|held| held.mode == LockMode::Exclusive);
+                let Request { owner, space, range, mode, .. } = request;
+                again |= self.held(space).of(owner, range).any(|held| held.mode != mode);
                 waits.remove(wait);
-                woken.push((wait, self.set(owner, space, range, Some(mode))));
+                woken.push((wait, self.grant(&request)));
             }
         }
         woken
@@ -318,6 +356,12 @@ impl Locks {
             !drop
         });
     }
+}
+
+/// Whether a range covers every byte that a file can have. For flock(2), Linux sends offset 0 and a length of all ones
+/// over NFS 4, of 0 ("to the end") over NLM, and of 2^63 over SMB.
+fn is_whole_file(range: ByteRange) -> bool {
+    range.offset == 0 && range.end >= i64::MAX as u64
 }
 
 /// flock(2) knows only the whole file.

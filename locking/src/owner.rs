@@ -24,7 +24,8 @@ pub struct Owner {
     pub owner: u64,
 }
 
-/// Two families of locks that do not see each other, as on Linux.
+/// Two families of locks. They are independent between mounts, as on Linux. NFS and SMB have only byte ranges, so
+/// their locks of the whole file conflict with both families.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Space {
     /// Byte ranges: fcntl(2), NFSv4.

@@ -46,6 +46,9 @@ pub struct Ctx {
     /// At an owner: a fence waits until all clones of this are dropped, so none may outlast the request's work.
     #[serde(skip)]
     pub in_flight: Option<Arc<()>>,
+    /// At an owner: the request has arrived through a head session, not from a mount.
+    #[serde(skip)]
+    pub from_head: bool,
 }
 
 impl Ctx {
@@ -62,6 +65,7 @@ impl Ctx {
             origin: None,
             admission: None,
             in_flight: None,
+            from_head: false,
         }
     }
 }

@@ -60,7 +60,10 @@ impl Lock {
     pub fn event(&self, wait: Option<WaitId>) -> Event {
         let (owner, space, range) = (self.owner.into(), self.space.into(), self.range);
         match self.kind.mode() {
-            Some(mode) => Event::Lock { request: Request { owner, space, range, mode }, wait },
+            Some(mode) => {
+                let request = Request { reclaim: self.reclaim, ..Request::new(owner, space, range, mode) };
+                Event::Lock { request, wait }
+            }
             None => Event::Unlock { owner, space, range },
         }
     }
@@ -86,7 +89,7 @@ impl TestLock {
     #[must_use]
     pub fn request(&self) -> Option<Request> {
         let mode = self.kind.mode()?;
-        Some(Request { owner: self.owner.into(), space: self.space.into(), range: self.range, mode })
+        Some(Request::new(self.owner.into(), self.space.into(), self.range, mode))
     }
 }
 

@@ -56,7 +56,17 @@ impl Locks {
         match op {
             HandleOp::Query => {}
             HandleOp::Reduce(limit) => self.reduce(open, owner.client, mode.and(limit)),
-            HandleOp::Lock(locks) => self.lock_handle(owner, &locks)?,
+            HandleOp::Lock(locks) => {
+                // Not in `lock_handle`: a reclaim is exempt, as with `Request::reclaim`.
+                let is_blocked = |lock: &HandleLock| {
+                    lock.advisory(owner)
+                        .is_some_and(|new| self.conflicting_flock(new.range, new.mode).is_some())
+                };
+                if locks.iter().any(is_blocked) {
+                    return Err(FsError::LockConflict);
+                }
+                self.lock_handle(owner, &locks)?;
+            }
             HandleOp::Unlock(ids) => freed = self.handles.locks.release(owner, |lock| ids.contains(&lock.id)),
             HandleOp::SetDeletePending(deleter) => self.handles.set_deleter(open, deleter),
             HandleOp::Acknowledge(kept) => self.caches.acknowledge(open, kept),

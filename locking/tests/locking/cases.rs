@@ -12,7 +12,7 @@ const B: Owner = Owner { client: Client(2), owner: 1 };
 const C: Owner = Owner { client: Client(3), owner: 1 };
 
 fn ask(owner: Owner, range: ByteRange, mode: LockMode, wait: Option<u64>) -> Event {
-    Event::Lock { request: Request { owner, space: Space::Range, range, mode }, wait: wait.map(WaitId) }
+    Event::Lock { request: Request::new(owner, Space::Range, range, mode), wait: wait.map(WaitId) }
 }
 
 fn exclusive(owner: Owner, offset: u64, length: u64, wait: Option<u64>) -> Event {
@@ -105,18 +105,34 @@ fn a_downgrade_lets_waiting_readers_in_by_arrival() {
 fn flock_and_byte_ranges_do_not_see_each_other() {
     let (mut locks, mut waits) = (Locks::new(), Waits::new());
     locks.apply(exclusive(A, 0, 10, None), &mut waits);
-    let request =
-        Request { owner: B, space: Space::Flock, range: ByteRange::new(3, 1), mode: LockMode::Exclusive };
+    let request = Request::new(B, Space::Flock, ByteRange::new(3, 1), LockMode::Exclusive);
     assert_eq!(locks.apply(Event::Lock { request, wait: None }, &mut waits), alone(Answer::Granted));
     let whole = ByteRange { offset: 0, end: u64::MAX };
     assert_eq!(locks.held_in(Space::Flock).map(|held| held.range).collect::<Vec<_>>(), [whole]);
 }
 
 #[test]
+fn a_whole_file_lock_of_a_head_excludes_flock_until_it_is_reclaimed_and_released() {
+    let (mut locks, mut waits) = (Locks::new(), Waits::new());
+    let whole = ByteRange::new(0, u64::MAX);
+    let nfs = Request { from_head: true, ..Request::new(A, Space::Range, whole, LockMode::Exclusive) };
+    let flock = Request::new(B, Space::Flock, whole, LockMode::Shared);
+    locks.apply(Event::Lock { request: nfs, wait: None }, &mut waits);
+    locks.set_aside(|client| client == A.client, &mut waits);
+    let blocked = Event::Lock { request: flock, wait: Some(WaitId(1)) };
+    assert_eq!(locks.apply(blocked, &mut waits), alone(Answer::Waiting));
+    let reclaim = Event::Lock { request: Request { reclaim: true, ..nfs }, wait: None };
+    assert_eq!(locks.apply(reclaim, &mut waits), alone(Answer::Granted));
+    assert!(locks.apply(Event::ReleaseClient { client: A.client.previous() }, &mut waits).woken.is_empty());
+    assert_eq!(locks.apply(unlock(A, 0, u64::MAX), &mut waits).woken, [(WaitId(1), Answer::Granted)]);
+    assert_eq!(locks.test(&nfs).map(|held| held.owner), Some(B));
+}
+
+#[test]
 fn flock_gives_up_the_old_mode_before_it_waits_for_the_new() {
     let (mut locks, mut waits) = (Locks::new(), Waits::new());
     let flock = |owner, mode, wait: u64| Event::Lock {
-        request: Request { owner, space: Space::Flock, range: ByteRange::new(0, 1), mode },
+        request: Request::new(owner, Space::Flock, ByteRange::new(0, 1), mode),
         wait: Some(WaitId(wait)),
     };
     locks.apply(flock(A, LockMode::Shared, 1), &mut waits);

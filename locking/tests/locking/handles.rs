@@ -27,14 +27,31 @@ fn exclusive(offset: u64) -> HandleLock {
 }
 
 #[test]
+fn a_handles_lock_of_the_whole_file_and_flock_exclude_each_other() {
+    let (mut locks, mut waits) = (Locks::new(), Waits::new());
+    let whole = HandleLock { id: 7, offset: 0, length: 1 << 63, exclusive: true };
+    open(&mut locks, 1, name("a", 0), None);
+    apply(&mut locks, 1, HandleOp::Lock(vec![whole])).unwrap();
+    let owner = Owner { client: Client(9), owner: 0 };
+    let request = Request::new(owner, Space::Flock, ByteRange::new(0, 1), LockMode::Shared);
+    assert_eq!(
+        locks.apply(Event::Lock { request, wait: Some(WaitId(1)) }, &mut waits).answer,
+        Answer::Waiting
+    );
+    let (_, woken) = locks.use_handle(OpenKey(1), HandleOp::Unlock(vec![7]), &mut waits).unwrap();
+    assert_eq!(woken, [(WaitId(1), Answer::Granted)]);
+    assert_eq!(apply(&mut locks, 1, HandleOp::Lock(vec![whole])), Err(FsError::LockConflict));
+    apply(&mut locks, 1, HandleOp::Lock(vec![HandleLock { exclusive: false, ..whole }])).unwrap();
+}
+
+#[test]
 fn an_advisory_waiter_is_granted_when_the_handle_ends() {
     let (mut locks, mut waits) = (Locks::new(), Waits::new());
     open(&mut locks, 1, name("a", 0), None);
     apply(&mut locks, 1, HandleOp::Lock(vec![exclusive(5)])).unwrap();
     assert!(locks.others(Client(9)).locks);
     let owner = Owner { client: Client(9), owner: 0 };
-    let request =
-        Request { owner, space: Space::Range, range: ByteRange::new(0, 10), mode: LockMode::Shared };
+    let request = Request::new(owner, Space::Range, ByteRange::new(0, 10), LockMode::Shared);
     assert_eq!(locks.test(&Request { space: Space::Flock, ..request }), None);
     assert_eq!(
         locks.apply(Event::Lock { request, wait: Some(WaitId(1)) }, &mut waits).answer,

@@ -9,6 +9,10 @@ const BYTES: usize = 24;
 /// The model's last cell stands for everything from it to the end of the largest file.
 const TAIL: u64 = BYTES as u64 - 1;
 
+/// The clients from this one on are those of heads, and the others are mounts.
+const FIRST_HEAD_CLIENT: Client = Client(2);
+const CLIENTS: u128 = 4;
+
 type Cells = Vec<BTreeMap<Owner, LockMode>>;
 
 #[derive(Clone, Default)]
@@ -32,8 +36,24 @@ impl Model {
 
     fn free_for(&mut self, request: &Request) -> bool {
         let span = Self::span(request.space, request.range);
-        self.cells(request.space)[span].iter().all(|cell| {
+        let is_free = self.cells(request.space)[span].iter().all(|cell| {
             cell.iter().all(|(owner, mode)| *owner == request.owner || !mode.conflicts(request.mode))
+        });
+        is_free && (request.reclaim || !self.other_family_blocks(request))
+    }
+
+    /// flock(2) conflicts with a client of a head that has, or wants, every byte in one mode.
+    fn other_family_blocks(&mut self, request: &Request) -> bool {
+        if request.space == Space::Range {
+            return request.from_head
+                && Self::span(request.space, request.range) == (0..BYTES)
+                && self.cells(Space::Flock)[0].values().any(|mode| mode.conflicts(request.mode));
+        }
+        let cells: &Cells = self.cells(Space::Range);
+        cells[0].iter().any(|(owner, mode)| {
+            owner.client >= FIRST_HEAD_CLIENT
+                && mode.conflicts(request.mode)
+                && cells.iter().all(|cell| cell.get(owner) == Some(mode))
         })
     }
 
@@ -115,7 +135,7 @@ impl Model {
 }
 
 fn owner() -> impl Strategy<Value = Owner> {
-    (0..2u128, 0..2u64).prop_map(|(client, owner)| Owner { client: Client(client), owner })
+    (0..CLIENTS, 0..2u64).prop_map(|(client, owner)| Owner { client: Client(client), owner })
 }
 
 fn range() -> impl Strategy<Value = ByteRange> {
@@ -123,6 +143,7 @@ fn range() -> impl Strategy<Value = ByteRange> {
         .prop_map(|(offset, length)| ByteRange { offset, end: (offset + length).min(TAIL) });
     prop_oneof![
         6 => bounded,
+        2 => Just(ByteRange { offset: 0, end: u64::MAX }),
         1 => (0..TAIL).prop_map(|offset| ByteRange { offset, end: u64::MAX }),
     ]
 }
@@ -133,10 +154,16 @@ fn space() -> impl Strategy<Value = Space> {
 
 fn event() -> impl Strategy<Value = Event> {
     let mode = prop_oneof![Just(LockMode::Shared), Just(LockMode::Exclusive)];
-    let lock = (owner(), space(), range(), mode, any::<bool>(), any::<u32>()).prop_map(
-        |(owner, space, range, mode, waits, wait)| Event::Lock {
-            request: Request { owner, space, range, mode },
-            wait: waits.then_some(WaitId(u64::from(wait))),
+    let reclaim = prop::bool::weighted(0.1);
+    let lock = (owner(), space(), range(), mode, reclaim, any::<bool>(), any::<u32>()).prop_map(
+        |(owner, space, range, mode, reclaim, waits, wait)| {
+            let from_head = owner.client >= FIRST_HEAD_CLIENT;
+            // Heads have only byte ranges.
+            let space = if from_head { Space::Range } else { space };
+            Event::Lock {
+                request: Request { owner, space, range, mode, from_head, reclaim },
+                wait: waits.then_some(WaitId(u64::from(wait))),
+            }
         },
     );
     prop_oneof![
@@ -145,7 +172,7 @@ fn event() -> impl Strategy<Value = Event> {
             .prop_map(|(owner, space, range)| Event::Unlock { owner, space, range }),
         1 => (0..8u64).prop_map(|wait| Event::Cancel { wait: WaitId(wait) }),
         1 => owner().prop_map(|owner| Event::ReleaseOwner { owner }),
-        1 => (0..2u128).prop_map(|client| Event::ReleaseClient { client: Client(client) }),
+        1 => (0..CLIENTS).prop_map(|client| Event::ReleaseClient { client: Client(client) }),
     ]
 }
 
@@ -282,7 +309,7 @@ proptest! {
                 continue;
             }
             let mode = if exclusive { LockMode::Exclusive } else { LockMode::Shared };
-            let request = Request { owner: single(owner), space: Space::Range, range, mode };
+            let request = Request::new(single(owner), Space::Range, range, mode);
             let event = if unlock {
                 Event::Unlock { owner: single(owner), space: Space::Range, range }
             } else {

@@ -90,17 +90,22 @@ impl LockTable {
     pub(crate) async fn lock<F: Future<Output = ()>>(
         &self,
         request: &vfs::Lock,
+        from_head: bool,
         since: Time,
         until_victim: impl FnOnce(Rank) -> F,
     ) -> Result<(), FsError> {
+        let event_for = |wait: Option<WaitId>| match request.event(wait) {
+            Event::Lock { request, wait } => Event::Lock { request: Request { from_head, ..request }, wait },
+            unlock => unlock,
+        };
         let mut waiter = {
             let mut table = self.0.lock();
             if !request.wait {
-                return decided(table.apply(request.file, request.event(None)));
+                return decided(table.apply(request.file, event_for(None)));
             }
             table.next_wait += 1;
             let wait = WaitId(table.next_wait);
-            let event = request.event(Some(wait));
+            let event = event_for(Some(wait));
             let Event::Lock { request: asked, .. } = event else {
                 return decided(table.apply(request.file, event));
             };
@@ -148,8 +153,13 @@ impl LockTable {
         edges.flatten().take(EDGES_MAX).collect()
     }
 
-    pub(crate) fn test(&self, request: &vfs::TestLock) -> Option<(LockOwner, ByteRange, LockKind)> {
-        self.0.lock().inodes.get(&request.file)?.test(&request.request()?).map(in_way)
+    pub(crate) fn test(
+        &self,
+        request: &vfs::TestLock,
+        from_head: bool,
+    ) -> Option<(LockOwner, ByteRange, LockKind)> {
+        let asked = Request { from_head, ..request.request()? };
+        self.0.lock().inodes.get(&request.file)?.test(&asked).map(in_way)
     }
 
     /// From now on `client` holds exactly these locks of a file.

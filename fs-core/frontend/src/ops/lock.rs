@@ -21,13 +21,13 @@ pub(crate) async fn lock(fe: &Frontend, ctx: &Ctx, request: Lock) -> Result<(), 
         }
         fe.reclaim().note_holds(request.owner.client, Holds::LOCK).await?;
     }
-    fe.locks.lock(&request, fe.clock.now(), |rank| until_victim(fe, rank)).await
+    fe.locks.lock(&request, ctx.from_head, fe.clock.now(), |rank| until_victim(fe, rank)).await
 }
 
-pub(crate) async fn test_lock(fe: &Frontend, _: &Ctx, request: TestLock) -> Result<TestLockReply, FsError> {
+pub(crate) async fn test_lock(fe: &Frontend, ctx: &Ctx, request: TestLock) -> Result<TestLockReply, FsError> {
     fe.inode(request.file).await?;
     fe.reclaim().clients.may_lock(request.owner.client, false)?;
-    Ok(TestLockReply { conflict: fe.locks.test(&request) })
+    Ok(TestLockReply { conflict: fe.locks.test(&request, ctx.from_head) })
 }
 
 pub(crate) async fn release_owner(fe: &Frontend, _: &Ctx, request: ReleaseOwner) -> Result<(), FsError> {

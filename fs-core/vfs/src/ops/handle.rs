@@ -2,9 +2,9 @@
 //!
 //! A handle is an open of any kind of inode. Reads and writes through it fail with
 //! [`types::FsError::LockConflict`] where a handle's lock forbids them. Its locks conflict with those of
-//! [`crate::LockSpace::Range`]. While it denies deletion, every request that removes, renames or replaces its
-//! name fails with [`types::FsError::ShareConflict`], unless it acts for a handle. [`crate::Put`] also fails
-//! while any open denies writing.
+//! [`crate::LockSpace::Range`], and a lock of the whole file also with flock(2). While it denies deletion, every
+//! request that removes, renames or replaces its name fails with [`types::FsError::ShareConflict`], unless it acts
+//! for a handle. [`crate::Put`] also fails while any open denies writing.
 //!
 //! In these requests, [`types::FsError::Busy`] means that a name is delete-pending.
 

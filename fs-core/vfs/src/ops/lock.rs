@@ -5,7 +5,7 @@ use crate::{ClientId, OpenId};
 use serde::{Deserialize, Serialize};
 use types::{ByteRange, FileId};
 
-/// Two families that do not see each other (as on Linux).
+/// Two families, independent as on Linux. The exception is a head's lock of the whole file, which conflicts with both.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum LockSpace {
     /// fcntl(2) locks, POSIX and open-file-description ones, and NFSv4 byte ranges.

@@ -102,9 +102,11 @@ impl Coherent {
             let leases = self.leases.lock();
             return leases.changes_since(Leased::Attributes(file), leases.mark()).is_none();
         }
-        // State that other clients may still reclaim cannot conflict with another reclaim.
-        !reclaim && self.inner.may_claim(None)
-            || self.inner.open_elsewhere(file, client).is_in_way_of(kind)
+        let elsewhere = self.inner.open_elsewhere(file, client);
+        // State that other clients may still reclaim cannot conflict with another reclaim. Nor can their locks, but a
+        // new holder would grant locks locally, and an exclusive flock(2) needs no open for writing.
+        !reclaim && (self.inner.may_claim(None) || elsewhere.locks)
+            || elsewhere.is_in_way_of(kind)
             || kind == Delegation::Write
                 && self.leases.lock().is_held_by_others(self.now(), client, Leased::Attributes(file))
     }

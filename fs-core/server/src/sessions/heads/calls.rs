@@ -143,7 +143,12 @@ impl Heads {
         }
     }
 
-    async fn execute(self: &Arc<Self>, session: ClientId, (ctx, request, remark): HeadRequest) -> Outcome {
+    async fn execute(
+        self: &Arc<Self>,
+        session: ClientId,
+        (mut ctx, request, remark): HeadRequest,
+    ) -> Outcome {
+        ctx.from_head = true;
         let clients = rpc::wire::HeadClient::of(&ctx, &request);
         for client in &clients {
             self.take_client(session, *client).await;
