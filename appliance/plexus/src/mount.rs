@@ -7,6 +7,7 @@ use crate::printable::printable;
 use client::{Address, ClientOptions, VfsClient};
 use env::{Random, SystemRandom};
 use fuse::{Mount, MountOptions, Session, Watched};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,9 @@ const NOWHERE: &str = "/dev/null";
 /// How often a mount that has ended looks whether there is still a daemon to wait for.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
+/// Interval between checks that the caller still waits for the mount.
+const CALLER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// What to mount, and how.
 pub(crate) struct Request {
     /// The daemon's data folder.
@@ -33,9 +37,8 @@ pub(crate) struct Request {
     pub(crate) log: Option<PathBuf>,
 }
 
-/// Mounts, and returns when it is unmounted.
-pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
-    telemetry::init().map_err(|error| Failure::Mount(error.to_string()))?;
+/// Connects to the daemon, and prepares the mount.
+async fn connect(request: &Request) -> Result<(Arc<VfsClient>, Mount), Failure> {
     let Request { data, filesystem, folder, .. } = request;
     if request.options.rdma {
         fabric::enable_rdma();
@@ -87,33 +90,87 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
         ..as_the_kernel_has(&request.options)
     };
     let mount = Mount::new(vfs.clone(), root, options, Handle::current());
-    let target = folder.clone();
+    Ok((vfs, mount))
+}
+
+/// Mounts, and returns when it is unmounted.
+///
+/// An exit while the kernel has the mount would leave a dead one. So from then on no error returns early, and nothing
+/// uses `println!` or `eprintln!`, which panic if the caller has gone.
+pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
+    telemetry::init().map_err(|error| Failure::Mount(error.to_string()))?;
+    let (vfs, mount) = tokio::select! {
+        connected = connect(request) => connected?,
+        () = until_caller_has_gone() => return Err(interrupted()),
+    };
+    if caller_has_gone() {
+        return Err(interrupted());
+    }
+    // Until here a signal ends the process. One that arrives from now on is handled once the mount is complete.
+    let mut signals = Signals::new()?;
+    // The mount outlives its terminal. The handler stays installed, and does nothing.
+    drop(signal(SignalKind::hangup())?);
+    let target = request.folder.clone();
     let session = tokio::task::spawn_blocking(move || mount.mount(&target)).await;
     let session = session.map_err(|error| Failure::Mount(error.to_string()))??;
     if let Some(mount) = session.watched()
         && let Err(error) = watch(&mount)
     {
-        eprintln!(
-            "plexus: cannot start the mount watchdog; if the mount is killed, other clients may wait for it: {error}"
-        );
+        warn(&format!(
+            "cannot start the mount watchdog; if the mount is killed, other clients may wait for it: {error}"
+        ));
     }
-    println!("{}", printable(&format!("{filesystem} is mounted at {}", session.path().display())));
-    std::io::stdout().flush()?;
-    if let Some(log) = &request.log {
-        telemetry::into_file(log)?;
+    let announced = announce(request, &session);
+    let is_detached = announced.is_err() && session.detach().is_ok();
+    if !is_detached {
+        until_unmounted(&session, &mut signals).await;
     }
-    let mut signals = Signals::new()?;
-    until_unmounted(&session, &mut signals).await;
     let unwritten = |why: &str| Failure::Mount(format!("data were not written: {why}"));
     let written = async {
         let ended = session.wait().await;
         vfs.flush().await.map_err(|error| unwritten(&error.to_string()))?;
-        Ok(ended?)
+        ended?;
+        announced
     };
+    let is_local = request.options.token_file.is_none();
     tokio::select! {
         written = written => written,
         () = signals.next() => Err(unwritten("stopped by a signal before they were flushed to the daemon")),
-        () = until_gone(data), if admission.is_none() => Err(unwritten("the daemon and its data directory no longer exist")),
+        () = until_gone(&request.data), if is_local => Err(unwritten("the daemon and its data directory no longer exist")),
+    }
+}
+
+/// Switches to the log file, and reports the mount to the caller.
+fn announce(request: &Request, session: &Session) -> Result<(), Failure> {
+    if let Some(log) = &request.log {
+        telemetry::into_file(log)
+            .map_err(|error| Failure::Mount(format!("cannot open the log {}: {error}", log.display())))?;
+    }
+    let line = format!("{} is mounted at {}", request.filesystem, session.path().display());
+    let mut output = std::io::stdout().lock();
+    writeln!(output, "{}", printable(&line))?;
+    Ok(output.flush()?)
+}
+
+fn warn(message: &str) {
+    let _ = writeln!(std::io::stderr(), "plexus: {message}");
+}
+
+fn interrupted() -> Failure {
+    Failure::Mount("nothing was mounted: the caller has closed standard output".to_owned())
+}
+
+/// Whether standard output has lost its reader, as when the parent of a background mount is killed.
+fn caller_has_gone() -> bool {
+    let output = std::io::stdout();
+    let mut polled = [PollFd::new(&output, PollFlags::empty())];
+    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut polled, Some(&at_once)).is_ok() && polled[0].revents().contains(PollFlags::ERR)
+}
+
+async fn until_caller_has_gone() {
+    while !caller_has_gone() {
+        tokio::time::sleep(CALLER_POLL_INTERVAL).await;
     }
 }
 
@@ -198,7 +255,7 @@ async fn until_unmounted(session: &Session, signals: &mut Signals) {
         }
         // A busy mount stays; the next signal tries again.
         if let Err(error) = session.unmount() {
-            eprintln!("plexus: {error}");
+            warn(&error.to_string());
         }
     }
 }

@@ -41,6 +41,8 @@ pub fn init() -> Result<(), LogError> {
     let directives = format!("s3s=off,{}", wanted.as_deref().unwrap_or(DEFAULT));
     let filter = EnvFilter::builder().parse(directives).map_err(LogError::Filter)?;
     tracing_subscriber::fmt()
+        // Reporting a failed write would panic once the reader of standard error has gone.
+        .log_internal_errors(false)
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
