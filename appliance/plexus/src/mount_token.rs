@@ -6,7 +6,7 @@ use crate::output::Output;
 use crate::text::table;
 use admin::{Client, CreateMountToken, MountTokenReport, MountTokens};
 use clap::Subcommand;
-use client::TokenAccess;
+use client::{Seeds, TokenAccess};
 use control::tokens::MountToken;
 use std::path::Path;
 use std::sync::Arc;
@@ -106,6 +106,6 @@ fn list(tokens: &MountTokens) -> String {
 pub(crate) async fn access(hosts: &[String], file: &Path) -> Result<Arc<TokenAccess>, Failure> {
     let MountToken { fingerprint, secret } =
         read_token(file)?.parse().map_err(|error| Failure::Mount(format!("{}: {error}", file.display())))?;
-    let addresses = client::resolve_hosts(hosts, config::CLUSTER_PORT).await.map_err(Failure::Mount)?;
-    Ok(TokenAccess::discover(addresses, fingerprint, secret).await?)
+    let seeds = Seeds::resolve(hosts, config::CLUSTER_PORT).await.map_err(Failure::Mount)?;
+    Ok(TokenAccess::discover_from(seeds, fingerprint, secret).await?)
 }

@@ -50,6 +50,6 @@ mod trees;
 mod write_behind;
 
 pub use connection::{Address, ClientOptions, ConnectError};
-pub use hosts::resolve_hosts;
+pub use hosts::{Seeds, resolve_hosts};
 pub use session::VfsClient;
 pub use token_access::TokenAccess;

@@ -1,6 +1,7 @@
 //! Reaches a cluster with a mount token, from a machine that is not one of its nodes.
 
 use crate::connection::{ConnectError, Connection, Greeting, Nodes};
+use crate::hosts::Seeds;
 use bytes::Bytes;
 use env::SpawnIn;
 use fabric::{Client, FabricError};
@@ -8,10 +9,12 @@ use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::wire::Answer;
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -21,13 +24,17 @@ const START_TIMEOUT: Duration = Duration::from_secs(80);
 /// How long it waits if no node answers, which may also be a wrong address.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The pause before each refresh of the addresses while an owner is missing. A new owner waits 10 s for a mount.
+const REFRESH_PAUSE: Duration = Duration::from_secs(2);
 
 /// A mount token, and what the mount has learned about the cluster with it.
 pub struct TokenAccess {
     fingerprint: [u8; 32],
     secret: [u8; 32],
-    /// The addresses that the user gave. They are always tried: they may lead to nodes through a forwarder.
-    seeds: Vec<SocketAddr>,
+    /// The hosts that the user gave. They are always tried: they may lead to nodes through a forwarder.
+    seeds: Seeds,
+    /// Held by the one search that resolves the names, however many owners are missing.
+    resolving: AsyncMutex<()>,
     /// The addresses that the cluster reported last.
     learned: Mutex<Vec<SocketAddr>>,
     admission: Mutex<Option<Admission>>,
@@ -35,21 +42,49 @@ pub struct TokenAccess {
 }
 
 impl TokenAccess {
+    /// Like [`Self::discover_from`], with addresses that never change.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn discover(
+        addresses: Vec<SocketAddr>,
+        fingerprint: [u8; 32],
+        secret: [u8; 32],
+    ) -> Result<Arc<TokenAccess>, ConnectError> {
+        TokenAccess::discover_from(Seeds::fixed(addresses), fingerprint, secret).await
+    }
+
     /// Asks the nodes at `seeds` for the addresses of all nodes. `secret` is sent only to a server whose
     /// certificate is from the authority with this `fingerprint`. Waits for a cluster that is starting.
     ///
     /// # Errors
     /// When none of them can be reached, or knows the token.
     #[env::boxed]
-    pub async fn discover(
-        seeds: Vec<SocketAddr>,
+    pub async fn discover_from(
+        seeds: Seeds,
         fingerprint: [u8; 32],
         secret: [u8; 32],
     ) -> Result<Arc<TokenAccess>, ConnectError> {
-        let (learned, admission, refused) = Default::default();
-        let access = Arc::new(TokenAccess { fingerprint, secret, seeds, learned, admission, refused });
+        let access = Arc::new(TokenAccess {
+            fingerprint,
+            secret,
+            seeds,
+            resolving: AsyncMutex::new(()),
+            learned: Mutex::default(),
+            admission: Mutex::default(),
+            refused: AtomicBool::new(false),
+        });
+        tokio::select! {
+            biased;
+            listed = access.wait_for_node_list() => listed?,
+            never = access.keep_resolving() => match never {},
+        }
+        Ok(access)
+    }
+
+    async fn wait_for_node_list(&self) -> Result<(), ConnectError> {
         let begun = Instant::now();
-        while let Err(error) = access.list_nodes().await {
+        while let Err(error) = self.list_nodes().await {
             let limit = match error {
                 ConnectError::NoOwner(_) => START_TIMEOUT,
                 ConnectError::NoCluster(_) => REACH_TIMEOUT,
@@ -60,7 +95,16 @@ impl TokenAccess {
             }
             sleep(RETRY_PAUSE).await;
         }
-        Ok(access)
+        Ok(())
+    }
+
+    /// Follows the host names to new addresses, until it is dropped.
+    async fn keep_resolving(&self) -> Infallible {
+        let _resolving = self.resolving.lock().await;
+        loop {
+            sleep(REFRESH_PAUSE).await;
+            self.seeds.resolve_again();
+        }
     }
 
     /// What the owner reported when it last accepted the token.
@@ -75,8 +119,8 @@ impl TokenAccess {
     }
 
     pub(crate) fn addresses(&self) -> Vec<fabric::Address> {
-        let learned = self.learned.lock();
-        let all = self.seeds.iter().chain(learned.iter().filter(|address| !self.seeds.contains(address)));
+        let (seeds, learned) = (self.seeds.addresses(), self.learned.lock());
+        let all = seeds.iter().chain(learned.iter().filter(|address| !seeds.contains(address)));
         all.map(|&address| fabric::Address::Pinned { address, fingerprint: self.fingerprint }).collect()
     }
 
@@ -121,7 +165,11 @@ impl TokenAccess {
         let nodes: Nodes = Arc::new(move || access.addresses());
         let (begun, is_first) = (Instant::now(), self.admission().is_none());
         loop {
-            let found = greeting.connect_among(nodes.clone(), Some(self.clone())).await;
+            let found = tokio::select! {
+                biased;
+                found = greeting.connect_among(nodes.clone(), Some(self.clone())) => found,
+                never = Box::pin(self.keep_resolving()) => match never {},
+            };
             if !matches!(found, Err(ConnectError::NoOwner(_))) {
                 return found;
             }

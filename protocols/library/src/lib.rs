@@ -61,9 +61,9 @@ impl Client {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let hosts: Vec<String> = cluster.split(',').map(|host| host.trim().to_owned()).collect();
         let access = process::block_on(async {
-            let seeds = within(timeout, client::resolve_hosts(&hosts, config::CLUSTER_PORT)).await?;
+            let seeds = within(timeout, client::Seeds::resolve(&hosts, config::CLUSTER_PORT)).await?;
             let seeds = seeds.map_err(|reason| io::Error::new(io::ErrorKind::HostUnreachable, reason))?;
-            within(timeout, TokenAccess::discover(seeds, fingerprint, secret))
+            within(timeout, TokenAccess::discover_from(seeds, fingerprint, secret))
                 .await?
                 .map_err(errors::of_connect)
         })?;
