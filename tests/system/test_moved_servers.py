@@ -1,12 +1,17 @@
 """Clients with a mount token follow servers that restart at other addresses. Needs root."""
 
+import contextlib
 import fcntl
 import os
+import select
+import socket
+import socketserver
 import subprocess
+import threading
 
-from harness import Case, isolate_network
+from harness import Case, form_cluster, isolate_network
 from test_library import connect, mount_token
-from test_owner_sessions import is_locked
+from test_owner_sessions import DIRECTORIES, is_locked
 
 
 def move(node, host):
@@ -69,3 +74,42 @@ class Library(NameCase):
         files.pipe_file("/file", b"before")
         self.restart_elsewhere()
         self.assertEqual(files.cat_file("/file"), b"before")
+
+
+class Forwarder(socketserver.ThreadingTCPServer):
+    """Passes the connections to one port of loopback on to another, like a load balancer."""
+
+    allow_reuse_address = daemon_threads = True
+
+    def __init__(self, port, target):
+        super().__init__(("127.0.0.1", port), socketserver.BaseRequestHandler)
+        self.target = target
+
+    def finish_request(self, request, _):
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.target)) as upstream:
+            peers = {request: upstream, upstream: request}
+            while data := (source := select.select(list(peers), [], [])[0][0]).recv(65536):
+                peers[source].sendall(data)
+
+
+class WholeCluster(MoveCase):
+    def test_locks_survive_although_no_known_address_leads_to_their_owner(self):
+        nodes = form_cluster([self.daemon(name=f"node-{number}", size="256M") for number in [1, 2, 3]])
+        first, _, last = nodes
+        self.token.write_text(mount_token(first, "test", "--no-root-squash"))
+        mount = self.fuse(first, "default", "--cluster", f"127.0.0.1:{first.ports['cluster.']}", "--token-file", self.token)
+        for name in DIRECTORIES:
+            (mount / name).mkdir()
+            self.hold_lock(mount / name / "file")
+        for node in nodes:
+            node.kill()
+        move(last, "127.0.0.2")
+        # Every address that the mount knows responds, so it asks no node to relay.
+        forwarder = self.enterContext(Forwarder(last.ports["cluster."], first.ports["cluster."]))
+        threading.Thread(target=forwarder.serve_forever, args=[0.05], daemon=True).start()
+        self.addCleanup(forwarder.shutdown)
+        for node in nodes:
+            node.start()
+        self.assert_responds(mount)
+        observer = self.fuse(first)
+        self.assertEqual([name for name in DIRECTORIES if not is_locked(observer / name / "file")], [])

@@ -37,6 +37,8 @@ pub struct TokenAccess {
     resolving: AsyncMutex<()>,
     /// The addresses that the cluster reported last.
     learned: Mutex<Vec<SocketAddr>>,
+    /// Held by the one search that asks for that list.
+    listing: AsyncMutex<()>,
     admission: Mutex<Option<Admission>>,
     refused: AtomicBool,
 }
@@ -71,6 +73,7 @@ impl TokenAccess {
             seeds,
             resolving: AsyncMutex::new(()),
             learned: Mutex::default(),
+            listing: AsyncMutex::new(()),
             admission: Mutex::default(),
             refused: AtomicBool::new(false),
         });
@@ -104,6 +107,17 @@ impl TokenAccess {
         loop {
             sleep(REFRESH_PAUSE).await;
             self.seeds.resolve_again();
+        }
+    }
+
+    /// Follows the nodes to new addresses, until it is dropped. The owner may be a node that has moved or joined.
+    async fn keep_listing(&self) -> Infallible {
+        let _listing = self.listing.lock().await;
+        loop {
+            sleep(REFRESH_PAUSE).await;
+            if let Err(error) = self.list_nodes().await {
+                tracing::debug!(%error, "cannot list the cluster's nodes");
+            }
         }
     }
 
@@ -169,15 +183,10 @@ impl TokenAccess {
                 biased;
                 found = greeting.connect_among(nodes.clone(), Some(self.clone())) => found,
                 never = Box::pin(self.keep_resolving()) => match never {},
+                never = Box::pin(self.keep_listing()) => match never {},
             };
-            if !matches!(found, Err(ConnectError::NoOwner(_))) {
-                return found;
-            }
-            // The owner may be a node that joined while this mount was away.
-            if let Err(error) = self.list_nodes().await {
-                tracing::debug!(%error, "cannot list the cluster's nodes");
-            }
-            if !is_first || begun.elapsed() >= START_TIMEOUT {
+            let has_no_owner = matches!(found, Err(ConnectError::NoOwner(_)));
+            if !has_no_owner || !is_first || begun.elapsed() >= START_TIMEOUT {
                 return found;
             }
         }
