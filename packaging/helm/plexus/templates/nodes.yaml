@@ -69,11 +69,15 @@ spec:
           readinessProbe:
             httpGet: {scheme: HTTPS, port: 8443, path: /ready}
             timeoutSeconds: 5
+            # Mounts that use the main service can reclaim their locks only once a pod is ready.
+            periodSeconds: 2
+            failureThreshold: 15
           {{- else }}
           command: [sh, /scripts/membership]
           # Until it has joined, the daemon is a single node, which must not receive files.
           readinessProbe:
             exec: {command: [test, -e, /scratch/member]}
+            periodSeconds: 2
           {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -16,6 +16,17 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
+  name: {{ .Release.Name }}-mounts
+spec:
+  selector: {{ include "plexus.labels" . }}
+  # An owner waits 10 s for mounts to reclaim their locks, and its pod may be ready only later. A mount accepts only the
+  # cluster's certificates, so a pod that has not joined gets no files. Without affinity, its next attempt reaches another.
+  publishNotReadyAddresses: true
+  ports: [{name: cluster, port: 7440}]
+---
+apiVersion: v1
+kind: Service
+metadata:
   name: {{ .Release.Name }}-nodes
 spec:
   selector: {{ include "plexus.labels" . }}
