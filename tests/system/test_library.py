@@ -211,6 +211,22 @@ class Interfaces(LibraryCase):
         for reader in readers:
             reader.result()
 
+    def test_a_write_beyond_a_quota_leaves_a_prefix(self) -> None:
+        node, data = self.daemon(), os.urandom(12 * MIB + 5)
+        fs = self.connect_as_root(node)
+        # The short last part would fit after the others have failed.
+        node.plexus("quota", "set", "default", "--bytes", "5500K")
+        file = fs.open("download", "wb", block_size=2 * MIB)
+        file.write(data[: 2 * MIB])
+        self.assert_fails(errno.EDQUOT, file.write, data[2 * MIB :])
+        self.assertTrue(fs.cat("download") == data[: 5 * MIB])
+        node.plexus("quota", "set", "default", "--bytes", "64M")
+        self.assert_fails(errno.EDQUOT, file.write, b"later")
+        self.assert_fails(errno.EDQUOT, file.close)
+        with fs.open("download", "ab") as file:
+            file.write(data[file.tell() :])
+        self.assertTrue(fs.cat("download") == data)
+
     def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
         node = self.daemon()
         fs = self.connect_as_root(node)

@@ -77,7 +77,8 @@ int plexus_list(plexus_client *client, const plexus_id *directory, uint64_t *cur
 /* Creates an empty file. Truncates one that exists, unless `flags` has PLEXUS_EXCLUSIVE. */
 int plexus_create(plexus_client *client, const char *path, uint32_t flags, plexus_id *file);
 
-/* Writes all of the data. After an error, any parts of them may have been written. */
+/* Writes all of the data. After -EDQUOT or -ENOSPC, the file has grown only by a prefix of them. After other errors,
+ * and within the file's former size, any parts of them may have been written. */
 int plexus_write(plexus_client *client, const plexus_id *file, uint64_t offset, const void *data, size_t length);
 
 int plexus_mkdir(plexus_client *client, const char *path);

@@ -1,13 +1,21 @@
 """A file object. It holds nothing at the cluster, and follows its file through renames."""
 
+import errno
+import io
+import os
+from contextlib import suppress
 from typing import Any
 
 from fsspec.spec import AbstractBufferedFile
 
 
 class PlexusFile(AbstractBufferedFile):
+    buffer: io.BytesIO
+
     def __init__(self, fs: Any, info: dict[str, Any], mode: str, **options: Any) -> None:
         self.details = info
+        # The errno of a flush that has lost data. Later data would follow a gap, so none are written.
+        self._failure = 0
         super().__init__(fs, info["name"], mode, **options)
         if mode != "rb":
             self.loc = self.offset = info["size"]
@@ -25,14 +33,40 @@ class PlexusFile(AbstractBufferedFile):
         self.seek(self.tell() - len(rest))
         return bytes(line + end)
 
-    def flush(self, force: bool = False) -> None:
-        """Makes what was written durable. The base class would keep less than a block."""
-        super().flush(force)
-        if self.mode != "rb" and self.buffer.tell():
-            self._upload_chunk()
-            self.offset += self.buffer.tell()
-            self.buffer.seek(0)
-            self.buffer.truncate()
+    def _raise_if_failed(self) -> None:
+        if self._failure:
+            raise OSError(self._failure, f"an earlier write failed: {os.strerror(self._failure)}", self.path)
 
-    def _upload_chunk(self, final: bool = False) -> None:
-        self.fs._client.write(self.details["id"], self.offset, self.buffer.getvalue(), self.path)
+    def write(self, data: Any) -> int:
+        self._raise_if_failed()
+        return int(super().write(data))
+
+    def flush(self, force: bool = False) -> None:
+        """Makes what was written durable. The base class would keep less than a block, and resend after an error."""
+        if self.closed:
+            raise ValueError("flush of a closed file")
+        self._raise_if_failed()
+        if self.mode == "rb" or not self.buffer.tell():
+            return
+        # This remains after an exception such as KeyboardInterrupt.
+        self._failure = errno.ECANCELED
+        data = self.buffer.getvalue()
+        self.buffer = io.BytesIO()
+        try:
+            self._send(data)
+        except OSError as failure:
+            self._failure = failure.errno or errno.EIO
+            raise
+        self._failure = 0
+
+    def _send(self, data: bytes) -> None:
+        self.fs._client.write(self.details["id"], self.offset, data, self.path)
+        self.offset += len(data)
+
+    def __exit__(self, *exception: object) -> None:
+        if self._failure and any(exception):
+            # Repeating the failure would hide the exception that is being raised.
+            with suppress(OSError):
+                self.close()
+        else:
+            self.close()

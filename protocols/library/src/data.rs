@@ -9,14 +9,17 @@ use rpc::reads::ReadRequest;
 use rustix::io::Errno;
 use std::cell::Cell;
 use std::io;
+use types::ByteRange;
 use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
-use vfs::{Durability, Read, Reply, Vfs, Write, WriteOffset};
+use vfs::{Allocate, AllocateHow, Durability, GetAttr, Read, Reply, Vfs, Write, WriteOffset};
 
 /// A window of reads ends at so many requests or bytes.
 const WINDOW_REQUESTS: usize = 2048;
 const WINDOW_BYTES: usize = 16 << 20;
 const WINDOWS_IN_FLIGHT: usize = 2;
 const WRITES_IN_FLIGHT: usize = 16;
+/// The most space that a write reserves ahead of its data.
+const RESERVATION_BYTES: usize = 64 << 20;
 
 /// The part of a range that one request reads.
 struct Part {
@@ -88,28 +91,66 @@ fn next_window(parts: &mut impl Iterator<Item = (Part, ReadRequest)>) -> (Vec<Pa
     (window, requests)
 }
 
-/// Each request is durable by itself. An unstable write would have to be replayed after a fail-over, and the next
-/// owner does not wait for this client.
+/// Writes so that a lack of space or quota leaves no hole: parts that extend the file run in parallel only in
+/// reserved space, and otherwise one at a time. Truncating after a failure could remove another client's bytes.
 pub(crate) async fn write(session: &Session, file: FileId, offset: u64, data: &[u8]) -> io::Result<()> {
-    let (file, has_failed) = (checked(session, file, offset, data.len())?, Cell::new(false));
+    let file = checked(session, file, offset, data.len())?;
+    if data.len() <= IO_BYTES_MAX {
+        return write_parts(session, file, offset, data, 1).await;
+    }
+    // A reservation does not cover overwrites, so those must succeed before the file grows.
+    let size = session.reply(session.vfs.getattr(&session.ctx, GetAttr { file })).await?.attr.size;
+    let (overwrite, extension) = data.split_at(size.saturating_sub(offset).min(data.len() as u64) as usize);
+    write_parts(session, file, offset, overwrite, WRITES_IN_FLIGHT).await?;
+    let mut offset = offset + overwrite.len() as u64;
+    for window in extension.chunks(RESERVATION_BYTES) {
+        let range = ByteRange::new(offset, window.len() as u64);
+        let is_parallel = window.len() > IO_BYTES_MAX && reserve(session, file, range).await?;
+        write_parts(session, file, offset, window, if is_parallel { WRITES_IN_FLIGHT } else { 1 }).await?;
+        offset = range.end;
+    }
+    Ok(())
+}
+
+/// Returns whether the range is reserved. If the owner refuses, the writes report the cause.
+async fn reserve(session: &Session, file: types::FileId, range: ByteRange) -> io::Result<bool> {
+    let request = Allocate { file, open: None, range, how: AllocateHow::ReserveKeepSize };
+    match session.reply(session.vfs.allocate(&session.ctx, request)).await {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
+        outcome => Ok(outcome.is_ok()),
+    }
+}
+
+async fn write_parts(
+    session: &Session,
+    file: types::FileId,
+    offset: u64,
+    data: &[u8],
+    in_flight: usize,
+) -> io::Result<()> {
+    let has_failed = Cell::new(false);
     let writes =
         data.chunks(IO_BYTES_MAX).enumerate().take_while(|_| !has_failed.get()).map(|(index, part)| {
-            let offset = WriteOffset::At(offset + (index * IO_BYTES_MAX) as u64);
-            let request = Write {
-                file,
-                open: None,
-                offset,
-                data: Bytes::copy_from_slice(part),
-                durability: Durability::File,
-            };
-            session.reply(session.vfs.write(&session.ctx, request))
+            write_part(session, file, WriteOffset::At(offset + (index * IO_BYTES_MAX) as u64), part)
         });
-    let (mut replies, mut outcome) =
-        (stream::iter(writes).buffer_unordered(WRITES_IN_FLIGHT), io::Result::Ok(()));
+    let (mut replies, mut outcome) = (stream::iter(writes).buffer_unordered(in_flight), io::Result::Ok(()));
     // The requests in flight are awaited after an error too, so that none overtakes the caller's next write.
     while let Some(reply) = replies.next().await {
         outcome = outcome.and(reply.map(drop));
         has_failed.set(outcome.is_err());
     }
     outcome
+}
+
+/// Returns the offset of the part. Each request is durable by itself. An unstable write would have to be replayed
+/// after a fail-over, and the next owner does not wait for this client.
+async fn write_part(
+    session: &Session,
+    file: types::FileId,
+    offset: WriteOffset,
+    part: &[u8],
+) -> io::Result<u64> {
+    let data = Bytes::copy_from_slice(part);
+    let request = Write { file, open: None, offset, data, durability: Durability::File };
+    Ok(session.reply(session.vfs.write(&session.ctx, request)).await?.offset)
 }

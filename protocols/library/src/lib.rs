@@ -122,7 +122,8 @@ impl Client {
     /// Writes all of `data`, which are durable on return.
     ///
     /// # Errors
-    /// As for `pwrite`. Any parts of the data may have been written.
+    /// As for `pwrite`. After `EDQUOT` or `ENOSPC`, the file has grown only by a prefix of the data. After other
+    /// errors, and within the file's former size, any parts of the data may have been written.
     pub fn write(&self, file: FileId, offset: u64, data: &[u8]) -> io::Result<()> {
         self.run(async |session| data::write(session, file, offset, data).await)
     }
