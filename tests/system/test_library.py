@@ -227,6 +227,22 @@ class Interfaces(LibraryCase):
             file.write(data[file.tell() :])
         self.assertTrue(fs.cat("download") == data)
 
+    def test_appends_of_several_clients_keep_every_record_whole(self) -> None:
+        fs = self.connect_as_root(self.daemon())
+        # Another timeout gives a new client. All files are opened at the same size.
+        files = [connect(timeout=100 + number).open("log", "ab") for number in range(3)]
+        records = [[b"%d%d" % (number, at) * 150_000 + b"\n" for at in range(8)] for number in range(3)]
+
+        def append(file: Any, lines: list[bytes]) -> None:
+            with file:
+                for line in lines:
+                    file.write(line)
+
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(append, files, records))
+        found = fs.cat("log").splitlines(keepends=True)
+        self.assertTrue(sorted(found, key=lambda line: line[0]) == [line for lines in records for line in lines])
+
     def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
         node = self.daemon()
         fs = self.connect_as_root(node)

@@ -81,6 +81,11 @@ int plexus_create(plexus_client *client, const char *path, uint32_t flags, plexu
  * and within the file's former size, any parts of them may have been written. */
 int plexus_write(plexus_client *client, const plexus_id *file, uint64_t offset, const void *data, size_t length);
 
+/* Writes at the end of the file, and sets `*end`, unless `end` is NULL, to the offset after the last byte. Up to 1 MiB
+ * is atomic. Longer data go in parts of 1 MiB, between which other clients may append. After an error, a prefix of the
+ * data may have been appended. */
+int plexus_append(plexus_client *client, const plexus_id *file, const void *data, size_t length, uint64_t *end);
+
 int plexus_mkdir(plexus_client *client, const char *path);
 int plexus_rmdir(plexus_client *client, const char *path);
 int plexus_unlink(plexus_client *client, const char *path);

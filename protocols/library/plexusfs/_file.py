@@ -8,6 +8,8 @@ from typing import Any
 
 from fsspec.spec import AbstractBufferedFile
 
+ATOMIC_APPEND_BYTES = 1 << 20
+
 
 class PlexusFile(AbstractBufferedFile):
     buffer: io.BytesIO
@@ -39,6 +41,9 @@ class PlexusFile(AbstractBufferedFile):
 
     def write(self, data: Any) -> int:
         self._raise_if_failed()
+        # The buffer holds whole writes and fits one request, so that no other client appends inside a write.
+        if self.mode == "ab" and self.buffer.tell() + memoryview(data).nbytes > ATOMIC_APPEND_BYTES:
+            self.flush()
         return int(super().write(data))
 
     def flush(self, force: bool = False) -> None:
@@ -60,8 +65,11 @@ class PlexusFile(AbstractBufferedFile):
         self._failure = 0
 
     def _send(self, data: bytes) -> None:
-        self.fs._client.write(self.details["id"], self.offset, data, self.path)
-        self.offset += len(data)
+        if self.mode == "ab":
+            self.loc = self.fs._client.append(self.details["id"], data, self.path)
+        else:
+            self.fs._client.write(self.details["id"], self.offset, data, self.path)
+            self.offset += len(data)
 
     def __exit__(self, *exception: object) -> None:
         if self._failure and any(exception):

@@ -120,10 +120,19 @@ class Client:
         checked(LIBRARY.plexus_create(self.handle, c_text(path), c.c_uint32(exclusive), file), path)
         return bytes(file).hex()
 
+    def _connected(self) -> "Client":
+        """The garbage collector may finalise the client before a file that still has buffered data."""
+        return self if self.handle else Client(*self.arguments)
+
     def write(self, file: str, offset: int, data: bytes, path: str) -> None:
-        # The garbage collector may finalise the client before a file that still has buffered data.
-        client = self if self.handle else Client(*self.arguments)
+        client = self._connected()
         checked(LIBRARY.plexus_write(client.handle, c_id(file), c_offset(offset), data, c.c_size_t(len(data))), path)
+
+    def append(self, file: str, data: bytes, path: str) -> int:
+        """Returns the offset after the last byte."""
+        client, end = self._connected(), c.c_uint64()
+        checked(LIBRARY.plexus_append(client.handle, c_id(file), data, c.c_size_t(len(data)), c.byref(end)), path)
+        return end.value
 
     def mkdir(self, path: str) -> None:
         checked(LIBRARY.plexus_mkdir(self.handle, c_text(path)), path)

@@ -186,6 +186,25 @@ unsafe extern "C" fn plexus_write(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn plexus_append(
+    client: Option<&Client>,
+    file: Option<&FileId>,
+    data: *const u8,
+    length: usize,
+    end: Option<&mut u64>,
+) -> c_int {
+    call(|| {
+        // SAFETY: the rule for pointers.
+        let data = unsafe { slice::from_raw_parts(start(data.cast_mut(), length)?.cast_const(), length) };
+        let offset = given(client)?.append(*given(file)?, data)?;
+        if let Some(end) = end {
+            *end = offset;
+        }
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn plexus_mkdir(client: Option<&Client>, path: *const c_char) -> c_int {
     // SAFETY: the rule for pointers.
     call(|| given(client)?.mkdir(unsafe { text(path) }?).map(|()| 0))

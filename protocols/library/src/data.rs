@@ -112,6 +112,19 @@ pub(crate) async fn write(session: &Session, file: FileId, offset: u64, data: &[
     Ok(())
 }
 
+/// Appends the parts in order, and returns the end of the last.
+pub(crate) async fn append(session: &Session, file: FileId, data: &[u8]) -> io::Result<u64> {
+    let (file, mut rest) = (session.key.decode(file)?, data);
+    loop {
+        let (part, later) = rest.split_at(rest.len().min(IO_BYTES_MAX));
+        let offset = write_part(session, file, WriteOffset::End, part).await?;
+        if later.is_empty() {
+            return Ok(offset + part.len() as u64);
+        }
+        rest = later;
+    }
+}
+
 /// Returns whether the range is reserved. If the owner refuses, the writes report the cause.
 async fn reserve(session: &Session, file: types::FileId, range: ByteRange) -> io::Result<bool> {
     let request = Allocate { file, open: None, range, how: AllocateHow::ReserveKeepSize };

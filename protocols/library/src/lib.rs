@@ -128,6 +128,15 @@ impl Client {
         self.run(async |session| data::write(session, file, offset, data).await)
     }
 
+    /// Writes `data` at the end of the file, and returns the offset after their last byte. They are durable on
+    /// return. Up to 1 MiB is atomic. Longer data go in parts of 1 MiB, between which other clients may append.
+    ///
+    /// # Errors
+    /// As for `write` with `O_APPEND`. A prefix of the data may have been appended.
+    pub fn append(&self, file: FileId, data: &[u8]) -> io::Result<u64> {
+        self.run(async |session| data::append(session, file, data).await)
+    }
+
     /// Creates a directory.
     ///
     /// # Errors

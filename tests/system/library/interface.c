@@ -55,6 +55,10 @@ int main(int argc, char **argv) {
     assert(plexus_read(client, NULL, 0) == 0 && plexus_read(client, NULL, 1) == -EINVAL);
     assert(plexus_mkdir(NULL, "d") == -EINVAL && plexus_mkdir(client, NULL) == -EINVAL);
 
+    uint64_t end;
+    assert(plexus_append(client, &file, "ab", 2, NULL) == 0);
+    assert(plexus_append(client, &file, "c", 1, &end) == 0 && end == 10);
+
     assert(plexus_rmdir(client, "c") == -ENOTEMPTY);
     assert(plexus_unlink(client, "c/new") == 0 && plexus_rmdir(client, "c") == 0);
     plexus_close(client);
