@@ -2,6 +2,7 @@
 
 import errno
 import gc
+import gzip
 import json
 import multiprocessing
 import os
@@ -242,6 +243,46 @@ class Interfaces(LibraryCase):
             list(pool.map(append, files, records))
         found = fs.cat("log").splitlines(keepends=True)
         self.assertTrue(sorted(found, key=lambda line: line[0]) == [line for lines in records for line in lines])
+
+    def test_transactions(self) -> None:
+        node = self.daemon()
+        fs, mount, long = self.connect_as_root(node), self.fuse(node), "run/" + "n" * 255
+        store(fs, {"run/last": b"old", "run/log": b"1"})
+        (mount / "run/last").chmod(0o640)
+        os.chown(mount / "run/last", 7, 8)
+
+        def save() -> None:
+            with fs.open("run/last", "wb") as file:
+                file.write(b"new")
+            fs.pipe(long, b"long")
+            # These are still open at the end.
+            fs.open("run/text", "x", compression="gzip").write("text")
+            fs.open("run/log", "ab").write(b"3")
+
+        before = fs.cat("run/*")
+        with self.assertRaises(KeyboardInterrupt), fs.transaction:
+            save()
+            raise KeyboardInterrupt
+        self.assertEqual(fs.cat(fs.find("run")), before)
+        with fs.transaction:
+            save()
+            self.assertEqual((fs.cat("run/last"), fs.exists(long)), (b"old", False))
+            self.assert_fails(errno.EEXIST, fs.open, "run/last", "xb")
+            self.assert_fails(errno.EISDIR, fs.open, "run", "wb")
+            self.assert_fails(errno.ENAMETOOLONG, fs.open, long + "n", "wb")
+            with fs.open("run/log", "ab", autocommit=True) as file:
+                file.write(b"2")
+        self.assertEqual([fs.cat(it) for it in ["run/last", long, "run/log"]], [b"new", b"long", b"123"])
+        self.assertEqual(gzip.decompress(fs.cat("run/text")), b"text")
+        self.assertEqual([fs.info("run/last")[key] for key in ["mode", "uid", "gid"]], [0o100640, 7, 8])
+        with self.assertRaises(FileExistsError), fs.transaction:
+            fs.pipe_file("run/taken", b"second", mode="create")
+            fs.pipe_file("run/taken", b"first", autocommit=True)
+        node.plexus("quota", "set", "default", "--bytes", "256K")
+        with self.assertRaises(OSError), fs.transaction:
+            fs.pipe("run/taken", b"fits")
+            self.assert_fails(errno.EDQUOT, fs.pipe, "run/last", bytes(MIB))
+        self.assertEqual([fs.cat("run/taken"), fs.cat("run/last"), len(fs.ls("run"))], [b"first", b"new", 5])
 
     def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
         node = self.daemon()

@@ -77,6 +77,11 @@ int plexus_list(plexus_client *client, const plexus_id *directory, uint64_t *cur
 /* Creates an empty file. Truncates one that exists, unless `flags` has PLEXUS_EXCLUSIVE. */
 int plexus_create(plexus_client *client, const char *path, uint32_t flags, plexus_id *file);
 
+/* Creates a new, empty file that is to be renamed over `original`, which the caller must be allowed to write. It gets
+ * the original's mode and ACL, and its group and owner as far as the caller may set them. With another group, it gives
+ * no user more rights. */
+int plexus_create_replacement(plexus_client *client, const char *path, const plexus_id *original, plexus_id *file);
+
 /* Writes all of the data. After -EDQUOT or -ENOSPC, the file has grown only by a prefix of them. After other errors,
  * and within the file's former size, any parts of them may have been written. */
 int plexus_write(plexus_client *client, const plexus_id *file, uint64_t offset, const void *data, size_t length);
@@ -90,6 +95,9 @@ int plexus_mkdir(plexus_client *client, const char *path);
 int plexus_rmdir(plexus_client *client, const char *path);
 int plexus_unlink(plexus_client *client, const char *path);
 int plexus_rename(plexus_client *client, const char *from, const char *to);
+
+/* Gives -EEXIST if `to` exists. */
+int plexus_rename_exclusive(plexus_client *client, const char *from, const char *to);
 
 #ifdef __cplusplus
 }

@@ -5,6 +5,7 @@ import os
 import posixpath
 import shutil
 import stat
+import uuid
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime, timezone
@@ -17,6 +18,7 @@ from fsspec import AbstractFileSystem
 
 from ._file import PlexusFile
 from ._native import Attr, Client, error
+from ._transaction import PlexusTransaction, StagedAppend, StagedFile, StagedReplacement
 
 Info = dict[str, Any]
 T = TypeVar("T")
@@ -51,6 +53,11 @@ def raise_unless_absent(failure: OSError) -> None:
         raise failure
 
 
+def raise_unless_file(info: Info) -> None:
+    if info["type"] != "file":
+        raise error(errno.EISDIR if info["type"] == "directory" else errno.EINVAL, info["name"])
+
+
 class PlexusFileSystem(AbstractFileSystem):
     """The directory that a mount token opens. Usable from several threads, after a fork, and through pickle.
 
@@ -60,6 +67,7 @@ class PlexusFileSystem(AbstractFileSystem):
 
     protocol = "plexus"
     root_marker = "/"
+    transaction_type = PlexusTransaction
 
     def __init__(
         self,
@@ -213,17 +221,48 @@ class PlexusFileSystem(AbstractFileSystem):
             file = self._client.create(path, exclusive)
         return {"name": path, "type": "file", "size": 0, "id": file}
 
+    def _stage(self, path: str, mode: str, wrappers: list[Any], **options: Any) -> StagedFile:
+        original = self._info_if_any(path)
+        if original:
+            if mode == "xb":
+                raise error(errno.EEXIST, path)
+            raise_unless_file(original)
+        if mode == "ab":
+            return StagedAppend(self, {"name": path, "size": original.get("size", 0)}, mode, wrappers, **options)
+        # The target's name may have the greatest length already, so it is no part of this name.
+        temporary = posixpath.join(self._parent(path), f".plexus-{uuid.uuid4().hex}.tmp")
+        file = None
+        while original and not file:
+            try:
+                file = self._client.create_replacement(temporary, original["id"])
+            except OSError as failure:
+                # Another client may just have replaced the original.
+                current = self._info_if_any(path) if failure.errno == errno.ESTALE else original
+                if current.get("id") == original["id"]:
+                    raise OSError(failure.errno, failure.strerror, path) from None
+                original = current
+        info = {"name": path, "type": "file", "size": 0, "id": file or self._create(temporary, exclusive=True)["id"]}
+        return StagedReplacement(self, info, mode, wrappers, temporary=temporary, **options)
+
+    def open(self, path: Any, mode: str = "rb", *arguments: Any, **options: Any) -> Any:
+        # A commit must also close the text and compression layers of the base class, which buffer data.
+        wrappers = options.setdefault("_wrappers", [])
+        file = super().open(path, mode, *arguments, **options)
+        if not isinstance(file, PlexusFile):
+            wrappers.append(file)
+        return file
+
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **options: Any) -> PlexusFile:
+        wrappers = options.pop("_wrappers", [])
         if mode not in ("rb", "wb", "xb", "ab"):
             raise NotImplementedError(f"the mode {mode!r} is not supported")
         if mode != "rb" and not autocommit:
-            raise NotImplementedError("transactions are not supported; write under another name, and use mv")
+            return self._stage(path, mode, wrappers, **options)
         if mode == "ab":
             with suppress(FileExistsError):
                 self._create(path, exclusive=True)
         info = self.info(path) if mode in ("rb", "ab") else self._create(path, mode == "xb")
-        if info["type"] != "file":
-            raise error(errno.EISDIR if info["type"] == "directory" else errno.EINVAL, path)
+        raise_unless_file(info)
         return PlexusFile(self, info, mode, **options)
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:

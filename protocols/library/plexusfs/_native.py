@@ -120,6 +120,11 @@ class Client:
         checked(LIBRARY.plexus_create(self.handle, c_text(path), c.c_uint32(exclusive), file), path)
         return bytes(file).hex()
 
+    def create_replacement(self, path: str, original: str) -> str:
+        file = Id()
+        checked(LIBRARY.plexus_create_replacement(self.handle, c_text(path), c_id(original), file), path)
+        return bytes(file).hex()
+
     def _connected(self) -> "Client":
         """The garbage collector may finalise the client before a file that still has buffered data."""
         return self if self.handle else Client(*self.arguments)
@@ -143,5 +148,6 @@ class Client:
     def unlink(self, path: str) -> None:
         checked(LIBRARY.plexus_unlink(self.handle, c_text(path)), path)
 
-    def rename(self, source: str, target: str) -> None:
-        checked(LIBRARY.plexus_rename(self.handle, c_text(source), c_text(target)), source)
+    def rename(self, source: str, target: str, exclusive: bool = False) -> None:
+        rename = LIBRARY.plexus_rename_exclusive if exclusive else LIBRARY.plexus_rename
+        checked(rename(self.handle, c_text(source), c_text(target)), target if exclusive else source)

@@ -171,6 +171,21 @@ unsafe extern "C" fn plexus_create(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn plexus_create_replacement(
+    client: Option<&Client>,
+    path: *const c_char,
+    original: Option<&FileId>,
+    file: Option<&mut FileId>,
+) -> c_int {
+    call(|| {
+        let file = given(file)?;
+        // SAFETY: the rule for pointers.
+        *file = given(client)?.create_replacement(unsafe { text(path) }?, *given(original)?)?;
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn plexus_write(
     client: Option<&Client>,
     file: Option<&FileId>,
@@ -226,4 +241,14 @@ unsafe extern "C" fn plexus_unlink(client: Option<&Client>, path: *const c_char)
 unsafe extern "C" fn plexus_rename(client: Option<&Client>, from: *const c_char, to: *const c_char) -> c_int {
     // SAFETY: the rule for pointers.
     call(|| given(client)?.rename(unsafe { text(from) }?, unsafe { text(to) }?).map(|()| 0))
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn plexus_rename_exclusive(
+    client: Option<&Client>,
+    from: *const c_char,
+    to: *const c_char,
+) -> c_int {
+    // SAFETY: the rule for pointers.
+    call(|| given(client)?.rename_exclusive(unsafe { text(from) }?, unsafe { text(to) }?).map(|()| 0))
 }

@@ -119,6 +119,15 @@ impl Client {
         self.run(async |session| changes::create(session, path, exclusive).await)
     }
 
+    /// Creates a new, empty file that is to be renamed over `original`. It gets the original's mode and ACL, and
+    /// its group and owner as far as the caller may set them. With another group, it gives no user more rights.
+    ///
+    /// # Errors
+    /// As for `open` with `O_CREAT | O_EXCL`, and `EACCES` if the caller may not write `original`.
+    pub fn create_replacement(&self, path: &Path, original: FileId) -> io::Result<FileId> {
+        self.run(async |session| changes::create_replacement(session, path, original).await)
+    }
+
     /// Writes all of `data`, which are durable on return.
     ///
     /// # Errors
@@ -166,7 +175,15 @@ impl Client {
     /// # Errors
     /// As for `rename`.
     pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.run(async |session| changes::rename(session, from, to).await)
+        self.run(async |session| changes::rename(session, from, to, vfs::RenameHow::Replace).await)
+    }
+
+    /// Moves a name atomically, unless `to` exists.
+    ///
+    /// # Errors
+    /// As for `renameat2` with `RENAME_NOREPLACE`.
+    pub fn rename_exclusive(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.run(async |session| changes::rename(session, from, to, vfs::RenameHow::NoReplace).await)
     }
 }
 

@@ -59,6 +59,11 @@ int main(int argc, char **argv) {
     assert(plexus_append(client, &file, "ab", 2, NULL) == 0);
     assert(plexus_append(client, &file, "c", 1, &end) == 0 && end == 10);
 
+    plexus_id replacement;
+    assert(plexus_create_replacement(client, "c/next", &file, &replacement) == 0);
+    assert(plexus_rename_exclusive(client, "c/next", "c/new") == -EEXIST);
+    assert(plexus_rename(client, "c/next", "c/new") == 0);
+
     assert(plexus_rmdir(client, "c") == -ENOTEMPTY);
     assert(plexus_unlink(client, "c/new") == 0 && plexus_rmdir(client, "c") == 0);
     plexus_close(client);
