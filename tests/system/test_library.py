@@ -18,6 +18,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, long_run, wait_for
 from test_direct import KIB, MIB, DirectCase
@@ -86,6 +87,7 @@ class Interfaces(LibraryCase):
         self.check_names(fs)
         self.check_directory_move(fs)
         self.check_lines(fs)
+        self.check_changed_samples(fs)
         self.check_collected_file(fs)
         self.check_threads(fs)
         self.check_forks(fs)
@@ -171,6 +173,21 @@ class Interfaces(LibraryCase):
         fs.pipe("lines", b"01234\n56\n7")
         with fs.open("lines") as file:
             self.assertEqual([file.readline(it) for it in [0, 3, 5, -1, 9, 9]], [b"", b"012", b"34\n", b"56\n", b"7", b""])
+
+    def check_changed_samples(self, fs: Any) -> None:
+        """Runs the guide's data set without PyTorch."""
+        source = re.search(r"class Files.*?\n\n\n", (REPOSITORY / "docs/guide/library.md").read_text(), re.DOTALL)[0]
+        example: dict[str, Any] = {"torch": mock.Mock(**{"utils.data.Dataset": object})}
+        exec(source, example)  # noqa: S102
+        fs.pipe("samples/a", b"0123")
+        samples = example["Files"](fs, "samples")
+        self.assertEqual(samples.__getitems__([0]), [("/samples/a", b"0123")])
+        starts, ends = [None, 2, 6, 1], [None, 9, None, 3]
+        for content in [os.urandom(300 * KIB), b"01"]:
+            fs.pipe("samples/a", content)
+            expected = [content[start:end] for start, end in zip(starts, ends, strict=True)]
+            self.assertTrue(fs.cat_ranges(samples.entries * 4, starts, ends) == expected)
+            self.assertRaisesRegex(OSError, "has changed", samples.__getitems__, [0])
 
     def check_directory_move(self, fs: Any) -> None:
         fs.pipe("old/file", b"")

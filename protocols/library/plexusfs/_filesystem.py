@@ -23,6 +23,7 @@ from ._transaction import PlexusTransaction, StagedAppend, StagedFile, StagedRep
 Info = dict[str, Any]
 T = TypeVar("T")
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
+GROWN_READ_BYTES = 64 << 10
 # fsspec keeps an instance for each thread that has used a URL, and a cluster has few connections for tokens.
 CLIENTS: WeakValueDictionary[tuple[object, ...], Client] = WeakValueDictionary()
 
@@ -172,17 +173,32 @@ class PlexusFileSystem(AbstractFileSystem):
 
     def _cat_once(self, wanted: list[tuple[str | Info, slice]]) -> list[bytes | OSError]:
         infos, reads = self._infos([file for file, _ in wanted]), []
-        for info, (_, part) in zip(infos, wanted, strict=True):
+        for info, (file, part) in zip(infos, wanted, strict=True):
             if isinstance(info, dict):
                 span = range(info["size"])[part]
-                reads.append((info["id"], span.start, memoryview(bytearray(len(span)))))
+                # One more byte shows whether the file has grown since it was listed.
+                probes = isinstance(file, dict) and (part.stop is None or part.stop > info["size"])
+                reads.append((info["id"], span.start, memoryview(bytearray(len(span) + probes))))
         counts = self._client.read(reads)
 
-        def take_last(info: Info) -> bytes | OSError:
-            count, (_, _, buffer) = counts.pop(), reads.pop()
+        def take_last(info: Info, part: slice) -> bytes | OSError:
+            count, (_, start, buffer) = counts.pop(), reads.pop()
+            if count > len(range(info["size"])[part]):
+                return self._cat_grown(info, max(start, part.start or 0), part.stop)
             return error(-count, info["name"]) if count < 0 else bytes(buffer[:count])
 
-        return [take_last(info) if isinstance(info, dict) else info for info in reversed(infos)][::-1]
+        pairs = zip(reversed(infos), reversed(wanted), strict=True)
+        return [take_last(info, part) if isinstance(info, dict) else info for info, (_, part) in pairs][::-1]
+
+    def _cat_grown(self, info: Info, start: int, end: int | None) -> bytes | OSError:
+        """Reads a range of a file whose size is unknown, with ever larger buffers."""
+        length = max(info["size"] - start, GROWN_READ_BYTES)
+        while True:
+            length *= 2
+            buffer = memoryview(bytearray(length if end is None else max(0, min(length, end - start))))
+            [count] = self._client.read([(info["id"], start, buffer)])
+            if count < length:
+                return error(-count, info["name"]) if count < 0 else bytes(buffer[:count])
 
     def cat_ranges(
         self, paths: list[Any], starts: Any, ends: Any, max_gap: int | None = None, on_error: str = "return", **_: Any
