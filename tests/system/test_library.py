@@ -9,6 +9,7 @@ import os
 import pickle
 import random
 import re
+import runpy
 import shutil
 import signal
 import sys
@@ -300,6 +301,16 @@ class Interfaces(LibraryCase):
             fs.pipe("run/taken", b"fits")
             self.assert_fails(errno.EDQUOT, fs.pipe, "run/last", bytes(MIB))
         self.assertEqual([fs.cat("run/taken"), fs.cat("run/last"), len(fs.ls("run"))], [b"first", b"new", 5])
+
+    def test_the_wheel_is_tagged_with_the_glibc_that_the_library_needs(self) -> None:
+        hatchling = {"hatchling.builders.hooks.plugin.interface": mock.Mock(BuildHookInterface=object)}
+        with mock.patch.dict(sys.modules, hatchling):
+            platform_tag = runpy.run_path(str(SOURCES / "hatch_build.py"))["platform_tag"]
+        newest = max(map(int, re.findall(r"GLIBC_2\.(\d+)", self.run_in_scratch("objdump", "-T", LIBRARY))))
+        self.assertEqual(platform_tag(LIBRARY, "x86_64"), f"manylinux_2_{newest}_x86_64")
+        # This program needs a library that a system need not have.
+        self.run_in_scratch("cc", f"-I{SOURCES}/include", SCRIPTS / "interface.c", f"-L{LIBRARY.parent}", "-lplexus_client")
+        self.assertEqual(platform_tag(self.scratch / "a.out", "x86_64"), "linux_x86_64")
 
     def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
         node = self.daemon()
