@@ -9,6 +9,7 @@ import os
 import pickle
 import random
 import re
+import resource
 import runpy
 import shutil
 import signal
@@ -311,6 +312,42 @@ class Interfaces(LibraryCase):
         # This program needs a library that a system need not have.
         self.run_in_scratch("cc", f"-I{SOURCES}/include", SCRIPTS / "interface.c", f"-L{LIBRARY.parent}", "-lplexus_client")
         self.assertEqual(platform_tag(self.scratch / "a.out", "x86_64"), "linux_x86_64")
+
+    def test_a_limit_on_clients_is_named_to_the_client_and_in_an_alert(self) -> None:
+        node = self.daemon()
+        clients = [self.connect_as_root(node)]
+        # Clients may take a third of the descriptors.
+        limit = len(os.listdir(f"/proc/{node.process.pid}/fd"))
+        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3 * limit, 3 * limit))
+        with self.assertRaisesRegex(ConnectionRefusedError, f"limit of {limit} connections"):
+            for number in range(limit):
+                # Another timeout gives a new client.
+                clients.append(connect(timeout=200 + number))
+        clients[-1].pipe("file", b"served")
+        wait_for("the alert", lambda: "client_limit" in node.alerts())
+        clients.pop()
+        wait_for("a free place", lambda: connect(timeout=100).cat("file") == b"served")
+
+    @long_run("library")
+    def test_a_node_serves_4096_clients_that_write_under_one_token(self) -> None:
+        node, count = self.daemon(), 4096
+        self.connect_as_root(node).mkdir("ranks")
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+
+        def resident_kib() -> int:
+            return int(re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1])
+
+        before = resident_kib()
+        with ThreadPoolExecutor(16) as pool:
+            # Another timeout gives a new client.
+            clients = list(pool.map(lambda rank: connect(timeout=200 + rank), range(count)))
+            list(pool.map(lambda rank: clients[rank].pipe(f"ranks/{rank}", b"%d" % rank), range(count)))
+            found = list(pool.map(lambda rank: int(clients[-1 - rank].cat(f"ranks/{rank}")), range(count)))
+        self.assertEqual(found, list(range(count)))
+        each_kib = (resident_kib() - before) / count
+        print(f"{each_kib:.0f} KiB for each client")
+        self.assertLess(each_kib, 128)
+        self.assertNotIn("client_limit", node.alerts())
 
     def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
         node = self.daemon()

@@ -8,7 +8,7 @@ const RESERVED: usize = 1024;
 const RESERVED_DIVISOR: usize = 2;
 
 /// Raises the soft limit on descriptors to the hard one, and returns it.
-pub(crate) fn raise() -> usize {
+pub fn raise() -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };

@@ -27,6 +27,7 @@ pub mod tree_walk;
 mod user_names;
 mod webhooks;
 
+pub use descriptors::raise as raise_descriptor_limit;
 pub use host::{Host, NodeRun};
 pub use s3::attribute_of_copy;
 pub use tables::Settings;

@@ -19,6 +19,7 @@ pub(super) const KINDS: &[&str] = &[
     "audit_sink_down",
     "background_failed",
     "certificate_expiring",
+    "client_limit",
     "clock_jump",
     "clock_skew",
     "damage_found",

@@ -72,6 +72,8 @@ fn main() -> ExitCode {
         return ExitCode::from(USAGE);
     }
     let (memory_mib, processors) = (env::share::memory_bytes() >> 20, env::threads::parallelism());
+    // Clients with a mount token need descriptors also on a node that serves no other protocol.
+    heads::raise_descriptor_limit();
     tracing::info!(memory_mib, processors, "found the limits of this process");
     control::permissions::set_umask();
     if let Err(error) = env::awake::watch() {

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use types::FsError;
 use vfs::{ClientId, OwnerId, OwnerMap};
 
 /// Lists the current addresses of a cluster's nodes.
@@ -110,6 +111,35 @@ pub enum ConnectError {
     /// The node whose key the session uses is no longer a member.
     #[error("node {0} has been removed from its cluster")]
     NodeRemoved(u32),
+    /// A node or the mount token has no place for another client. The text names the limit.
+    #[error("the cluster refuses further clients: {0}")]
+    Limit(String),
+}
+
+/// When a limit last refused a session of this process, and its description.
+static LATEST_LIMIT: parking_lot::Mutex<Option<(Instant, String)>> = parking_lot::Mutex::new(None);
+
+impl ConnectError {
+    /// Records a refusal. A relay of an earlier release drops the `description`.
+    pub(crate) fn limit(description: &[u8]) -> ConnectError {
+        let description = match description {
+            [] => "a node is at a limit on clients".to_owned(),
+            text => String::from_utf8_lossy(text).into_owned(),
+        };
+        if ConnectError::recent_limit().is_none() {
+            tracing::warn!("the cluster refuses further clients: {description}");
+        }
+        *LATEST_LIMIT.lock() = Some((Instant::now(), description.clone()));
+        ConnectError::Limit(description)
+    }
+
+    /// The limit that has just refused a session of this process. It explains why a request waits, because a session
+    /// reconnects in the background.
+    #[must_use]
+    pub fn recent_limit() -> Option<ConnectError> {
+        let (at, description) = LATEST_LIMIT.lock().clone()?;
+        (at.elapsed() < SEARCH_TIMEOUT).then_some(ConnectError::Limit(description))
+    }
 }
 
 /// A connection that has completed the handshake.
@@ -226,6 +256,7 @@ impl Greeting<'_> {
                     return Ok(Connection { search: Some((finder, found)), ..connection });
                 }
                 Err(ConnectError::NoOwner(reason)) => reason,
+                Err(error @ ConnectError::Limit(_)) => return Err(error),
                 Err(error) => error.to_string(),
             };
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -238,7 +269,9 @@ impl Greeting<'_> {
     /// Greets the daemon at the other end of a new connection.
     async fn greet(&self, member: Member, is_cluster: bool) -> Result<Connection, ConnectError> {
         let hello = (self.hello)();
-        let (answer, map) = match member.call(hello.clone(), Bytes::new(), None).await?.0 {
+        let (first, payload) = member.call(hello.clone(), Bytes::new(), None).await?;
+        let (answer, map) = match first {
+            Answer::Done(Err(FsError::Busy), _) => return Err(ConnectError::limit(&payload)),
             Answer::Group { own, map, .. } if map.is_valid() && own == self.owner => {
                 if self.slots.as_ref().is_some_and(|slots| !slots.has_same_slots(&map)) {
                     return Err(ConnectError::NoOwner("the shards are being regrouped".to_owned()));

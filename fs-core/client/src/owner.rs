@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
+use types::FsError;
 use vfs::{ClientId, OwnerId};
 
 /// Interval between attempts to connect to a node that has refused.
@@ -26,6 +27,10 @@ const REDIAL_FACTOR: u32 = 10;
 const REDIAL_MAX: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_secs(4));
 /// How long one search lasts: several elections.
 pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a search goes on after an owner has named a limit. That owner may be deposed, or a client may leave.
+const LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Part of the reason with which a full port refuses a connection. An owner of an earlier release gives no other.
+const PORT_LIMIT: &str = "is at its limit of";
 /// The time before the first attempt through a relay, and between such attempts, unless nodes are slow.
 const RELAY_INTERVAL: Duration = Duration::from_millis(400);
 /// Attempts through relays that one search has in flight.
@@ -84,8 +89,9 @@ impl Finder {
         &self,
         except: Option<u64>,
         may_relay: bool,
-        deadline: Instant,
+        mut deadline: Instant,
     ) -> Result<Found, ConnectError> {
+        let mut limit = None;
         let (mut attempts, mut errors) = (JoinSet::new(), BTreeMap::<NodeKey, String>::new());
         let (mut pending, mut reached) = (BTreeMap::<NodeKey, Instant>::new(), BTreeSet::<NodeKey>::new());
         let (mut last_relay, mut relays_tried) = (Instant::now(), 0);
@@ -128,6 +134,15 @@ impl Finder {
                     Ok(found) if Some(found.instance) != except => return Ok(found),
                     Ok(_) => (true, None),
                     Err(error @ ConnectError::TokenRefused) => return Err(error),
+                    // A search for a successor goes on: its session has a place at the current owner.
+                    Err(error @ ConnectError::Limit(_)) if except.is_none() => {
+                        if key.is_some() {
+                            deadline = deadline.min(Instant::now() + LIMIT_TIMEOUT);
+                        }
+                        limit = Some(error);
+                        (true, None)
+                    }
+                    Err(ConnectError::Limit(reason)) => (true, Some(reason)),
                     Err(ConnectError::Unreachable(error)) => {
                         if let (FabricError::Refused(reason), Some(fabric::Address::Node { identity, .. })) =
                             (&error, nodes.first())
@@ -147,6 +162,9 @@ impl Finder {
                 reached.extend(has_responded.then_some(key));
                 errors.extend(error.map(|error| (key, error)));
             }
+        }
+        if let Some(limit) = limit {
+            return Err(limit);
         }
         let reasons = errors.into_values().collect::<Vec<String>>().join("; ");
         Err(ConnectError::NoOwner(if reasons.is_empty() { "no node answers".to_owned() } else { reasons }))
@@ -174,10 +192,18 @@ impl Finder {
             let relay: Member = address.connect(service, target.limits()).await?;
             (relay, Call::Relay(target))
         } else {
-            (target.connect(&address).await?, target.first_call())
+            match target.connect(&address).await {
+                Err(FabricError::Refused(reason)) if token.is_some() && reason.contains(PORT_LIMIT) => {
+                    return Err(ConnectError::limit(reason.as_bytes()));
+                }
+                connected => (connected?, target.first_call()),
+            }
         };
         drop(turn);
-        let mut answer = member.call(first, Bytes::new(), None).await?.0;
+        let (mut answer, payload) = member.call(first, Bytes::new(), None).await?;
+        if matches!(answer, Answer::Done(Err(FsError::Busy), _)) {
+            return Err(ConnectError::limit(&payload));
+        }
         if let Some(token) = &self.token {
             // A refusal is final, and only the first owner is certain to know the newest tokens.
             if self.owner != OwnerId::FIRST && matches!(answer, Answer::Authenticated(None)) {

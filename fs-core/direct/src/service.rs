@@ -10,7 +10,7 @@ use crate::{GrantKey, Permission, Target, Terms, metrics};
 use bytes::Bytes;
 use data::PeerFuture;
 use drive::{DriveError, DriveReply, DriveRequest, Purpose, WriteChunk};
-use fabric::{Access, Handler, Peer, Port, Registration, Who};
+use fabric::{Access, Handler, Limits, Peer, Port, Registration, Who};
 use guests::Guests;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
@@ -25,6 +25,8 @@ use vfs::StripeGrant;
 /// The limit on blocks that are being read or sent, and how long a read waits for its share.
 const READ_BYTES_MAX: usize = 128 << 20;
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
+/// With the full memory budget. Further clients go through the owners.
+const CONNECTIONS_MAX: usize = 8192;
 
 /// What direct I/O needs of a cluster node. No method may block.
 pub trait Host: Send + Sync + 'static {
@@ -48,7 +50,8 @@ pub trait Host: Send + Sync + 'static {
 pub fn serve(port: &Port, host: Arc<dyn Host>) -> Registration {
     let memory = [(); 2].map(|()| Arc::new(Semaphore::new(env::share::budget(READ_BYTES_MAX))));
     let service = ChunkService { host, used: Mutex::default(), guests: Guests::default(), memory };
-    port.register(wire::SERVICE, Access::Anyone, Arc::new(service), wire::limits())
+    let connections = env::share::budget(CONNECTIONS_MAX);
+    port.register(wire::SERVICE, Access::Anyone, Arc::new(service), Limits { connections, ..wire::limits() })
 }
 
 struct ChunkService {

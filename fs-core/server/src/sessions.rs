@@ -2,6 +2,7 @@
 //!
 //! Each owner admits, fences and ends a session by itself. The session carries whatever concerns all owners to each.
 
+pub(crate) mod admission;
 pub(crate) mod cluster;
 pub(crate) mod fence;
 pub(crate) mod heads;

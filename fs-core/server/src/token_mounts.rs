@@ -11,6 +11,7 @@
 //! None of this keeps state that a fail-over could lose.
 
 mod calls;
+mod clients;
 mod reads;
 mod replies;
 mod requests;
@@ -22,16 +23,18 @@ mod users;
 pub use users::MountUser;
 
 use crate::recall::coherent::Coherent;
+use crate::sessions::admission::{self, Charge, LimitReached, Slot};
 use crate::sessions::cluster::{ClusterHandler, ClusterService, register};
 use crate::sessions::fence::Fences;
 use bytes::Bytes;
+use clients::{Role, TokenClients};
 use fabric::{Access, Handler, Peer, Port, Registration, Who};
 use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::tree::TreeCall;
 use rpc::wire::{self, Answer, Call, RequestNote};
 use sealing::{Kind, Sealer};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -44,9 +47,6 @@ use vfs::{ClientId, FsResult, Reply, Request};
 
 /// How long all requests under a token wait after one of them named a forged inode number.
 const FORGERY_DELAY: Duration = Duration::from_secs(1);
-/// Mounts of one token, including those that have disconnected and whose lease still runs. The list of mounts
-/// that the next owner reads has limited space, and the nodes need it too. Clients that only read do not count.
-const MOUNTS_PER_TOKEN_MAX: usize = 512;
 
 /// What a mount token allows.
 #[derive(Clone, PartialEq, Eq)]
@@ -92,20 +92,23 @@ impl ClusterHandler {
     pub fn serve_with_tokens(self, port: &Port, tokens: Arc<dyn MountTokens>) -> ClusterService {
         let (inner, vfs, instance) = self.for_mounts();
         let (changes, name) = (tokens.changes(), token_mount::service());
+        let admission = admission::Admission::new();
+        let limits = admission.limits();
         let gate = Arc::new(Gate {
+            admission,
             instance,
             inner,
             vfs: vfs.clone(),
             tokens,
             fences: self.start_fences(changes.clone()),
             sessions: Mutex::default(),
-            mounts: Mutex::default(),
+            clients: Mutex::default(),
             delayed: Mutex::default(),
             subtrees: Subtrees::new(),
         });
         env::spawn(end_revoked(Arc::downgrade(&gate), changes));
         let mut service = self.serve(port, Access::Mounts, |handler| handler);
-        service.registrations.extend(register(port, &vfs, &name, Access::Anyone, gate, wire::limits()));
+        service.registrations.extend(register(port, &vfs, &name, Access::Anyone, gate, limits));
         service
     }
 }
@@ -139,8 +142,9 @@ struct Gate {
     instance: u64,
     /// Authenticated connections.
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
-    /// The clients of each token. Some may have ended.
-    mounts: Mutex<HashMap<[u8; 32], HashSet<ClientId>>>,
+    admission: admission::Admission,
+    /// By the hash of the token's secret.
+    clients: Mutex<HashMap<[u8; 32], TokenClients>>,
     /// Until when the requests under a token wait, by the hash of its secret.
     delayed: Mutex<HashMap<[u8; 32], Instant>>,
     subtrees: Subtrees,
@@ -162,15 +166,16 @@ struct Session {
     throttle: Option<Arc<dyn vfs::Throttle>>,
     /// Whether the mount has sent [`Call::Hello`]. Only then is its state released when it disappears.
     greeted: AtomicBool,
-    /// Whether the client counts against [`MOUNTS_PER_TOKEN_MAX`].
-    is_counted: AtomicBool,
+    /// The role in which the client counts against its token's limits.
+    role: Mutex<Role>,
+    slot: Slot,
 }
 
 /// Ends the mounts of revoked tokens, including idle ones.
 async fn end_revoked(gate: Weak<Gate>, mut changes: watch::Receiver<u64>) {
     while changes.changed().await.is_ok() {
         let Some(gate) = gate.upgrade() else { return };
-        gate.mounts.lock().retain(|token, _| gate.tokens.grant(token).is_some());
+        gate.clients.lock().retain(|token, _| gate.tokens.grant(token).is_some());
         let sessions: Vec<_> = gate.sessions.lock().values().cloned().collect();
         for session in sessions {
             gate.check_token(&session);
@@ -180,14 +185,25 @@ async fn end_revoked(gate: Weak<Gate>, mut changes: watch::Receiver<u64>) {
 
 impl Gate {
     /// Returns `None` if the connection is to be closed without a reply.
-    fn authenticate(&self, peer: &Peer, secret: &[u8; 32], claimed_client: ClientId) -> Option<Answer> {
+    fn authenticate(
+        &self,
+        peer: &Peer,
+        secret: &[u8; 32],
+        claimed_client: ClientId,
+    ) -> Option<(Answer, Bytes)> {
         let token = fabric::fingerprint(secret);
         // Locked first, so that a concurrent revocation or disconnect finds the session.
         let mut sessions = self.sessions.lock();
         if peer.is_disconnected() || sessions.contains_key(&peer.connection) {
             return None;
         }
-        let Some(grant) = self.tokens.grant(&token) else { return Some(Answer::Authenticated(None)) };
+        let Some(grant) = self.tokens.grant(&token) else {
+            return Some((Answer::Authenticated(None), Bytes::new()));
+        };
+        let slot = match self.admission.admit(token, 1) {
+            Ok(slot) => slot,
+            Err(limit) => return Some(limit.reply()),
+        };
         let admission = Admission {
             filesystem: grant.filesystem.clone(),
             read_only: grant.read_only,
@@ -207,11 +223,12 @@ impl Gate {
             sealer,
             throttle,
             greeted,
-            is_counted: AtomicBool::new(false),
+            role: Mutex::new(Role::Reader),
+            slot,
         };
         sessions.insert(peer.connection, Arc::new(session));
         peer.set_authenticated();
-        Some(Answer::Authenticated(Some(admission)))
+        Some((Answer::Authenticated(Some(admission)), Bytes::new()))
     }
 
     /// Whether the session's token is valid. If not, disconnects the mount.
@@ -240,7 +257,7 @@ impl Gate {
         if let Call::Authenticate { secret, client } = &call {
             // A deposed owner may not know the newest tokens, and a refusal is final.
             self.inner.lease_held().await;
-            return Some((self.authenticate(peer, secret, *client)?, Bytes::new()));
+            return self.authenticate(peer, secret, *client);
         }
         let session = self.sessions.lock().get(&peer.connection).cloned()?;
         if let (Call::RelayedFor(address), Who::Node(_)) = (&call, &peer.who) {
@@ -253,8 +270,12 @@ impl Gate {
         let is_hello = matches!(call, Call::Hello { .. });
         let is_in_order =
             is_hello || matches!(call, Call::Probe | Call::Join) || session.greeted.load(Ordering::Acquire);
-        if !self.check_token(&session) || !is_in_order || !self.add_mount(&session, &call) {
+        if !self.check_token(&session) || !is_in_order {
             return None;
+        }
+        if let Err(limit) = self.count_client(&session, &call) {
+            // After any other call, the client learns the limit when it greets again.
+            return is_hello.then(|| limit.reply());
         }
         // A buffered write may have been recalled, and would be lost if it came too late.
         let is_buffered = matches!(
@@ -337,25 +358,17 @@ impl Gate {
         Some((session.seal_answer(answer), payload))
     }
 
-    /// Counts the session's client against its token's limit, from its first call that can leave state. Returns
-    /// whether it fits. A greeting is refused if it would not.
-    fn add_mount(&self, session: &Session, call: &Call) -> bool {
-        let counts = !reads::leaves_no_state(call);
-        if !matches!(call, Call::Hello { .. }) && (!counts || session.is_counted.load(Ordering::Acquire)) {
-            return true;
+    /// Counts the session's client against its token's limits, from its first call that can leave state.
+    fn count_client(&self, session: &Session, call: &Call) -> Result<(), LimitReached> {
+        let needed = Role::of(call);
+        if !matches!(call, Call::Hello { .. }) && needed <= *session.role.lock() {
+            return Ok(());
         }
-        let mut mounts = self.mounts.lock();
-        let clients = mounts.entry(session.token).or_default();
-        let was_listed = clients.remove(&session.client);
-        if clients.len() >= MOUNTS_PER_TOKEN_MAX {
-            clients.retain(|client| self.inner.has_mount(*client));
-        }
-        let fits = clients.len() < MOUNTS_PER_TOKEN_MAX;
-        if fits && (counts || was_listed) {
-            clients.insert(session.client);
-            session.is_counted.store(true, Ordering::Release);
-        }
-        fits
+        let mut all = self.clients.lock();
+        let is_live = |client: ClientId| self.inner.has_mount(client);
+        let role = all.entry(session.token).or_default().admit(session.client, needed, &is_live)?;
+        *session.role.lock() = role;
+        Ok(())
     }
 
     async fn wait_out_delay(&self, session: &Session) {
@@ -384,21 +397,27 @@ impl Gate {
 }
 
 impl Handler<Call, Answer> for Gate {
-    async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
+    async fn handle(&self, peer: &Peer, call: Call, mut payload: Bytes) -> (Answer, Bytes) {
+        let session = self.sessions.lock().get(&peer.connection).cloned();
+        let charge = match &session {
+            Some(session) => session.slot.charge(peer, &call, &mut payload).await,
+            None => Some(Charge::NONE),
+        };
+        let Some(charge) = charge else { return admission::deferral() };
         let served = match call {
             Call::Reads(ctx, requests) => {
                 drop(payload);
                 crate::sessions::meter::as_one_call(self.serve_reads(peer, ctx, requests)).await
             }
-            Call::Sequence { steps, returned } if self.sessions.lock().contains_key(&peer.connection) => {
+            Call::Sequence { steps, returned } if session.is_some() => {
                 Some(crate::sessions::sequence::run(self, peer, (steps, returned), payload).await)
             }
             call => self.serve(peer, call, payload).await,
         };
-        served.unwrap_or_else(|| {
+        charge.attach(served.unwrap_or_else(|| {
             peer.disconnect();
             (Answer::Noted, Bytes::new())
-        })
+        }))
     }
 
     fn gone(&self, peer: &Peer) {

@@ -32,11 +32,12 @@ pub(crate) fn errno(error: FsError) -> Errno {
 }
 
 pub(crate) fn of_connect(error: ConnectError) -> io::Error {
-    let is_refused = matches!(error, ConnectError::TokenRefused);
-    io::Error::new(
-        if is_refused { ErrorKind::PermissionDenied } else { ErrorKind::HostUnreachable },
-        error.to_string(),
-    )
+    let kind = match error {
+        ConnectError::TokenRefused => ErrorKind::PermissionDenied,
+        ConnectError::Limit(_) => ErrorKind::ConnectionRefused,
+        _ => ErrorKind::HostUnreachable,
+    };
+    io::Error::new(kind, error.to_string())
 }
 
 /// The negative `errno` that C gets.
@@ -45,6 +46,7 @@ pub(crate) fn code(error: &io::Error) -> i32 {
         ErrorKind::InvalidInput => Errno::INVAL,
         ErrorKind::PermissionDenied => Errno::ACCESS,
         ErrorKind::HostUnreachable => Errno::HOSTUNREACH,
+        ErrorKind::ConnectionRefused => Errno::CONNREFUSED,
         ErrorKind::TimedOut => Errno::TIMEDOUT,
         _ => Errno::IO,
     };

@@ -32,8 +32,10 @@ pub(crate) struct Session {
 }
 
 pub(crate) async fn within<T>(timeout: Duration, step: impl Future<Output = T>) -> io::Result<T> {
-    let expired =
-        |_| io::Error::new(io::ErrorKind::TimedOut, format!("no reply from the cluster in {timeout:?}"));
+    let expired = |_| {
+        let cause = ConnectError::recent_limit().map(|limit| format!("; {limit}")).unwrap_or_default();
+        io::Error::new(io::ErrorKind::TimedOut, format!("no reply from the cluster in {timeout:?}{cause}"))
+    };
     tokio::time::timeout(timeout, step).await.map_err(expired)
 }
 

@@ -3,6 +3,7 @@
 //! Each connection of a session has one of its own to the owner, and the two end together. The relay keeps no other
 //! state, so losing it is like losing a connection. The owner checks a mount token itself.
 
+use super::admission::{Admission, Charge, Slot, deferral};
 use bytes::Bytes;
 use env::SpawnIn;
 use fabric::{Access, Address, Client, FabricError, Handler, Peer, Port, Registration, Who};
@@ -24,17 +25,27 @@ type Upstream = Client<Call, Answer>;
 
 /// Relays sessions to the owners among `nodes` until the result is dropped. Every node calls this.
 pub fn serve_relay(port: &Port, nodes: Nodes) -> [Registration; 2] {
-    let handler = Arc::new(Relay { nodes, upstreams: Mutex::default() });
+    let handler = Arc::new(Relay { nodes, admission: Admission::new(), upstreams: Mutex::default() });
+    let token_limits = handler.admission.limits();
     [
         port.register(relay::SERVICE, Access::Mounts, handler.clone(), wire::cluster_limits()),
-        port.register(relay::TOKEN_SERVICE, Access::Anyone, handler, wire::limits()),
+        port.register(relay::TOKEN_SERVICE, Access::Anyone, handler, token_limits),
     ]
 }
 
 struct Relay {
     nodes: Nodes,
+    admission: Admission,
     /// By the session's connection, which gets one search. `None` unless that has succeeded.
-    upstreams: Mutex<HashMap<u64, Option<Upstream>>>,
+    upstreams: Mutex<HashMap<u64, Option<Route>>>,
+}
+
+/// The connection to the owner for one session.
+#[derive(Clone)]
+struct Route {
+    upstream: Upstream,
+    /// Set if the session has a token.
+    slot: Option<Arc<Slot>>,
 }
 
 /// Whether a call may be passed on. The owner sees this node as the caller, which must give `who` no further rights.
@@ -48,7 +59,7 @@ fn is_allowed(who: &Who, call: &Call) -> bool {
 }
 
 impl Relay {
-    async fn find(&self, target: &Target) -> Option<(Upstream, Answer)> {
+    async fn find(&self, target: &Target) -> Option<(Upstream, (Answer, Bytes))> {
         let mut attempts = JoinSet::new();
         for address in (self.nodes)() {
             if target.reached.iter().any(|node| node.is_at(&address)) {
@@ -57,8 +68,8 @@ impl Relay {
             let target = target.clone();
             attempts.spawn_boxed(async move {
                 let upstream: Upstream = target.connect(&address).await.ok()?;
-                let (answer, _) = upstream.call(target.first_call(), Bytes::new(), None).await.ok()?;
-                Some((upstream, answer))
+                let reply = upstream.call(target.first_call(), Bytes::new(), None).await.ok()?;
+                Some((upstream, reply))
             });
         }
         loop {
@@ -68,7 +79,7 @@ impl Relay {
         }
     }
 
-    async fn connect(&self, peer: &Peer, target: &Target) -> Option<Answer> {
+    async fn connect(&self, peer: &Peer, target: &Target) -> Option<(Answer, Bytes)> {
         {
             let mut upstreams = self.upstreams.lock();
             if peer.is_disconnected() || upstreams.contains_key(&peer.connection) {
@@ -76,37 +87,49 @@ impl Relay {
             }
             upstreams.insert(peer.connection, None);
         }
-        let (upstream, answer) = tokio::time::timeout(SEARCH_TIMEOUT, self.find(target)).await.ok()??;
-        if matches!(answer, Answer::Authenticated(None)) {
-            return Some(answer);
+        let (upstream, reply) = tokio::time::timeout(SEARCH_TIMEOUT, self.find(target)).await.ok()??;
+        // The owner refuses the token, or is at a limit.
+        if matches!(reply.0, Answer::Authenticated(None) | Answer::Done(..)) {
+            return Some(reply);
         }
+        // A relayed session takes two sockets.
+        let slot = target.token.map(|(secret, _)| self.admission.admit(fabric::fingerprint(&secret), 2));
+        let slot = match slot.transpose() {
+            Ok(slot) => slot.map(Arc::new),
+            Err(limit) => return Some(limit.reply()),
+        };
         if let Who::Guest(address) = peer.who {
             // An owner of an earlier release cannot decode this, and audits the mount without an address.
             let _ = upstream.call(Call::RelayedFor(address), Bytes::new(), None).await;
             peer.set_authenticated();
         }
-        *self.upstreams.lock().get_mut(&peer.connection)? = Some(upstream.clone());
+        *self.upstreams.lock().get_mut(&peer.connection)? = Some(Route { upstream: upstream.clone(), slot });
         let peer = peer.clone();
         env::spawn(async move {
             upstream.closed().await;
             peer.disconnect();
         });
-        Some(answer)
+        Some(reply)
     }
 
     /// Returns `None` if the connection is to be closed without a reply.
-    async fn serve(&self, peer: &Peer, call: Call, payload: Bytes) -> Option<(Answer, Bytes)> {
+    async fn serve(&self, peer: &Peer, call: Call, mut payload: Bytes) -> Option<(Answer, Bytes)> {
         is_allowed(&peer.who, &call).then_some(())?;
         if let Call::Relay(target) = &call {
-            return Some((self.connect(peer, target).await?, Bytes::new()));
+            return self.connect(peer, target).await;
         }
-        let upstream = self.upstreams.lock().get(&peer.connection)?.clone()?;
+        let Route { upstream, slot } = self.upstreams.lock().get(&peer.connection)?.clone()?;
+        let charge = match &slot {
+            Some(slot) => slot.charge(peer, &call, &mut payload).await,
+            None => Some(Charge::NONE),
+        };
+        let Some(charge) = charge else { return Some(deferral()) };
         loop {
             match upstream.call(call.clone(), payload.clone(), None).await {
                 Ok((Answer::Revision(revision), data)) => {
                     return Some((Answer::Revision(revision.min(wire::REVISION)), data));
                 }
-                Ok(answer) => return Some(answer),
+                Ok(reply) => return Some(charge.attach(reply)),
                 Err(FabricError::Busy) => {}
                 Err(FabricError::Closed | FabricError::TimedOut) => return None,
                 Err(error) => {
@@ -130,8 +153,10 @@ impl Handler<Call, Answer> for Relay {
     fn gone(&self, peer: &Peer) {
         // A search that has yet to begin must not add an entry.
         peer.disconnect();
-        let upstream = self.upstreams.lock().remove(&peer.connection).flatten();
-        upstream.iter().for_each(Upstream::close);
+        let route = self.upstreams.lock().remove(&peer.connection).flatten();
+        if let Some(route) = route {
+            route.upstream.close();
+        }
     }
 }
 

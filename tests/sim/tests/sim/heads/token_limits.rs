@@ -325,6 +325,11 @@ async fn a_token_has_a_limited_number_of_mounts() {
         assert!(mounts(secret, id).await);
     }
     assert!(!mounts(secret, 512).await);
+    let (refused, client) = (cluster.guest().await, ClientId(512));
+    refused.call(Call::Authenticate { secret, client }, Bytes::new(), None).await.unwrap();
+    let hello = Call::Hello { client, mounted: None, listens: false };
+    let (_, reason) = refused.call(hello, Bytes::new(), None).await.unwrap();
+    assert_eq!(&reason[..], b"a mount token is at its limit of 512 mounts");
     assert!(mounts(secret, 0).await, "a known mount can reconnect");
     assert!(mounts(cluster.token(cluster.root, Any, true), 512).await);
 }
