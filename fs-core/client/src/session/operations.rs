@@ -99,7 +99,6 @@ operations! {
         change link(Link) -> LinkReply [after file];
         change unlink(Unlink) -> RemoveReply, unless local_unlink;
         change rmdir(Rmdir) -> RemoveReply, unless local_rmdir;
-        change rename(Rename) -> RenameReply, unless local_rename;
         ask_of_any lookup_folded(LookupFolded) -> LookupFoldedReply;
         ask read_layout(ReadLayout) -> ReadLayoutReply [after file];
         ask grant_write(GrantWrite) -> GrantWriteReply;
@@ -142,6 +141,27 @@ operations! {
         if let Some(entry) = entry {
             trees::delegate_new(&self.shared, ctx, entry, &reply.attr).await;
         }
+        Ok(reply)
+    }
+
+    async fn rename(&self, ctx: &Ctx, request: Rename) -> FsResult<RenameReply> {
+        answer_locally!(self.shared.local_rename(ctx, &request));
+        // The owner commits a file that replaces another, so it must have the file's buffered writes.
+        if request.how != RenameHow::NoReplace
+            && !self.shared.deliver_most(To::File(request.from_dir)).await.is_empty()
+        {
+            let mut entries = vec![(request.from_dir, request.from_name.clone())];
+            if request.how == RenameHow::Exchange {
+                entries.push((request.to_dir, request.to_name.clone()));
+            }
+            for (dir, name) in entries {
+                // A lookup flushes the file that it finds. The rename reports the errors.
+                let _ = Box::pin(self.shared.ask_of_any(ctx, Lookup { dir, name }.into())).await;
+            }
+        }
+        let Reply::Rename(reply) = self.shared.change(ctx, request.into()).await?.0 else {
+            return Err(FsError::Io);
+        };
         Ok(reply)
     }
 

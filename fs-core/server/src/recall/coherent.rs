@@ -13,6 +13,7 @@ mod operations;
 mod overwrites;
 mod owners;
 pub(crate) mod recycle;
+mod replacements;
 mod smb_leases;
 mod snapshots;
 pub(crate) mod standalone;
@@ -116,6 +117,8 @@ struct Changing<'a> {
     using: Option<UseGuard<'a>>,
     replacing: Vec<OverwriteGuard<'a>>,
     names: HeldNames<'a>,
+    /// The inodes of the directory entries that change, in the order of the request's targets.
+    entries: Vec<Option<FileId>>,
     /// The same change at other owners.
     foreign: Vec<Hold>,
     /// Keep SMB leases away.
@@ -123,8 +126,8 @@ struct Changing<'a> {
 }
 
 impl<'a> Changing<'a> {
-    fn with(mut self, names: HeldNames<'a>) -> Self {
-        self.names = names;
+    fn with(mut self, names: HeldNames<'a>, entries: Vec<Option<FileId>>) -> Self {
+        (self.names, self.entries) = (names, entries);
         self
     }
 }
@@ -529,6 +532,7 @@ impl Coherent {
             using,
             replacing,
             names,
+            entries: Vec::new(),
             uncached,
             foreign,
         };

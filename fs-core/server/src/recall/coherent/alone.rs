@@ -61,7 +61,7 @@ impl Coherent {
                 FsResult::Ok(changing)
             });
             if !crosses && let Some(changing) = poll_immediate(&mut asking).await {
-                return Ok(changing?.with(names));
+                return Ok(changing?.with(names, led));
             }
             if tries < TRIES {
                 // A kernel that is itself changing one of these names answers the recall only afterwards.
@@ -75,7 +75,7 @@ impl Coherent {
                 if crosses {
                     Box::pin(self.carry_name_leases(ctx.client, places, &led)).await?;
                 }
-                return Ok(changing.with(names));
+                return Ok(changing.with(names, led));
             }
             tries += 1;
         }

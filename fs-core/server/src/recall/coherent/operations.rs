@@ -2,7 +2,7 @@
 //! recalled.
 
 use super::smb_leases::cache_use;
-use super::{Coherent, open_leases, recycle};
+use super::{Coherent, open_leases, recycle, replacements};
 use locking::{Ends, Need};
 use types::{Attr, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
 use vfs::*;
@@ -204,8 +204,6 @@ operations! {
         symlink(Symlink) -> CreateReply;
         mknod(Mknod) -> CreateReply;
         link(Link) -> LinkReply;
-        rename(Rename) -> RenameReply;
-        name_handle(NameHandle) -> HandleState;
         allocate(Allocate) -> ();
         setxattr(SetXattr) -> SetXattrReply;
         removexattr(RemoveXattr) -> SetXattrReply;
@@ -215,6 +213,22 @@ operations! {
         retain(Retain) -> GetAttrReply;
         set_guard(SetGuard) -> GetAttrReply;
         note_read(NoteRead) -> ();
+    }
+
+    async fn rename(&self, ctx: &Ctx, request: Rename) -> FsResult<RenameReply> {
+        let mut alone = self.alone(ctx, request.effects()).await?;
+        replacements::commit(self, &alone.entries, request.how == RenameHow::Exchange).await?;
+        let reply = alone.make(|| self.inner.rename(ctx, request)).await?;
+        alone.replaced(ctx).await;
+        Ok(reply)
+    }
+
+    async fn name_handle(&self, ctx: &Ctx, request: NameHandle) -> FsResult<HandleState> {
+        let mut alone = self.alone(ctx, request.effects()).await?;
+        replacements::commit(self, &alone.entries, false).await?;
+        let reply = alone.make(|| self.inner.name_handle(ctx, request)).await?;
+        alone.replaced(ctx).await;
+        Ok(reply)
     }
 
     async fn unlink(&self, ctx: &Ctx, request: Unlink) -> FsResult<RemoveReply> {

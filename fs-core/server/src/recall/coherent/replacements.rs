@@ -1,0 +1,33 @@
+//! Makes a file durable before a rename puts it in another file's place.
+//!
+//! Programs replace a file by writing a new one and renaming it, often without fsync(2). The rename is durable at once,
+//! so a crash would otherwise leave the name with neither the old content nor the new.
+
+use super::{ALL, Coherent};
+use frontend::owners::holds::without_effect;
+use types::{Cred, FileId, FsError};
+use vfs::{Commit, Ctx, FsResult};
+
+/// `entries` are the inodes at the rename's source and target. Does nothing unless both exist.
+pub(super) async fn commit(
+    coherent: &Coherent,
+    entries: &[Option<FileId>],
+    is_exchange: bool,
+) -> FsResult<()> {
+    let &[Some(source), Some(target)] = entries else { return Ok(()) };
+    Box::pin(commit_file(coherent, source)).await?;
+    if is_exchange { Box::pin(commit_file(coherent, target)).await } else { Ok(()) }
+}
+
+async fn commit_file(coherent: &Coherent, file: FileId) -> FsResult<()> {
+    let (ctx, request) = (Ctx::new(Cred::root()), Commit { file, range: ALL });
+    let outcome = match coherent.holds.foreign(file) {
+        Some(owner) => coherent.run_at(owner, &ctx, request.into()).await.map(drop),
+        None => coherent.inner.commit(&ctx, request).await.map(drop),
+    };
+    match outcome {
+        // Symbolic links and special files have no data, and the rename itself reports a missing source.
+        Err(FsError::WrongKind | FsError::Stale) => Ok(()),
+        outcome => outcome.map_err(without_effect),
+    }
+}
