@@ -1,8 +1,10 @@
 """What programs expect of a mount after crashes and errors, and beside other mounts. Needs root."""
 
+import contextlib
+import errno
 import os
 
-from harness import Case
+from harness import Case, wait_for
 
 
 class Replacing(Case):
@@ -23,3 +25,27 @@ class Replacing(Case):
         node.start()
         top = self.fuse(node)
         self.assertEqual([(top / name).read_bytes().count(b"n") for name in names], [50_000] * 2)
+
+
+class FailedWrites(Case):
+    def test_a_download_beyond_a_quota_leaves_a_prefix(self):
+        node, content = self.daemon(), bytes(range(1, 251)) * 12_000
+        top = self.fuse(node)
+        for mode, buffering in [("ab", 0), ("ab", 8192), ("wb", 0), ("wb", 8192)]:
+            directory = top / f"{mode}{buffering}"
+            directory.mkdir()
+            node.plexus("quota", "set", f"default/{directory.name}", "--bytes", "1M")
+            wait_for("the quota", lambda it=directory: os.statvfs(it).f_blocks * 4096 <= 1 << 20)
+            errors, file = [], (directory / "file").open(mode, buffering)
+            for offset in range(0, len(content), 4096):
+                try:
+                    file.write(content[offset : offset + 4096])
+                except OSError as error:
+                    errors.append(error.errno)
+                    # A writer that tries again must not leave a hole either.
+                    if len(errors) == 3:
+                        break
+            with contextlib.suppress(OSError):
+                file.close()
+            self.assertEqual(errors, [errno.EDQUOT] * 3, directory.name)
+            self.assertTrue(content.startswith((directory / "file").read_bytes()), directory.name)

@@ -150,7 +150,7 @@ impl WriteBehind {
         let table = &mut *table;
         let pauses = table.pauses;
         let Some(of) = table.files.get_mut(&write.file) else { return Ok(Kept::No) };
-        if let Some(error) = write.open.and_then(|open| of.take_failure(open)) {
+        if let Some(error) = of.refusal(write) {
             return Err(error);
         }
         if pauses > 0 || table.bytes + write.data.len() > BYTES_MAX {
@@ -166,6 +166,11 @@ impl WriteBehind {
             self.news.notify_one();
         }
         Ok(kept)
+    }
+
+    /// Fails as [`Self::keep`] does, for a write that has waited for a flush since.
+    pub(crate) fn check(&self, write: &Write) -> FsResult<()> {
+        self.table.lock().files.get_mut(&write.file).and_then(|of| of.refusal(write)).map_or(Ok(()), Err)
     }
 
     /// Registers a write that goes to the daemon unbuffered.

@@ -96,6 +96,7 @@ impl Shared {
         // From here on, no write is buffered that an append would not see.
         let mut passing = self.behind.passes(&request);
         self.deliver(request.file).await;
+        self.behind.check(&request)?;
         let reply = self.write_any_way(ctx, request, false).await?;
         passing.succeeded(&reply);
         Ok(reply)

@@ -29,6 +29,9 @@ const CALM: Duration = Duration::from_secs(1);
 /// waits longer than this before it fences a mount that is unresponsive or gone.
 const SURE: Duration = Duration::from_secs(2);
 const SET_ID_BITS: u16 = 0o6000;
+/// How long an open's appends are refused after its buffered writes were. Libraries flush again when they close a file
+/// after an error, whereas a log must go on once there is space.
+const APPEND_REFUSAL: Duration = Duration::from_secs(5);
 
 /// Changes with each write to a file, and each change of its size, once its last run has been closed.
 pub(crate) type Version = (u64, u64);
@@ -88,6 +91,15 @@ pub(crate) struct DirectWrite {
     pub(super) reply: Option<WriteReply>,
 }
 
+/// Acknowledged writes of an open that were dropped for lack of space. A write that continues them would leave a hole.
+struct Gap {
+    open: OpenId,
+    error: FsError,
+    /// Where the writer believes its data to end.
+    end: Option<u64>,
+    first_refusal: Option<Instant>,
+}
+
 #[derive(Default)]
 enum Given {
     #[default]
@@ -135,6 +147,7 @@ pub(super) struct FileBuffer {
     next: u64,
     /// The failures of buffered writes, by open.
     failed: Vec<(OpenId, FsError)>,
+    gaps: Vec<Gap>,
     pub(super) order: Arc<AsyncMutex<()>>,
 }
 
@@ -342,8 +355,47 @@ impl FileBuffer {
         self.bytes -= run.data.len();
         if let Err(error) = outcome {
             self.fail(run.open, error);
+            if matches!(error, FsError::NoSpace | FsError::QuotaExceeded) {
+                self.drop_from(&run, error);
+            }
             self.stop();
         }
+    }
+
+    /// Drops the runs that do not lie before a refused one. A shorter run might fit, and would leave a hole.
+    fn drop_from(&mut self, refused: &Run, error: FsError) {
+        self.close();
+        let (dropped, kept): (VecDeque<Run>, VecDeque<Run>) =
+            std::mem::take(&mut self.runs).into_iter().partition(|run| run.offset >= refused.offset);
+        self.runs = kept;
+        self.bytes -= dropped.iter().map(|run| run.data.len()).sum::<usize>();
+        for open in dropped.iter().chain([refused]).map(|run| run.open) {
+            self.fail(open, error);
+            self.gaps.retain(|gap| gap.open != open);
+            if self.users.contains(&open) {
+                self.gaps.push(Gap { open, error, end: self.last_end, first_refusal: None });
+            }
+        }
+        self.forget_end();
+    }
+
+    /// The error for a write that follows failed writes of its open. A failure is reported once, but a write that would
+    /// leave a hole is refused until the writer moves elsewhere.
+    pub(super) fn refusal(&mut self, write: &Write) -> Option<FsError> {
+        let open = write.open?;
+        let failure = self.take_failure(open);
+        let Some(at) = self.gaps.iter().position(|gap| gap.open == open) else { return failure };
+        let gap = &mut self.gaps[at];
+        let since = *gap.first_refusal.get_or_insert_with(Instant::now);
+        let continues = match write.offset {
+            WriteOffset::At(offset) => gap.end == Some(offset),
+            WriteOffset::End => since.elapsed() < APPEND_REFUSAL,
+        };
+        if continues {
+            return Some(gap.error);
+        }
+        self.gaps.swap_remove(at);
+        failure
     }
 
     fn fail(&mut self, open: OpenId, error: FsError) {
@@ -521,6 +573,7 @@ impl FileBuffer {
     /// returned.
     pub(super) fn closed(&mut self, open: OpenId) {
         self.take_failure(open);
+        self.gaps.retain(|gap| gap.open != open);
         self.users.retain(|user| *user != open);
         if self.users.is_empty() {
             self.stop();
