@@ -3,8 +3,12 @@
 import contextlib
 import errno
 import os
+import subprocess
+import time
 
 from harness import Case, wait_for
+
+ACL = "system.posix_acl_access"
 
 
 class Replacing(Case):
@@ -49,3 +53,25 @@ class FailedWrites(Case):
                 file.close()
             self.assertEqual(errors, [errno.EDQUOT] * 3, directory.name)
             self.assertTrue(content.startswith((directory / "file").read_bytes()), directory.name)
+
+
+class TwoMounts(Case):
+    def setUp(self):
+        super().setUp()
+        node = self.daemon()
+        self.one, self.two = self.fuse(node), self.fuse(node)
+
+    def test_a_renamed_file_shows_its_present_acl(self):
+        def acl(path):
+            return subprocess.check_output(["getfacl", "-pcn", path], text=True)
+
+        (self.one / "draft").touch()
+        subprocess.run(["setfacl", "-m", "u:1001:r,u:1002:r", self.one / "draft"], check=True)
+        self.assertIn("1001", acl(self.two / "draft"))
+        # A file that is changed under another mount's lease gets no leases for a while, so the next change is not announced.
+        (self.one / "draft").touch()
+        self.assertIn("1001", acl(self.two / "draft"))
+        time.sleep(1.2)
+        subprocess.run(["setfacl", "-x", "u:1001", self.one / "draft"], check=True)
+        (self.one / "draft").rename(self.one / "final")
+        self.assertEqual(os.getxattr(self.two / "final", ACL), os.getxattr(self.one / "final", ACL))

@@ -60,12 +60,17 @@ impl Head {
     ) -> (Head, Orders) {
         let (pages, orders) = Pages::new();
         let (numbers, trusted) = (Numbers { root, idmap: options.idmap }, Arc::<Trusted>::default());
+        let notified = device.clone();
+        let invalidate = Box::new(move |file: FileId| {
+            // It fails only if the kernel no longer has the inode or the connection.
+            let _ = numbers.each_node(file, |node| notified.invalidate_attributes(node));
+        });
         let head = Head {
             vfs,
             numbers,
             prefetch: Arc::new(Prefetch::new(options.prefetch, numbers, trusted.clone())),
             remainders: Arc::default(),
-            owners: Arc::new(Owners::new(root, options.idmap)),
+            owners: Arc::new(Owners::new(root, options.idmap, invalidate)),
             desk: Desk::new(runtime, options.in_flight),
             access_times: (options.relatime && !options.read_only).then(Arc::default),
             options,

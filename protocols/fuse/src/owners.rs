@@ -72,11 +72,13 @@ pub(crate) struct Owners {
     root: FileId,
     inodes: Mutex<HashMap<FileId, Cached>>,
     idmap: bool,
+    /// Makes the kernel drop an inode's attributes and ACLs, without waiting.
+    invalidate: Box<dyn Fn(FileId) + Send + Sync>,
 }
 
 impl Owners {
-    pub(crate) fn new(root: FileId, idmap: bool) -> Owners {
-        Owners { root, inodes: Mutex::default(), idmap }
+    pub(crate) fn new(root: FileId, idmap: bool, invalidate: Box<dyn Fn(FileId) + Send + Sync>) -> Owners {
+        Owners { root, inodes: Mutex::default(), idmap, invalidate }
     }
 
     pub(crate) fn is_idmapped(&self) -> bool {
@@ -96,8 +98,12 @@ impl Owners {
         self.inodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a reply that raises the kernel's lookup count.
+    /// Records a reply that raises the kernel's lookup count. Call before the reply.
     pub(crate) fn looked_up(&self, attr: &Attr) {
+        // The kernel keeps its ACL if it finds a known inode under a new name or in a listing.
+        if self.has_other_acl(attr) {
+            (self.invalidate)(attr.file);
+        }
         let mut inodes = self.inodes();
         let cached = inodes.entry(attr.file).or_insert_with(|| Cached::of(attr));
         cached.update(attr);
