@@ -4,11 +4,22 @@ import contextlib
 import errno
 import os
 import subprocess
+import sys
 import time
 
 from harness import Case, wait_for
 
 ACL = "system.posix_acl_access"
+REPLACER = """
+import os, sys
+temporary = f"new{os.getpid()}"
+while True:
+    with open(temporary, "w") as file:
+        file.write("content")
+    os.replace(temporary, "file")
+    os.symlink("file", temporary)
+    os.replace(temporary, "link")
+"""
 
 
 class Replacing(Case):
@@ -75,3 +86,16 @@ class TwoMounts(Case):
         subprocess.run(["setfacl", "-x", "u:1001", self.one / "draft"], check=True)
         (self.one / "draft").rename(self.one / "final")
         self.assertEqual(os.getxattr(self.two / "final", ACL), os.getxattr(self.one / "final", ACL))
+
+    def test_a_name_that_is_replaced_always_opens(self):
+        (self.one / "file").write_text("content")
+        (self.one / "link").symlink_to("file")
+        for top in [self.one, self.one, self.one, self.two]:
+            replacer = self.enterContext(subprocess.Popen([sys.executable, "-c", REPLACER], cwd=top))
+            self.addCleanup(replacer.kill)
+        inodes, end = set(), time.monotonic() + 8
+        while time.monotonic() < end or len(inodes) < 10:
+            for name in ["file", "link"]:
+                with (self.one / name).open() as file:
+                    inodes.add(os.fstat(file.fileno()).st_ino)
+                    self.assertEqual(file.read(), "content")

@@ -1,6 +1,7 @@
 //! Answers at once where the file system has one, through the runtime where it must wait.
 
 use crate::head::UNTIL_DONE;
+use crate::pins::Pins;
 use crate::status;
 use crate::waiters::Waiters;
 use crate::wire::Reply;
@@ -11,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use types::FsError;
 use vfs::FsResult;
 
 /// Where answers that wait are worked out.
@@ -18,12 +20,13 @@ pub(crate) struct Desk {
     runtime: Handle,
     room: Arc<Semaphore>,
     waiters: Waiters,
+    pins: Arc<Pins>,
 }
 
 impl Desk {
-    pub(crate) fn new(runtime: Handle, in_flight: usize) -> Desk {
+    pub(crate) fn new(runtime: Handle, in_flight: usize, pins: Arc<Pins>) -> Desk {
         let in_flight = in_flight.clamp(1, Semaphore::MAX_PERMITS);
-        Desk { runtime, room: Arc::new(Semaphore::new(in_flight)), waiters: Waiters::default() }
+        Desk { runtime, room: Arc::new(Semaphore::new(in_flight)), waiters: Waiters::default(), pins }
     }
 
     /// Works and replies. Called on a thread of the session, never on one of the runtime.
@@ -54,7 +57,7 @@ impl Desk {
             permit => permit.ok(),
         };
         // Kilobytes, which the task would have in itself twice.
-        let (waiters, work) = (self.waiters.clone(), Box::pin(work));
+        let (waiters, pins, work) = (self.waiters.clone(), self.pins.clone(), Box::pin(work));
         start_here(&self.runtime, async move {
             let mut work = std::pin::pin!(async move {
                 let _guard = guard;
@@ -72,6 +75,9 @@ impl Desk {
                     (reply.lock().unwrap_or_else(PoisonError::into_inner).take(), result)
                 }
             };
+            if matches!(result, Err(FsError::Stale)) {
+                pins.note_stale(caller);
+            }
             match (reply, result) {
                 (Some(reply), result) => finish(reply, result, done),
                 (None, Ok(value)) => undo(value),

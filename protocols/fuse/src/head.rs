@@ -10,6 +10,7 @@ use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
 use crate::owners::Owners;
 use crate::pages::{Orders, Pages};
+use crate::pins::Pins;
 use crate::prefetch::Prefetch;
 use crate::remainders::Remainders;
 use crate::rights::Rights;
@@ -39,6 +40,7 @@ pub(crate) struct Head {
     pub(crate) late_replies: Arc<LateReplies>,
     pub(crate) moved: Arc<MovedDirectories>,
     pub(crate) pages: Arc<Pages>,
+    pub(crate) pins: Arc<Pins>,
     pub(crate) trusted: Arc<Trusted>,
     /// `None` unless reads set access times.
     pub(crate) access_times: Option<Arc<crate::access_times::AccessTimes>>,
@@ -60,7 +62,7 @@ impl Head {
     ) -> (Head, Orders) {
         let (pages, orders) = Pages::new();
         let (numbers, trusted) = (Numbers { root, idmap: options.idmap }, Arc::<Trusted>::default());
-        let notified = device.clone();
+        let (pins, notified) = (Arc::<Pins>::default(), device.clone());
         let invalidate = Box::new(move |file: FileId| {
             // It fails only if the kernel no longer has the inode or the connection.
             let _ = numbers.each_node(file, |node| notified.invalidate_attributes(node));
@@ -71,7 +73,8 @@ impl Head {
             prefetch: Arc::new(Prefetch::new(options.prefetch, numbers, trusted.clone())),
             remainders: Arc::default(),
             owners: Arc::new(Owners::new(root, options.idmap, invalidate)),
-            desk: Desk::new(runtime, options.in_flight),
+            desk: Desk::new(runtime, options.in_flight, pins.clone()),
+            pins,
             access_times: (options.relatime && !options.read_only).then(Arc::default),
             options,
             callers: Callers::default(),

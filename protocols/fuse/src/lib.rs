@@ -31,6 +31,7 @@ mod moved;
 mod options;
 mod owners;
 mod pages;
+mod pins;
 mod prefetch;
 mod remainders;
 mod rights;

@@ -43,7 +43,7 @@ pub(crate) fn getattr(
     send: fn(Reply, &Stat, Duration),
 ) {
     let (ctx, file, gone) = (head.ctx(request), head.numbers.file(ino), head.gone.clone());
-    let (pages, prefetch) = (head.pages.clone(), head.prefetch.clone());
+    let (pages, prefetch, pins) = (head.pages.clone(), head.prefetch.clone(), head.pins.clone());
     head.serve(
         request.pid,
         reply,
@@ -51,7 +51,8 @@ pub(crate) fn getattr(
             Ok(async move {
                 let GetAttrReply { attr, trust } = match prefetch.getattr(&*vfs, &ctx, file).await {
                     Err(FsError::Stale) => {
-                        return gone.attr(file).map(|attr| (attr, Duration::ZERO)).ok_or(FsError::Stale);
+                        let last = gone.attr(file).or_else(|| Some(pins.link(file)?.0));
+                        return last.map(|attr| (attr, Duration::ZERO)).ok_or(FsError::Stale);
                     }
                     reply => reply?,
                 };

@@ -75,7 +75,9 @@ impl Head {
         // The kernel's locks keep later writers behind a truncation only until the reply.
         let caller = if flags.contains(OFlags::TRUNC) { UNTIL_DONE } else { request.pid };
         let (owners, is_lookup) = (self.owners.clone(), request.opcode != opcode::OPEN);
+        let (pins, thread) = (self.pins.clone(), request.pid);
         let done = move |reply, opened: OpenReply| {
+            pins.note_open(thread);
             if is_lookup {
                 owners.looked_up(&opened.attr);
             }

@@ -83,6 +83,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
     }
     let (server_decides, prefetch, moved) =
         (head.owners.server_decides(dir), head.prefetch.clone(), head.moved.clone());
+    let pins = head.pins.is_repeating(request.pid).then(|| head.pins.clone());
     head.serve(
         request.pid,
         reply,
@@ -95,11 +96,17 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                     if rights.vfs.access(&rights.ctx, search).await?.granted.is_empty() {
                         return Err(FsError::AccessDenied);
                     }
-                } else if let Some(mut listed) = prefetch.lookup(&rights, dir, &name).await {
+                } else if pins.is_none()
+                    && let Some(mut listed) = prefetch.lookup(&rights, dir, &name).await
+                {
                     moved.drop_former_name(dir, &mut listed).await;
                     return Ok((name, FindReply::Entry(listed)));
                 }
-                let mut found = rights.find(Find { dir, name: name.clone() }).await?;
+                let wanted = Find { dir, name: name.clone() };
+                let mut found = match pins {
+                    Some(pins) => Box::pin(pins.find(&rights, wanted)).await?,
+                    None => rights.find(wanted).await?,
+                };
                 if let FindReply::Entry(entry) = &mut found {
                     moved.drop_former_name(dir, entry).await;
                 }
@@ -130,6 +137,9 @@ fn parent_of(head: &Head, request: &Request, dir: FileId, reply: Reply) {
 
 pub(crate) fn readlink(head: &Head, request: &Request, ino: NodeId, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    if let Some((_, target)) = head.pins.link(file) {
+        return reply.data(&target);
+    }
     head.serve(
         request.pid,
         reply,
