@@ -2,6 +2,8 @@
 
 import contextlib
 import errno
+import fcntl
+import mmap
 import os
 import subprocess
 import sys
@@ -99,3 +101,23 @@ class TwoMounts(Case):
                 with (self.one / name).open() as file:
                     inodes.add(os.fstat(file.fileno()).st_ino)
                     self.assertEqual(file.read(), "content")
+
+    def test_mappings_agree_under_locks(self):
+        (self.one / "array").write_bytes(bytes(16))
+        files = [self.enterContext((top / "array").open("r+b")) for top in [self.one, self.two]]
+        arrays = [self.enterContext(mmap.mmap(file.fileno(), 16)) for file in files]
+        # The long turns earn a delegation, under which unlocking writes nothing back.
+        for count, mount in enumerate([0, 1, 0, 1] + [0] * 100 + [1] * 100 + [0]):
+            fcntl.lockf(files[mount], fcntl.LOCK_EX)
+            self.assertEqual(arrays[mount][0], count)
+            arrays[mount][0] = count + 1
+            fcntl.lockf(files[mount], fcntl.LOCK_UN)
+            time.sleep(0.015)
+
+    def test_an_append_under_a_lock_knows_its_position(self):
+        files = [self.enterContext((top / "pack").open("ab", buffering=0)) for top in [self.one, self.two]]
+        for count, file in enumerate(files * 3, 1):
+            fcntl.flock(file, fcntl.LOCK_EX)
+            file.write(b"record")
+            self.assertEqual(file.tell(), 6 * count)
+            fcntl.flock(file, fcntl.LOCK_UN)

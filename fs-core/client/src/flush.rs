@@ -8,11 +8,15 @@ use env::SpawnIn;
 use fabric::FabricError;
 use rpc::wire::{Answer, Call};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio::time::timeout;
 use types::{DelegationId, FileId, FsError};
-use vfs::{CommitReply, Durability, OpenId, Write, WriteOffset};
+use vfs::{CommitReply, Durability, HeadCallback, OpenId, Write, WriteOffset};
+
+/// The kernel may be waiting for a client that waits for this mount. The daemon revokes a delegation after 10 s.
+const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The background flusher, which runs for as long as the mount. Sends buffered writes that are old or large
 /// enough, reports local locks and requests delegations.
@@ -164,6 +168,7 @@ impl Shared {
             self.behind.renewed(file, is_ours, asked);
             drop((asking, noting));
             if !is_ours {
+                write_back_pages(self, file).await;
                 self.deliver(file).await;
                 self.finish(file).await;
             }
@@ -223,6 +228,7 @@ impl Shared {
         drop(owner.link.asking.lock().await);
         self.trees.recall(file).await;
         self.behind.stop(file);
+        write_back_pages(self, file).await;
         Box::pin(closes::send(self, file)).await;
         self.deliver(file).await;
         if self.finish(file).await != Some(id) {
@@ -244,6 +250,15 @@ impl Shared {
         let id = self.behind.finished(file)?;
         give_back(&client, id).await;
         Some(id)
+    }
+}
+
+/// Has the kernel write the mapped pages that unlocks under the file's delegation have left dirty.
+async fn write_back_pages(shared: &Shared, file: FileId) {
+    if let Some(caches) = shared.caches.get()
+        && shared.behind.has_been_locked(file)
+    {
+        let _ = timeout(WRITE_BACK_TIMEOUT, caches(HeadCallback::WriteBack(file))).await;
     }
 }
 

@@ -35,13 +35,13 @@ use crate::write_behind::WriteBehind;
 use crate::{callbacks, flush, reconnect};
 use parking_lot::Mutex;
 use rpc::wire::Call;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 use types::{ByteRange, FileId, FsError, FsId};
-use vfs::{FsResult, OwnerId, OwnerMap};
+use vfs::{CallbackHandler, FsResult, OwnerId, OwnerMap};
 
 /// The first and the longest delay between retries.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -80,6 +80,8 @@ pub(crate) struct Shared {
     uploads: uploads::Uploads,
     /// Whether a listener for invalidations is registered.
     pub(crate) listens: AtomicBool,
+    /// The handler of the mount's kernel caches.
+    pub(crate) caches: OnceLock<Arc<CallbackHandler>>,
     /// The file system that was requested last. Reported to the daemon on each new connection.
     pub(crate) mounted: Mutex<Option<FsId>>,
     /// Set if the callers are the heads of a cluster node, not a mount.
@@ -195,6 +197,7 @@ impl VfsClient {
             trees: Trees::default(),
             channels,
             listens: AtomicBool::new(false),
+            caches: OnceLock::new(),
             mounted: Mutex::default(),
             head,
         });

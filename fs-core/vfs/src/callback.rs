@@ -25,6 +25,9 @@ pub enum HeadCallback {
     Invalidate(Leased),
     /// A recall of a delegation, a question about it, or the notice that it is revoked.
     Delegation(AskHolder),
+    /// [`crate::Vfs::sole_use`] of a file with locks is ending. The head writes back the pages that programs have
+    /// changed through mappings, before another client can lock the file.
+    WriteBack(types::FileId),
 }
 
 /// Handles a head's callbacks. Its result is the head's answer.

@@ -73,6 +73,12 @@ macro_rules! contract {
                 Some(open)
             }
 
+            /// Names the time for which this mount has been the only client to change or lock `file`. While the
+            /// name stays, no other client has done either.
+            fn sole_use(&self, _file: types::FileId) -> Option<types::DelegationId> {
+                None
+            }
+
             /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
             fn tenant(&self) -> &'static str;
 

@@ -25,6 +25,7 @@ mod interrupts;
 mod kernel;
 mod late_replies;
 mod listings;
+mod locked_pages;
 mod lockers;
 mod mount;
 mod moved;

@@ -4,7 +4,7 @@ use crate::abandoned::Watched;
 use crate::head::Head;
 use crate::options::MountOptions;
 use crate::wire::{Device, Handler, negotiate};
-use crate::{fusermount, kernel};
+use crate::{fusermount, kernel, locked_pages};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl Mount {
         let (features, transport) = negotiate(&device, &options)?;
         let (head, orders) =
             Head::new(vfs.clone(), root, options.clone(), features, &device, runtime.clone());
-        let (numbers, trusted) = (head.numbers, head.trusted.clone());
+        let (numbers, trusted, pages) = (head.numbers, head.trusted.clone(), head.pages.clone());
         let threads = transport.start(&device, &(Arc::new(head) as Arc<dyn Handler>))?;
         {
             let _entered = runtime.enter();
@@ -95,12 +95,18 @@ impl Mount {
                 Arc::new(move |file| numbers.each_node(file, |node| attributes.invalidate_attributes(node)));
             let of_name =
                 Arc::new(move |dir, name: &OsStr| numbers.each_node(dir, |node| names.expire(node, name)));
+            // The file system keeps the handler, which must not keep the file system.
+            let files = Arc::downgrade(&vfs);
             vfs.subscribe(
                 Subscription::CacheLeases,
                 Box::new(move |callback| {
                     let (trusted, of_attributes, of_name) =
                         (trusted.clone(), of_attributes.clone(), of_name.clone());
+                    let (files, pages) = (files.clone(), pages.clone());
                     Box::pin(async move {
+                        if let (HeadCallback::WriteBack(file), Some(vfs)) = (callback, files.upgrade()) {
+                            locked_pages::write_back(&*vfs, &pages, file).await;
+                        }
                         let HeadCallback::Invalidate(what) = callback else { return false };
                         match what {
                             Leased::Attributes(file) => {
@@ -114,7 +120,12 @@ impl Mount {
             );
         }
         thread::Builder::new().name("fuse-pages".to_owned()).spawn(move || {
-            orders.carry_out(|file| numbers.each_node(file, |node| device.invalidate_pages(node)))
+            orders.carry_out(|file, size| {
+                numbers.each_node(file, |node| {
+                    let raised = if size > 0 { device.raise_size(node, size) } else { Ok(()) };
+                    device.invalidate_pages(node).and(raised)
+                })
+            })
         })?;
         let numbers = device_at(path);
         if let Some(numbers) = &numbers

@@ -5,6 +5,7 @@
 //! attribute tells, which the kernel does not know.
 
 use crate::appends::Appends;
+use crate::locked_pages::LockedPages;
 use crate::writers::Writers;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -25,6 +26,7 @@ struct Known {
     uncached: HashSet<OpenId>,
     appends: Appends,
     writers: Writers,
+    locked: LockedPages,
     /// Nothing before a folder is listed.
     heard: Option<Heard>,
 }
@@ -44,7 +46,8 @@ impl Heard {
     }
 }
 
-type Order = (FileId, oneshot::Sender<()>);
+/// A file, the size that the kernel's must reach first if it is not 0, and the receiver of the completion.
+type Order = (FileId, u64, oneshot::Sender<()>);
 
 /// The open files.
 pub(crate) struct Pages {
@@ -98,6 +101,15 @@ impl Pages {
     /// Calls `visit` with the writers of an open file.
     pub(crate) fn with_writers<T>(&self, file: FileId, visit: impl FnOnce(&mut Writers) -> T) -> Option<T> {
         self.open().get_mut(&file).map(|known| visit(&mut known.writers))
+    }
+
+    /// Calls `visit` with what locks have done to an open file.
+    pub(crate) fn with_locked<T>(
+        &self,
+        file: FileId,
+        visit: impl FnOnce(&mut LockedPages) -> T,
+    ) -> Option<T> {
+        self.open().get_mut(&file).map(|known| visit(&mut known.locked))
     }
 
     /// Call after a write(2) up to `end`. If it bypassed the page cache, drops the pages that other opens may have mapped.
@@ -159,9 +171,19 @@ impl Pages {
 
     /// Returns when the kernel has dropped the pages, attributes and ACLs of the file.
     pub(crate) async fn invalidate(&self, file: FileId) {
+        self.order(file, 0).await;
+    }
+
+    /// Like [`Self::invalidate`], and raises the kernel's size of a regular file to that in `attr`.
+    pub(crate) async fn refresh(&self, attr: &Attr) {
+        self.told(attr);
+        self.order(attr.file, if attr.kind == FileKind::File { attr.size } else { 0 }).await;
+    }
+
+    async fn order(&self, file: FileId, size: u64) {
         let (done, gone) = oneshot::channel();
         // Fails when the mount has ended, with all its pages.
-        if self.orders.send((file, done)).await.is_ok() {
+        if self.orders.send((file, size, done)).await.is_ok() {
             let _ = gone.await;
         }
     }
@@ -185,9 +207,9 @@ impl Pages {
 impl Orders {
     /// Has `let_go` do it until the mount ends. Blocks, and belongs on a thread of its own: the kernel lets go of a page only
     /// when nobody reads it, for which others of us may have to answer first.
-    pub(crate) fn carry_out(mut self, let_go: impl Fn(FileId) -> io::Result<()>) {
-        while let Some((file, done)) = self.0.blocking_recv() {
-            match let_go(file) {
+    pub(crate) fn carry_out(mut self, let_go: impl Fn(FileId, u64) -> io::Result<()>) {
+        while let Some((file, size, done)) = self.0.blocking_recv() {
+            match let_go(file, size) {
                 // The kernel does not know it any more.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(%file, %error, "cannot invalidate the kernel's cached pages of a changed file");

@@ -485,6 +485,8 @@ operations! {
     fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
         match (subscription, &self.shared.head) {
             (Subscription::CacheLeases, _) => {
+                let handler = Arc::new(handler);
+                self.shared.caches.get_or_init(|| handler.clone());
                 self.listen(move |what| handler(HeadCallback::Invalidate(what)).map(drop));
             }
             (Subscription::Delegations { recall_timeout }, Some(head)) => {
@@ -501,6 +503,10 @@ operations! {
             Ok(head.delegate(&shared, ctx.client, request).await)
         };
         self.shared.run_detached(ctx, delegate).await.unwrap_or(Err(NotDelegated::NotSupported))
+    }
+
+    fn sole_use(&self, file: FileId) -> Option<DelegationId> {
+        self.shared.behind.sole_use(file)
     }
 
     fn lend_open(&self, open: OpenId) -> Option<OpenId> {

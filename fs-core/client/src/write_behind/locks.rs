@@ -256,6 +256,20 @@ impl WriteBehind {
         (due, table.looks_again)
     }
 
+    /// The delegation under which the mount decides the file's locks now.
+    pub(crate) fn sole_use(&self, file: FileId) -> Option<DelegationId> {
+        self.table.lock().files.get(&file).filter(|of| of.decides_on_locks(Instant::now()))?.delegation()
+    }
+
+    /// Whether the file has been locked since its entry was made.
+    pub(crate) fn has_been_locked(&self, file: FileId) -> bool {
+        self.table
+            .lock()
+            .files
+            .get(&file)
+            .is_some_and(|of| of.locks.has_asked || !of.locks.is_idle() || of.locks.told.is_some())
+    }
+
     /// Drops all locks of an owner on the file.
     pub(crate) fn forget_owner(&self, file: FileId, owner: LockOwner) {
         self.table.lock().edit(file, |of| of.locks.note(Event::ReleaseOwner { owner: owner.into() }));

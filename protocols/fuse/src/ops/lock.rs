@@ -4,8 +4,9 @@ use crate::caller::is_interrupted;
 use crate::head::{Head, NONSENSE};
 use crate::interrupts::Interruptible;
 use crate::lockers::Lockers;
-use crate::status;
+use crate::pages::Pages;
 use crate::wire::{NodeId, Reply, Request};
+use crate::{locked_pages, status};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,7 +112,14 @@ pub(crate) fn set(
         reclaim: false,
     };
     let (vfs, lockers) = (head.vfs.clone(), head.lockers.clone());
-    let attempt = Attempt { vfs, ctx, closing: lockers.closing(file, open.0), lockers, lock };
+    let attempt = Attempt {
+        vfs,
+        ctx,
+        closing: lockers.closing(file, open.0),
+        lockers,
+        pages: head.pages.clone(),
+        lock,
+    };
     if wait && kind != LockKind::Unlock {
         if !reply.park() {
             return reply.error(Errno::NOLCK);
@@ -128,6 +136,7 @@ struct Attempt {
     vfs: Arc<dyn Vfs>,
     ctx: Ctx,
     lockers: Arc<Lockers>,
+    pages: Arc<Pages>,
     /// The file's other opens that may have been closed before the request was made.
     closing: Vec<u64>,
     lock: Lock,
@@ -137,7 +146,18 @@ impl Attempt {
     async fn send(&self) -> FsResult<()> {
         // A closed open may have had the same owner, so its release must not overtake this request.
         self.lockers.releases_in_progress(self.lock.file, &self.closing).await;
+        if self.lock.kind != LockKind::Exclusive {
+            locked_pages::write_back(&*self.vfs, &self.pages, self.lock.file).await;
+        }
         self.vfs.lock(&self.ctx, self.lock.clone()).await
+    }
+
+    /// Shows the new holder what earlier holders have written. The lock is held, so the call must not fail any more.
+    async fn refresh(&self) {
+        let (file, is_exclusive) = (self.lock.file, self.lock.kind == LockKind::Exclusive);
+        if locked_pages::refresh(&*self.vfs, &self.ctx, &self.pages, file, is_exclusive).await.is_err() {
+            self.pages.invalidate(file).await;
+        }
     }
 
     /// Does not wait for other holders. An owner that closes the file before the reply, as a killed process
@@ -150,6 +170,9 @@ impl Attempt {
                 self.send().await?;
             }
             result => result?,
+        }
+        if kind != LockKind::Unlock {
+            self.refresh().await;
         }
         if kind != LockKind::Unlock && !self.lockers.knows(file, owner.owner) {
             self.vfs.release_owner(&self.ctx, ReleaseOwner { file, owner }).await?;
@@ -166,10 +189,12 @@ impl Attempt {
         };
         tokio::select! {
             biased;
-            granted = self.send_across_closes() => granted,
-            () = interruptible.interrupted() => Err(FsError::Interrupted),
-            true = was_signalled => Err(FsError::Interrupted),
+            granted = self.send_across_closes() => granted?,
+            () = interruptible.interrupted() => return Err(FsError::Interrupted),
+            true = was_signalled => return Err(FsError::Interrupted),
         }
+        self.refresh().await;
+        Ok(())
     }
 
     /// Another thread of the owner that closes the file ends the wait at the daemon, but not the system call.

@@ -19,6 +19,7 @@ pub(crate) const BUFFER_BYTES: usize = IO_BYTES_MAX + 4096;
 // `enum fuse_notify_code`.
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
+const STORE: i32 = 4;
 const RETRIEVE: i32 = 5;
 const EXPIRE_ONLY: u32 = 1;
 
@@ -92,6 +93,11 @@ impl Device {
     /// Also drops the inode's pages, and waits for those that are being read or written.
     pub(crate) fn invalidate_pages(&self, node: NodeId) -> io::Result<()> {
         Ok(self.send(0, INVAL_INODE, &Message::new().u64s([node.0, 0, 0]).0)?)
+    }
+
+    /// Raises the kernel's size of a regular file to `size`, by storing no bytes there. A larger size stays.
+    pub(crate) fn raise_size(&self, node: NodeId, size: u64) -> io::Result<()> {
+        Ok(self.send(0, STORE, &Message::new().u64s([node.0, size]).u32s([0; 2]).0)?)
     }
 
     /// Makes the kernel look `name` up again, and keeps the mounts below it. Before Linux 6.2 the kernel drops the
