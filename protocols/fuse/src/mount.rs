@@ -122,8 +122,13 @@ impl Mount {
         thread::Builder::new().name("fuse-pages".to_owned()).spawn(move || {
             orders.carry_out(|file, size| {
                 numbers.each_node(file, |node| {
-                    let raised = if size > 0 { device.raise_size(node, size) } else { Ok(()) };
-                    device.invalidate_pages(node).and(raised)
+                    // The kernel writes a dirty page up to the file's size, so a larger size would put the page's zeros
+                    // over another client's append. The last page may be cached again before the size is raised.
+                    if size > 0 {
+                        device.invalidate_pages(node)?;
+                        device.raise_size(node, size)?;
+                    }
+                    device.invalidate_pages(node)
                 })
             })
         })?;

@@ -46,7 +46,7 @@ impl Heard {
     }
 }
 
-/// A file, the size that the kernel's must reach first if it is not 0, and the receiver of the completion.
+/// A file, the size that the kernel's must reach if it is not 0, and the receiver of the completion.
 type Order = (FileId, u64, oneshot::Sender<()>);
 
 /// The open files.
