@@ -217,7 +217,7 @@ operations! {
 
     async fn rename(&self, ctx: &Ctx, request: Rename) -> FsResult<RenameReply> {
         let mut alone = self.alone(ctx, request.effects()).await?;
-        replacements::commit(self, &alone.entries, request.how == RenameHow::Exchange).await?;
+        replacements::commit(self, ctx, &alone.entries, request.how == RenameHow::Exchange).await?;
         let reply = alone.make(|| self.inner.rename(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(reply)
@@ -225,7 +225,7 @@ operations! {
 
     async fn name_handle(&self, ctx: &Ctx, request: NameHandle) -> FsResult<HandleState> {
         let mut alone = self.alone(ctx, request.effects()).await?;
-        replacements::commit(self, &alone.entries, false).await?;
+        replacements::commit(self, ctx, &alone.entries, false).await?;
         let reply = alone.make(|| self.inner.name_handle(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(reply)

@@ -11,9 +11,14 @@ use vfs::{Commit, Ctx, FsResult};
 /// `entries` are the inodes at the rename's source and target. Does nothing unless both exist.
 pub(super) async fn commit(
     coherent: &Coherent,
+    ctx: &Ctx,
     entries: &[Option<FileId>],
     is_exchange: bool,
 ) -> FsResult<()> {
+    // The request only asks for its first reply, which the error of a commit must not replace.
+    if ctx.again {
+        return Ok(());
+    }
     let &[Some(source), Some(target)] = entries else { return Ok(()) };
     Box::pin(commit_file(coherent, source)).await?;
     if is_exchange { Box::pin(commit_file(coherent, target)).await } else { Ok(()) }
