@@ -483,7 +483,12 @@ impl FileBuffer {
 
     /// Whether the mount decides this file's locks locally.
     pub(super) fn decides_on_locks(&self, now: Instant) -> bool {
-        self.delegation().is_some() && !self.stopped && self.locks.are_here() && self.is_sure(now)
+        self.sole_use(now).is_some() && self.locks.are_here()
+    }
+
+    /// The delegation, while it is certain to keep other clients from changing or locking the file.
+    pub(super) fn sole_use(&self, now: Instant) -> Option<DelegationId> {
+        self.delegation().filter(|_| !self.stopped && self.is_sure(now))
     }
 
     /// Invalidates the cached end of the file.

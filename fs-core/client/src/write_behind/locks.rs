@@ -256,9 +256,9 @@ impl WriteBehind {
         (due, table.looks_again)
     }
 
-    /// The delegation under which the mount decides the file's locks now.
+    /// See [`FileBuffer::sole_use`].
     pub(crate) fn sole_use(&self, file: FileId) -> Option<DelegationId> {
-        self.table.lock().files.get(&file).filter(|of| of.decides_on_locks(Instant::now()))?.delegation()
+        self.table.lock().files.get(&file)?.sole_use(Instant::now())
     }
 
     /// Whether the file has been locked since its entry was made.
