@@ -10,6 +10,7 @@ use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::wire::Answer;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -158,6 +159,12 @@ impl TokenAccess {
                 // This node's copy of the tokens may be out of date.
                 Ok((None, _)) => is_unknown = true,
                 Err(FabricError::Closed | FabricError::Refused(_)) => is_starting = true,
+                // A node drops the oldest handshakes when many clients connect at once.
+                Err(FabricError::Io(error))
+                    if matches!(error.kind(), ConnectionReset | UnexpectedEof | BrokenPipe) =>
+                {
+                    is_starting = true;
+                }
                 Err(error) => drop(errors.insert(error.to_string())),
             }
         }
