@@ -184,11 +184,11 @@ class Interfaces(LibraryCase):
         fs.pipe("samples/a", b"0123")
         samples = example["Files"](fs, "samples")
         self.assertEqual(samples.__getitems__([0]), [("/samples/a", b"0123")])
-        starts, ends = [None, 2, 6, 1], [None, 9, None, 3]
+        starts, ends = [None, 2, 6, 1, -3, 0], [None, 9, None, 3, None, -1]
         for content in [os.urandom(300 * KIB), b"01"]:
             fs.pipe("samples/a", content)
             expected = [content[start:end] for start, end in zip(starts, ends, strict=True)]
-            self.assertTrue(fs.cat_ranges(samples.entries * 4, starts, ends) == expected)
+            self.assertTrue(fs.cat_ranges(samples.entries * 6, starts, ends) == expected)
             self.assertRaisesRegex(OSError, "has changed", samples.__getitems__, [0])
 
     def check_directory_move(self, fs: Any) -> None:

@@ -172,6 +172,11 @@ class PlexusFileSystem(AbstractFileSystem):
         return counts
 
     def _cat_once(self, wanted: list[tuple[str | Info, slice]]) -> list[bytes | OSError]:
+        # A position that counts from the end needs the present size, not the listed one.
+        wanted = [
+            (file["name"] if isinstance(file, dict) and min(part.start or 0, part.stop or 0) < 0 else file, part)
+            for file, part in wanted
+        ]
         infos, reads = self._infos([file for file, _ in wanted]), []
         for info, (file, part) in zip(infos, wanted, strict=True):
             if isinstance(info, dict):
