@@ -295,6 +295,21 @@ class Origins(ImportCase):
         self.run_import(self.old, "default/new", "--exclude", "z")
         self.assertEqual(set(contents(self.copy())), {"fits"})
 
+    def test_keys_that_a_listing_hides_are_not_deleted(self) -> None:
+        top, node = self.fuse(self.node), self.node
+        key = node.request("POST", "/v1/s3/keys", {"name": "reader", "user": "41000"}).json()
+        s3 = node.s3(key)
+        s3.create_bucket(Bucket="old")
+        for name in ["stays", "hidden/file", "gone/file"]:
+            s3.put_object(Bucket="old", Key=name, Body=b"text")
+        logon = ["--endpoint", f"http://127.0.0.1:{node.ports['s3.']}", "--access-key", key["access_key"], "--password-stdin"]
+        self.run_import("s3://old", "default/new", *logon, secret=key["secret_key"])
+        s3.delete_object(Bucket="old", Key="gone/file")
+        os.chown(top / "buckets/old/hidden", 0, 0)
+        (top / "buckets/old/hidden").chmod(0o700)
+        self.assertIn("not deleted", self.run_import("repeat", 1, "--delete", status=INCOMPLETE)["listed"]["hidden/file"])
+        self.assertEqual(set(contents(top / "new")), {"stays", "hidden/file"})
+
     def test_volumes_without_creation_times_are_told_apart(self) -> None:
         """As on FAT, the roots have the same inode number, and the images get the same device in turn."""
         self.new = self.copy()

@@ -2,6 +2,7 @@
 
 use crate::file::{has_same_content, is_temporary, temporary_name};
 use crate::pass::{Directory, Item, Pass, Task, Tasks, retried};
+use crate::prune::ListedInodes;
 use crate::{Error, Result, Stat, digest};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +36,12 @@ impl Pass {
     pub(crate) async fn check_entries(self: &Arc<Self>, dir: Arc<Directory>) -> Result<()> {
         let (items, mut extra) = self.pair(&dir).await?;
         self.progress.counts.lock().checked += items.len() as u64;
-        let mut tasks = Tasks::default();
+        let (mut tasks, mut listed) = (Tasks::default(), ListedInodes::new());
         for item in items {
             let Some(stat) = item.entry.stat else { continue };
+            if self.options.delete && !extra.is_empty() && stat.number != 0 {
+                listed.insert((stat.filesystem, stat.number));
+            }
             if stat.kind == FileKind::Directory {
                 tasks.start_directory(self, self.clone().check_directory(item)).await?;
             } else if self.is_full() {
@@ -59,7 +63,7 @@ impl Pass {
             let pruned = retried!(self, self.prune_excluded(&dir));
             self.record(&dir.path, pruned)?;
         }
-        let has_removed = self.remove_extra(&dir, extra).await?;
+        let has_removed = self.remove_extra(&dir, extra, Arc::new(listed)).await?;
         if dir.stat.mtime.is_some_and(|mtime| has_removed || mtime != dir.attr.mtime) {
             let set = SetAttr { mtime: dir.stat.mtime.map(SetTime::At), ..SetAttr::default() };
             retried!(self, self.target.set(dir.attr.file, set.clone()))?;
@@ -101,6 +105,7 @@ impl Pass {
         self: &Arc<Self>,
         dir: &Arc<Directory>,
         extra: BTreeMap<Name, Attr>,
+        listed: Arc<ListedInodes>,
     ) -> Result<bool> {
         // The listing of a directory that changes may lack entries that it still has.
         if self.may_delete() && !extra.is_empty() {
@@ -123,9 +128,9 @@ impl Pass {
                 self.progress.counts.lock().extra += 1;
                 continue;
             }
-            let (pass, dir) = (self.clone(), dir.clone());
+            let (pass, dir, listed) = (self.clone(), dir.clone(), listed.clone());
             let remove = async move {
-                let is_gone = retried!(pass, pass.prune(&dir, &name));
+                let is_gone = retried!(pass, pass.prune(&dir, &name, &listed));
                 if is_gone == Ok(false) {
                     pass.progress.counts.lock().extra += 1;
                     pass.progress.warnings.lock().extend(pass.may_delete().then_some(KEPT));

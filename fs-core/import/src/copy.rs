@@ -1,6 +1,7 @@
 //! The first walk, which creates and updates.
 
 use crate::pass::{Directory, Item, Pass, Task, Tasks, retried};
+use crate::prune::ListedInodes;
 use crate::{Error, Result, Stat};
 use std::sync::Arc;
 use types::{Attr, FileKind};
@@ -68,7 +69,7 @@ impl Pass {
         if !self.may_delete() {
             return Err(Error::refused("it is a directory on one side only, and this pass deletes nothing"));
         }
-        if self.prune(&item.parent, &item.name).await? {
+        if self.prune(&item.parent, &item.name, &ListedInodes::new()).await? {
             return Ok(());
         }
         Err(Error::refused(

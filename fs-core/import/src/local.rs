@@ -16,7 +16,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use types::{Device, FileKind, Time};
+use types::{Device, FileKind, Name, Time};
 
 const POSIX_ACLS: [(&str, PosixKind); 2] =
     [("system.posix_acl_access", PosixKind::Access), ("system.posix_acl_default", PosixKind::Default)];
@@ -253,6 +253,15 @@ impl Source for LocalDirectory {
 
     async fn list(&self, directory: &Entry) -> Result<Vec<Entry>> {
         on_thread(directory, Box::new(|it: Pinned| it.list())).await
+    }
+
+    async fn find(&self, directory: &Entry, name: &Name, _: &[u8]) -> Result<Option<Stat>> {
+        let name = name.clone();
+        let find = move |it: Pinned| match statx(&it.fd, name.as_bytes()) {
+            Err(Error::Vanished) => Ok(None),
+            found => found.map(|status| Some(stat_of(&status))),
+        };
+        on_thread::<Option<Stat>>(directory, Box::new(find)).await
     }
 
     async fn stat(&self, entry: &Entry) -> Result<Stat> {

@@ -4,6 +4,7 @@ use crate::file::{TEMPORARY_PREFIX, is_temporary};
 use crate::origin::UNKNOWN_VOLUME;
 use crate::pass::{Directory, Pass, printable};
 use crate::{Error, Result};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use types::{Attr, FileId, FileKind, FsError, Name, SetAttr};
 use vfs::{Rename, RenameHow};
@@ -12,12 +13,22 @@ const OTHER_VOLUME: &str = "not deleted: it came from another volume, directory 
     mount the source again, or delete the copy yourself";
 const NO_IDENTITY: &str = "not deleted: it came from a volume that has neither a UUID nor a creation time, \
     so the source may be another volume now; delete the copy yourself";
+const HIDDEN: &str = "not deleted: the source still has it, but leaves it out of its listing";
+
+/// The file system and inode numbers of the entries that a directory of the source lists.
+pub(crate) type ListedInodes = BTreeSet<(u64, u64)>;
 
 impl Pass {
     /// Removes what may be removed of an entry that the source lacks, and below it. Returns whether it is gone.
-    pub(crate) async fn prune(&self, top: &Directory, name: &Name) -> Result<bool> {
-        let mut stack = vec![(top.attr.file, name.clone(), top.path_of(name.as_bytes()), false)];
-        while let Some((dir, name, path, is_emptied)) = stack.pop() {
+    pub(crate) async fn prune(
+        &self,
+        top: &Directory,
+        top_name: &Name,
+        listed: &ListedInodes,
+    ) -> Result<bool> {
+        let top_path = top.path_of(top_name.as_bytes());
+        let mut stack = vec![(top.attr.file, top_name.clone(), top_path, Vec::<u8>::new(), false)];
+        while let Some((dir, name, path, mut below, is_emptied)) = stack.pop() {
             let Some(attr) = self.target.lookup(dir, &name).await? else { continue };
             let (origin, is_directory) = (self.origin(attr.file).await?, attr.kind == FileKind::Directory);
             let own = origin.as_ref().filter(|origin| origin.import == top.import);
@@ -45,17 +56,23 @@ impl Pass {
                 if origin.is_none() && !self.lacks_space() {
                     continue;
                 }
-                stack.push((dir, name, path.clone(), true));
+                stack.push((dir, name, path.clone(), below.clone(), true));
                 // Without a volume of its own to compare, a directory vouches for nothing below it.
                 let deletes = self.may_delete() && (volume.is_some() || top.stat.is_mount_root.is_some());
                 for (name, child) in self.target.list(attr.file).await? {
                     let is_searched = child.kind == FileKind::Directory && !self.may_delete();
                     if (deletes || is_searched || is_temporary(&name)) && !self.is_excluded(name.as_bytes()) {
                         let path = format!("{path}/{}", printable(name.as_bytes()));
-                        stack.push((attr.file, name, path, false));
+                        let below = [below.as_slice(), b"/".as_slice(), name.as_bytes()].concat();
+                        stack.push((attr.file, name, path, below, false));
                     }
                 }
             } else if self.may_delete() && volume.is_some() {
+                below.extend(is_directory.then_some(b'/'));
+                if let Some(reason) = self.reason_to_keep(top, top_name, &below, listed).await? {
+                    self.progress.add_problem(&path, &reason);
+                    continue;
+                }
                 match self.target.remove(dir, &name, attr.kind).await {
                     Err(Error::Target(FsError::NotEmpty)) => continue,
                     removed => removed?,
@@ -64,7 +81,32 @@ impl Pass {
                 self.progress.counts.lock().deleted += 1;
             }
         }
-        Ok(self.target.lookup(top.attr.file, name).await?.is_none())
+        Ok(self.target.lookup(top.attr.file, top_name).await?.is_none())
+    }
+
+    /// Asks the source for a path, since a listing may hide entries. Returns `None` if the path is known to be gone.
+    async fn reason_to_keep(
+        &self,
+        top: &Directory,
+        name: &Name,
+        below: &[u8],
+        listed: &ListedInodes,
+    ) -> Result<Option<String>> {
+        let stat = match self.source.find(&top.entry, name, below).await {
+            Ok(Some(stat)) => stat,
+            Ok(None) => return Ok(None),
+            Err(error @ (Error::Refused(_) | Error::Vanished)) => {
+                return Ok(Some(format!(
+                    "not deleted: the source does not confirm that it is gone: {error}"
+                )));
+            }
+            Err(error) => return Err(error),
+        };
+        let was_directory = !below.is_empty();
+        let is_replaced = was_directory != (stat.kind == FileKind::Directory);
+        // A source that ignores case still finds the old name of an entry that it lists in a new spelling.
+        let is_renamed = listed.contains(&(stat.filesystem, stat.number));
+        Ok(if is_replaced || is_renamed { None } else { Some(HIDDEN.to_owned()) })
     }
 
     /// Removes this import's partial copies below the excluded directories in `top`, which the walks do not enter.

@@ -6,7 +6,7 @@ use siphasher::sip128::SipHasher;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use types::{Device, FileKind, FlagChange, Time};
+use types::{Device, FileKind, FlagChange, Name, Time};
 
 const ENTRIES_MAX: usize = 2_000_000;
 const NAME_BYTES_MAX: usize = 1024;
@@ -19,6 +19,11 @@ pub trait Source: Send + Sync {
     async fn root(&self) -> Result<Entry>;
     /// All entries of a directory, or an error: never a part of them.
     async fn list(&self, directory: &Entry) -> Result<Vec<Entry>>;
+    /// Looks up a name that a listing lacks. Returns `None` only if the source replies that it does not exist.
+    ///
+    /// `below` is the rest of the path that the pass wants to delete, such as `/b/c`. It ends with a slash for a
+    /// directory. A source without real directories checks that whole path, and any other source ignores `below`.
+    async fn find(&self, directory: &Entry, name: &Name, below: &[u8]) -> Result<Option<Stat>>;
     /// The present state of an entry's inode.
     async fn stat(&self, entry: &Entry) -> Result<Stat>;
     /// Everything about it but its data.

@@ -5,7 +5,7 @@ use crate::{PAGES_MAX, Settings, endless, unavailable};
 use bytes::Bytes;
 use import::{Entry, Error, Inode, Result, Source, Stat, Xattrs, check_listing, digest};
 use objects::{Bucket, ObjectInfo, Provider, StoreError, StoreSettings};
-use types::{FileKind, Time};
+use types::{FileKind, Name, Time};
 
 pub(crate) struct Objects {
     bucket: Bucket,
@@ -94,6 +94,26 @@ impl Source for Objects {
             token = page.next;
         }
         Err(endless())
+    }
+
+    async fn find(&self, directory: &Entry, name: &Name, below: &[u8]) -> Result<Option<Stat>> {
+        let path = [&directory.handle[..], name.as_bytes(), below].concat();
+        let path = String::from_utf8(path).map_err(Error::refused)?;
+        // A prefix is requested as a key too: a store may refuse that where it lists nothing.
+        let object = match self.bucket.head(path.trim_end_matches('/')).await {
+            Err(StoreError::NotFound) => None,
+            object => Some(object.map_err(failed)?),
+        };
+        if below.is_empty() {
+            return Ok(object.as_ref().map(stat_of));
+        }
+        let exists = if path.ends_with('/') {
+            let page = self.bucket.page(&path, None).await.map_err(failed)?;
+            !page.prefixes.is_empty() || !page.objects.is_empty() || page.next.is_some()
+        } else {
+            object.is_some()
+        };
+        Ok(exists.then_some(Stat::of(FileKind::Directory)))
     }
 
     async fn stat(&self, entry: &Entry) -> Result<Stat> {

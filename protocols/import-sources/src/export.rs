@@ -14,7 +14,7 @@ use import::{Entry, Error, Inode, Result, Source, Stat};
 use nfs_wire::{FileType, Status};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use types::FileKind;
+use types::{FileKind, Name};
 use xdr::{Decode, Decoder};
 
 /// The size of a page of a listing.
@@ -82,6 +82,10 @@ impl Source for Export {
 
     async fn list(&self, directory: &Entry) -> Result<Vec<Entry>> {
         self.client().list(directory).await
+    }
+
+    async fn find(&self, directory: &Entry, name: &Name, below: &[u8]) -> Result<Option<Stat>> {
+        self.client().find(directory, name, below).await
     }
 
     async fn stat(&self, entry: &Entry) -> Result<Stat> {

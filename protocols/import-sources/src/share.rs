@@ -19,7 +19,7 @@ use smb_wire::flags::{access, attribute, info_type, option};
 use smb_wire::security::{Descriptor, control, part};
 use std::collections::BTreeSet;
 use tokio::sync::{Mutex, OnceCell};
-use types::{FileKind, FlagChange, Flags, Sid};
+use types::{FileKind, FlagChange, Flags, Name, Sid};
 
 const FSCTL_GET_REPARSE_POINT: u32 = 0x0009_00A8;
 const FSCTL_QUERY_ALLOCATED_RANGES: u32 = 0x0009_40CF;
@@ -143,6 +143,27 @@ impl Share {
     }
 }
 
+/// The reverse of [`smb::outbound::stored_name`]: what Windows forbids in a name becomes a private-use character.
+fn spelled(name: &Name) -> String {
+    let mut text = String::new();
+    for chunk in name.as_bytes().utf8_chunks() {
+        let valid = chunk.valid().chars().map(|c| match r#""*:<>?\|"#.find(c) {
+            Some(index) => 0xF020 + index as u32,
+            None if c < ' ' => 0xF000 + u32::from(c),
+            None => u32::from(c),
+        });
+        let invalid = chunk.invalid().iter().map(|byte| 0xEF00 + u32::from(*byte));
+        text.extend(valid.chain(invalid).filter_map(char::from_u32));
+    }
+    for (plain, private) in [(' ', '\u{F028}'), ('.', '\u{F029}')] {
+        if text.ends_with(plain) {
+            text.pop();
+            text.push(private);
+        }
+    }
+    text
+}
+
 fn sids(descriptor: &Descriptor) -> BTreeSet<Sid> {
     let named = descriptor.dacl.iter().flatten().map(|ace| &ace.sid);
     let named = named.chain(descriptor.sacl.iter().flatten().map(|ace| &ace.sid));
@@ -181,6 +202,17 @@ impl Source for Share {
         let mut open = self.open_data(directory).await?;
         let entries = entries(&mut open, directory).await;
         open.close(entries).await
+    }
+
+    async fn find(&self, directory: &Entry, name: &Name, _: &[u8]) -> Result<Option<Stat>> {
+        let separator = if directory.handle.is_empty() { "" } else { "\\" };
+        let last = utf16(&format!("{separator}{}", spelled(name)));
+        let entry = Entry { handle: [&directory.handle[..], &last[..]].concat().into(), ..Entry::default() };
+        let Some(open) = Open::if_exists(self, &entry, 0, option::OPEN_REPARSE_POINT).await? else {
+            return Ok(None);
+        };
+        let stat = open.stat;
+        open.close(Ok(Some(stat))).await
     }
 
     async fn stat(&self, entry: &Entry) -> Result<Stat> {

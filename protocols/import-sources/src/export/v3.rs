@@ -76,6 +76,11 @@ impl Client {
     }
 
     async fn call(&self, procedure: u32, arguments: Encoder) -> Result<Decoder> {
+        let (status, reply) = self.request(procedure, arguments).await?;
+        check(status).map(|()| reply)
+    }
+
+    async fn request(&self, procedure: u32, arguments: Encoder) -> Result<(Status, Decoder)> {
         let mut seconds = 0;
         loop {
             let mut reply = self
@@ -84,7 +89,7 @@ impl Client {
                 .ok_or_else(not_offered)?;
             let status = take::<Status>(&mut reply)?;
             if !waits_for(status, &mut seconds).await {
-                return check(status).map(|()| reply);
+                return Ok((status, reply));
             }
         }
     }
@@ -173,6 +178,18 @@ impl Source for Client {
             }
         }
         Err(endless())
+    }
+
+    async fn find(&self, directory: &Entry, name: &Name, _: &[u8]) -> Result<Option<Stat>> {
+        let mut arguments = opaque(&directory.handle);
+        arguments.opaque(name.as_bytes());
+        let (status, mut reply) = self.request(LOOKUP, arguments).await?;
+        if status == Status::NoEnt {
+            return Ok(None);
+        }
+        check(status)?;
+        let entry = Entry { handle: take::<Handle>(&mut reply)?.0, ..Entry::default() };
+        self.stat(&entry).await.map(Some)
     }
 
     async fn stat(&self, entry: &Entry) -> Result<Stat> {

@@ -272,6 +272,17 @@ impl Source for Client {
         Err(endless())
     }
 
+    async fn find(&self, directory: &Entry, name: &Name, _: &[u8]) -> Result<Option<Stat>> {
+        let (handle, name) = (Some(directory.handle.clone()), opaque(name.as_bytes()));
+        let (status, mut reply) = self.send(handle, Op::Lookup, name).await?;
+        if status == Status::NoEnt {
+            return Ok(None);
+        }
+        check(status)?;
+        let entry = Entry { handle: take::<FileHandle>(&mut reply)?.0, ..Entry::default() };
+        self.stat(&entry).await.map(Some)
+    }
+
     async fn stat(&self, entry: &Entry) -> Result<Stat> {
         stat_of(&self.attributes(entry, self.wanted(&[])).await?).ok_or_else(malformed)
     }

@@ -69,6 +69,16 @@ pub(super) struct Open<'a> {
 
 impl<'a> Open<'a> {
     pub(super) async fn new(share: &'a Share, entry: &Entry, rights: u32, options: u32) -> Result<Open<'a>> {
+        Open::if_exists(share, entry, rights, options).await?.ok_or(Error::Vanished)
+    }
+
+    /// Returns `None` if the server replies that the last name of the path does not exist.
+    pub(super) async fn if_exists(
+        share: &'a Share,
+        entry: &Entry,
+        rights: u32,
+        options: u32,
+    ) -> Result<Option<Open<'a>>> {
         let Ok(path_bytes) = u16::try_from(entry.handle.len()) else {
             return Err(Error::refused("its path is too long"));
         };
@@ -88,7 +98,11 @@ impl<'a> Open<'a> {
         let error = match open.call(command::CREATE, body, 0).await {
             Ok((Status::SUCCESS, reply)) => {
                 open.id = Fields(&reply).array(128).map_err(malformed)?;
-                return open.identify(entry).await.map(|()| open);
+                return open.identify(entry).await.map(|()| Some(open));
+            }
+            Ok((Status::OBJECT_NAME_NOT_FOUND, _)) => {
+                share.pool.give_back(open.connection, None);
+                return Ok(None);
             }
             Ok((status, _)) => refusal(status),
             Err(error) => error,
