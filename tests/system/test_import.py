@@ -338,16 +338,19 @@ class Origins(ImportCase):
     def check_strangers(self, old: Path, new: Path) -> None:
         self.write(other := self.scratch / "other", "d/both", "d/other")
         self.run_import(other, "default/strangers")
-        self.write(old, "d/both", "d/gone", "d/edited", "d/moved", "d/excluded", "d/e/gone")
+        self.write(old, "d/both", "d/gone", "d/edited", "d/tagged", "d/moved", "d/excluded", "d/e/gone")
         os.link(old / "d/gone", old / "d/link")
         self.mirror()
         self.write(new, "d/users")
         shutil.copy2(new / "d/gone", new / "d/copy")
         (new / "d/edited").write_text("work")
+        overwrite(new / "d/tagged", 0, b"D")
+        os.utime(new / "d/tagged", (1, 1))
         (new / "d/moved").rename(new / "d/rescued")
         shutil.rmtree(old / "d")
         self.assert_counts(result := self.mirror("--exclude", "excluded"), deleted=4, extra=1)
-        self.assertEqual(set(os.listdir(new / "d")), {"both", "other", "users", "copy", "edited", "rescued", "excluded"})
+        kept = {"both", "other", "users", "copy", "edited", "tagged", "rescued", "excluded"}
+        self.assertEqual(set(os.listdir(new / "d")), kept)
         self.assertIn("were kept", result["warnings"][0])
 
     def check_overwrites(self, old: Path, new: Path) -> None:

@@ -48,7 +48,7 @@ impl Pass {
         match &item.old {
             Some(old) if old.kind == FileKind::Directory => {
                 self.update(&item.path(), &inode, old).await?;
-                self.claim(item, &inode.stat, old.file, self.origin(old.file).await?).await?;
+                self.claim(item, &inode.stat, old.file, self.origin(old.file).await?, None).await?;
                 return Ok((inode.stat, old.clone()));
             }
             Some(_) => {
@@ -58,7 +58,7 @@ impl Pass {
             None => {}
         }
         let attr = self.target.mkdir(&item.parent.attr, &item.name, inode.permissions.is_some()).await?;
-        self.claim(item, &inode.stat, attr.file, None).await?;
+        self.claim(item, &inode.stat, attr.file, None, None).await?;
         self.set_attributes(&item.path(), &inode, &attr, true).await?;
         self.progress.counts.lock().copied += 1;
         Ok((inode.stat, attr))

@@ -90,19 +90,20 @@ impl Pass {
         let (vfs, ctx, dir) = (&self.target.vfs, &self.target.ctx, item.dir());
         if let Some(old) = item.old.as_ref().filter(|old| has_same_content(&inode.stat, old)) {
             let origin = self.origin(old.file).await?;
+            let written = copy.is_none().then_some(old.content);
             if copy.is_none() && self.is_current(item, &inode, old, origin.as_ref()).await? {
                 self.update(&item.path(), &inode, old).await?;
                 *copy = Some(old.file);
             }
             if *copy == Some(old.file) {
-                return self.claim(item, &inode.stat, old.file, origin).await;
+                return self.claim(item, &inode.stat, old.file, origin, written).await;
             }
         }
         let from_name = temporary_name(&item.name, &inode.stat)?;
         let file = match *copy {
             Some(file) => {
                 self.target.remove(dir, &from_name, FileKind::File).await?;
-                self.claim(item, &inode.stat, file, self.origin(file).await?).await?;
+                self.claim(item, &inode.stat, file, self.origin(file).await?, None).await?;
                 vfs.link(ctx, Link { file, dir, name: from_name.clone() }).await?.attr.file
             }
             None => Box::pin(self.build(item, &inode, &from_name)).await?,
@@ -136,8 +137,9 @@ impl Pass {
             return Ok(false);
         }
         // Another file may have the same size and time. A copy without a record has only its creation time to show that.
-        let is_known =
-            origin.map_or(inode.stat.btime == Some(old.btime), |origin| origin.is_version(&inode.stat));
+        let is_known = origin.map_or(inode.stat.btime == Some(old.btime), |origin| {
+            origin.is_version(&inode.stat) && origin.is_untouched(old)
+        });
         match old.kind {
             FileKind::Symlink => {
                 Ok(self.target.vfs.readlink(&self.target.ctx, ReadLink { file: old.file }).await?.target
@@ -161,7 +163,7 @@ impl Pass {
             Err(Error::Target(FsError::Exists)) => self.resume(item, inode, name).await?,
             created => (created?, 0),
         };
-        self.claim(item, &inode.stat, attr.file, None).await?;
+        self.claim(item, &inode.stat, attr.file, None, None).await?;
         let content = self.content(item, inode, &attr);
         if attr.kind == FileKind::File {
             // A second change within the same second would leave a time of whole seconds as it is.
@@ -172,6 +174,10 @@ impl Pass {
             content.copy(done, Some(name)).await?;
         }
         self.set_attributes(&item.path(), inode, &attr, true).await?;
+        if attr.kind == FileKind::File {
+            let written = self.target.attr(attr.file).await?.content;
+            self.claim(item, &inode.stat, attr.file, None, Some(written)).await?;
+        }
         let differs = attr.kind == FileKind::File && self.options.verify && !content.is_equal().await?;
         if self.source.stat(&item.entry).await?.fingerprint() != inode.stat.fingerprint() {
             self.discard(item.dir(), name, &attr).await?;

@@ -23,8 +23,10 @@ fn nanoseconds(time: Option<Time>) -> i128 {
     time.map_or(0, |time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanoseconds))
 }
 
-fn content_of(kind: FileKind, size: u64, mtime: Option<Time>) -> u64 {
-    if kind == FileKind::File { hash(&format!("{size} {}", nanoseconds(mtime))) } else { 0 }
+/// `written` is the copy's [`Attr::content`], which a user cannot set back. Older records lack it.
+fn content_of(kind: FileKind, size: u64, mtime: Option<Time>, written: Option<u64>) -> u64 {
+    let written = written.map(|written| format!(" {written}")).unwrap_or_default();
+    if kind == FileKind::File { hash(&format!("{size} {}{written}", nanoseconds(mtime))) } else { 0 }
 }
 
 fn version_of(stat: &Stat) -> u64 {
@@ -75,10 +77,16 @@ impl Origin {
         self.version == version_of(stat)
     }
 
+    /// Whether no user has written to the copy since it was recorded.
+    pub(crate) fn is_untouched(&self, attr: &Attr) -> bool {
+        [Some(attr.content), None]
+            .into_iter()
+            .any(|written| self.content == content_of(attr.kind, attr.size, Some(attr.mtime), written))
+    }
+
     /// The volume from which the entry came; `None` if a user has written to it or given it this path.
     pub(crate) fn volume(&self, path: &str, attr: &Attr) -> Option<u64> {
-        let is_untouched = self.content == content_of(attr.kind, attr.size, Some(attr.mtime));
-        self.volumes.get(&hash(path)).copied().filter(|_| is_untouched)
+        self.volumes.get(&hash(path)).copied().filter(|_| self.is_untouched(attr))
     }
 }
 
@@ -92,12 +100,15 @@ impl Pass {
     }
 
     /// Records that `file`, whose record is `old`, is the copy of `item`. Another import keeps its inode.
+    ///
+    /// `written` is the [`Attr::content`] at which the data were equal to the source's, if the caller knows that.
     pub(crate) async fn claim(
         &self,
         item: &Item,
         stat: &Stat,
         file: FileId,
         old: Option<Origin>,
+        written: Option<u64>,
     ) -> Result<()> {
         let import = item.parent.import;
         if old.as_ref().is_some_and(|old| old.import != import) {
@@ -107,7 +118,10 @@ impl Pass {
         if volumes.len() < NAMES_MAX {
             volumes.insert(hash(&item.path()), item.parent.volume);
         }
-        let content = content_of(stat.kind, stat.size, stat.mtime);
+        let content = match (&old, written) {
+            (Some(old), None) => old.content,
+            _ => content_of(stat.kind, stat.size, stat.mtime, written),
+        };
         let new = Origin { import, number: stat.number, version: version_of(stat), content, volumes };
         if old.as_ref() == Some(&new) {
             return Ok(());
