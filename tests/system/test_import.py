@@ -310,6 +310,16 @@ class Origins(ImportCase):
         self.assertIn("not deleted", self.run_import("repeat", 1, "--delete", status=INCOMPLETE)["listed"]["hidden/file"])
         self.assertEqual(set(contents(top / "new")), {"stays", "hidden/file"})
 
+    def test_a_file_from_the_recycle_bin_is_not_deleted_again(self) -> None:
+        self.new = self.copy()
+        self.node.plexus("recycle-bin", "set", "default")
+        self.write(self.old, "stays", "back")
+        self.mirror()
+        (self.old / "back").unlink()
+        self.assert_counts(self.mirror(), deleted=1)
+        (self.new / ".recycle-bin/back").rename(self.new / "back")
+        self.assert_counts(self.mirror(), extra=1)
+
     def test_volumes_without_creation_times_are_told_apart(self) -> None:
         """As on FAT, the roots have the same inode number, and the images get the same device in turn."""
         self.new = self.copy()

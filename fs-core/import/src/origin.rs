@@ -126,8 +126,28 @@ impl Pass {
         if old.as_ref() == Some(&new) {
             return Ok(());
         }
+        self.set_origin(file, &new).await
+    }
+
+    /// Drops a deleted path from the record of `file`, which may live on in the recycle bin or under another name.
+    /// If the file returns to that path, a user has put it there.
+    pub(crate) async fn disown(&self, file: FileId, path: &str) -> Result<()> {
+        let dropped = match self.origin(file).await {
+            Ok(Some(mut origin)) => {
+                origin.volumes.remove(&hash(path));
+                self.set_origin(file, &origin).await
+            }
+            other => other.map(drop),
+        };
+        match dropped {
+            Err(Error::Target(FsError::Stale | FsError::NotFound)) => Ok(()),
+            dropped => dropped,
+        }
+    }
+
+    async fn set_origin(&self, file: FileId, origin: &Origin) -> Result<()> {
         let name = XattrName::new(ORIGIN_NAME).map_err(Error::refused)?;
-        let request = SetXattr { file, name, value: new.encode().into(), how: SetXattrHow::Either };
+        let request = SetXattr { file, name, value: origin.encode().into(), how: SetXattrHow::Either };
         match self.target.vfs.setxattr(&self.target.ctx, request).await {
             // An immutable inode cannot be deleted either.
             Ok(_) | Err(FsError::NotPermitted) => Ok(()),

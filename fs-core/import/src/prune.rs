@@ -2,7 +2,7 @@
 
 use crate::file::{TEMPORARY_PREFIX, is_temporary};
 use crate::origin::UNKNOWN_VOLUME;
-use crate::pass::{Directory, Pass, printable};
+use crate::pass::{Directory, Pass, printable, retried};
 use crate::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -79,6 +79,10 @@ impl Pass {
                 }
                 self.has_freed.store(true, Ordering::SeqCst);
                 self.progress.counts.lock().deleted += 1;
+                // After the removal, so that a pass that ends in between leaves no copy without an owner.
+                if !is_directory {
+                    retried!(self, self.disown(attr.file, &path))?;
+                }
             }
         }
         Ok(self.target.lookup(top.attr.file, top_name).await?.is_none())

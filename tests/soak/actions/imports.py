@@ -28,6 +28,9 @@ def run_import(step: Step) -> None:
     prefix = f"sources/{volume.name}-{target.replace('/', '-')}"
     wanted = {f"{target}/{name}": data for name, data in change_source(step, prefix).items()}
     extra = [it for it in volume.tree.files if deletes and it.rpartition("/")[0] == target and it not in wanted]
+    # A file that a pass has deleted belongs to the user who restores it from the recycle bin.
+    own = [it for it in extra if it in volume.imported]
+    volume.imported -= set(own)
     options, ending = (
         {"delete": deletes, "verify": step.flag("verify", 4)},
         step.pick("ending", ["stop", "remove"] + [""] * 6),
@@ -48,7 +51,7 @@ def run_import(step: Step) -> None:
     report = until("an import ends", listed, lambda it: not it or it["state"] != "running", 2 * TIMEOUT_SECONDS)
     require(reply and report["state"] == "complete")
     # A file that has come back with a snapshot may or may not count as the import's own.
-    volume.decide([*wanted, *(it for it in extra if it in volume.imported)], True)
+    volume.decide([*wanted, *own], True)
     volume.imported |= {path for path, data in wanted.items() if volume.tree.files.get(path, File(b"")).data != data}
     step.acted()
     if ending == "remove":
