@@ -235,6 +235,13 @@ class Namesakes(harness.Case):
         wait_for("the share's alert", lambda: "share own admits carl" in alerts())
         target.plexus("share", "remove", "own")
         wait_for("the alert's end", lambda: "replication_id_clash" not in alerts())
+        command = [harness.PROGRAMS / "plexus", "--data", target.data, "replication", "rehearse", "data", "drill"]
+        self.assertIn("user carl", subprocess.run(command, capture_output=True, text=True, check=True).stderr)
+        target.plexus("snapshot", "create", "drill", "base")
+        target.request("POST", "/v1/filesystems/drill/snapshots/base/clones", {"name": "nested"}).json()
+        for name in ["drill", "nested"]:
+            target.plexus("share", "set", name, "--filesystem", name, "--users", "carl")
+        wait_for("the clones' alerts", lambda: all(f"share {it} admits carl" in alerts() for it in ["drill", "nested"]))
         target.plexus("s3", "key", "create", "publisher", "--user", "carl")
         target.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/", "--owner", "publisher")
         wait_for("the bucket's alert", lambda: "S3 keys of carl" in alerts())

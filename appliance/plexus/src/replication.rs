@@ -269,6 +269,13 @@ pub(crate) async fn run(command: ReplicationCommand, client: &Client, out: &Outp
             out.report(&made, |it| {
                 printable(&format!("{} is a writable clone of {snapshot}", it.name)) + "\n"
             })?;
+            // The clone exists, so a failure to compare the sites does not fail the command.
+            let carried = client.replica_settings(&filesystem).await;
+            for setting in carried.map(|all| all.settings).unwrap_or_default() {
+                let Some(why) = setting.skipped else { continue };
+                let note = format!("keep {} {} out of {}: {why}", setting.kind, setting.name, made.name);
+                eprintln!("plexus: {}", printable(&note));
+            }
         }
     }
     Ok(())

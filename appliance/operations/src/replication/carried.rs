@@ -236,7 +236,27 @@ pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<Ca
     Ok(reports)
 }
 
-/// Names a share or bucket through which a local user reaches the replica `name` with an id of another at the source.
+/// Reports the local users whose ids get them other files in the replica `name` than at the source.
+pub(super) async fn clashes(site: &Site, name: &str, all: &[Setting]) -> Vec<CarriedSetting> {
+    let Ok(heads) = site.local.heads_of(name).await else { return Vec::new() };
+    let sites = SiteComparison::new(source_accounts(all), &heads.user_store().site_accounts());
+    let why = "its ids may be those of another or a deleted account of the source";
+    sites.clashing_users.iter().map(|user| difference("user", user, why.to_owned())).collect()
+}
+
+/// A report on something of this site that differs from the source, and stays as it is.
+fn difference(kind: &str, name: &str, why: String) -> CarriedSetting {
+    CarriedSetting {
+        kind: kind.to_owned(),
+        name: format!("{name} (local)"),
+        details: why.clone(),
+        skipped: Some(why),
+        adjusted: None,
+    }
+}
+
+/// Names a share or bucket through which a local user reaches the filesystem `name` with an id of another at the
+/// source. `fs` is the replica: that filesystem, or an origin of it.
 pub(super) async fn exposure(site: &Site, name: &str, fs: FsId) -> Option<String> {
     let all = decode(&site.local.carried(fs)).ok().filter(|all| !all.is_empty())?;
     let heads = site.local.heads_of(name).await.ok()?;

@@ -306,7 +306,9 @@ impl ReplicationHandler for CoreAdmin {
         let site = &*self.replication.site;
         let fs = replica_row(site, &name).await?.fs();
         let all = carried::decode(&site.local.carried(fs))?;
-        Ok(CarriedSettings { settings: all.iter().filter_map(carried::Setting::report).collect() })
+        let mut settings: Vec<_> = all.iter().filter_map(carried::Setting::report).collect();
+        settings.extend(carried::clashes(site, &name, &all).await);
+        Ok(CarriedSettings { settings })
     }
 
     async fn replica_activate(&self, name: String) -> Result<CarriedSettings, ControlError> {

@@ -92,16 +92,56 @@ fn lag(report: &ReplicationReport) -> Option<String> {
 /// The messages of alerts, by kind and subject.
 type Alerts = BTreeMap<(&'static str, String), String>;
 
+/// `fs` and the filesystems that it was cloned from, directly or not.
+///
+/// A deleted origin has no name to find it by, so all deleted clones that are still in use stand in for it.
+async fn lineage(site: &Site, filesystems: &[(String, FsId)], fs: FsId) -> Vec<FsId> {
+    let (mut found, mut pending) = (Vec::new(), vec![fs]);
+    while let Some(next) = pending.pop() {
+        if found.contains(&next) {
+            continue;
+        }
+        found.push(next);
+        if !next.is_clone() {
+            continue;
+        }
+        let Ok(Some(origin)) = site.files.snapshots().origin_of(next).await else { continue };
+        if origin.is_deleted {
+            let mut deleted = site.files.snapshots().filesystems_with_stripes().await.unwrap_or_default();
+            deleted.retain(|id| id.is_clone() && filesystems.iter().all(|it| it.1 != *id));
+            pending.extend(deleted);
+        } else {
+            pending.extend(filesystems.iter().find(|it| it.0 == origin.filesystem).map(|it| it.1));
+        }
+    }
+    found
+}
+
+/// The message of the alert about ids, for a replica or a clone of one.
+async fn id_clash(site: &Site, filesystems: &[(String, FsId)], name: &str, fs: FsId) -> Option<String> {
+    for origin in lineage(site, filesystems, fs).await {
+        let is_in_tenant =
+            filesystems.iter().any(|it| it.1 == origin && vfs::tenant::of(&it.0) == vfs::tenant::of(name));
+        // A source's copy of the other site's accounts is out of date.
+        if is_in_tenant
+            && site.local.replica(origin).is_some()
+            && site.local.source(origin).is_none()
+            && let Some(message) = carried::exposure(site, name, origin).await
+        {
+            return Some(message);
+        }
+    }
+    None
+}
+
 async fn alerts_of(site: &Site, filesystems: Vec<(String, FsId)>) -> Alerts {
     let mut all = Alerts::new();
-    for (name, fs) in filesystems {
-        let Some(report) = report(site, name.clone(), fs) else { continue };
-        // A source's copy of the other site's accounts is out of date.
-        if report.source.is_none()
-            && let Ok(Some(message)) = tokio::time::timeout(PERIOD, carried::exposure(site, &name, fs)).await
+    for (name, fs) in filesystems.clone() {
+        if let Ok(Some(message)) = tokio::time::timeout(PERIOD, id_clash(site, &filesystems, &name, fs)).await
         {
             all.insert((ID_CLASH, format!("filesystem {name}")), message);
         }
+        let Some(report) = report(site, name.clone(), fs) else { continue };
         let missing = (!report.missing_files.is_empty()).then(|| {
             format!(
                 "the source could not read {}, so the replica lacks these data",
