@@ -245,3 +245,28 @@ class Namesakes(harness.Case):
         target.plexus("s3", "key", "create", "publisher", "--user", "carl")
         target.plexus("bucket", "set", "objects", "--filesystem", "data", "--path", "/", "--owner", "publisher")
         wait_for("the bucket's alert", lambda: "S3 keys of carl" in alerts())
+
+    def test_a_replica_names_access_that_the_source_has_withdrawn(self):
+        target, token = self.daemon(), self.scratch / "token"
+        self.user("leaver")
+        self.plexus("group", "create", "board")
+        self.plexus("group", "add-member", "board", "leaver")
+        self.plexus("filesystem", "create", "minutes")
+        self.share("minutes", "--groups", "board", filesystem="minutes")
+        token.write_text(target.plexus("replication", "accept", "minutes"))
+        address = f"127.0.0.1:{target.ports['cluster.']}"
+        self.plexus("replication", "create", "minutes", "--to", address, "--token-file", token, "--users")
+        self.addCleanup(self.plexus, "replication", "delete", "minutes")
+
+        def activate():
+            self.plexus("replication", "sync", "minutes")
+            return target.plexus("replication", "activate", "minutes")
+
+        self.assertNotIn("(local)", activate())
+        self.plexus("group", "remove-member", "board", "leaver")
+        self.assertRegex(activate(), "leaver .*member of board here")
+        wait_for("the alert", lambda: "replication_id_clash" in target.alerts())
+        target.plexus("group", "remove-member", "board", "leaver")
+        self.share("minutes", "--users", "leaver", filesystem="minutes")
+        self.assertIn('users=[] here and ["leaver"] at the source', activate())
+        wait_for("the alert's end", lambda: "replication_id_clash" not in target.alerts())

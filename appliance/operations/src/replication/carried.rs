@@ -19,9 +19,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use settings::table_file;
 use settings::users::{CarriedUser, SiteAccounts, SiteComparison};
+use std::collections::{BTreeMap, BTreeSet};
 use types::FsId;
 
 const FORMAT: &str = "replica-settings";
+const CLASH_NOTE: &str = "its ids may be those of another or a deleted account of the source";
 
 /// Format: docs/formats/replication-settings.md.
 #[derive(Clone, Serialize, Deserialize)]
@@ -192,6 +194,7 @@ pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<Ca
     foreign.extend(&sites.clashing_gids);
     let quotas = site.quotas.quotas(name.to_owned()).await?.quotas;
     let quotas: Vec<String> = quotas.iter().map(|it| quota_name(&quota_request(it))).collect();
+    let differences = differences(&heads, vfs::tenant::local(name), &all, &sites).await?;
     let mut reports = Vec::new();
     for mut setting in all {
         let Some(report) = setting.report() else { continue };
@@ -233,15 +236,101 @@ pub(super) async fn activate(site: &Site, name: &str, fs: FsId) -> Result<Vec<Ca
             ..report
         });
     }
+    reports.extend(differences);
     Ok(reports)
+}
+
+/// Reports the existing users, shares and exports that may give access which the source has withdrawn.
+async fn differences(
+    heads: &Heads,
+    filesystem: &str,
+    all: &[Setting],
+    sites: &SiteComparison,
+) -> Result<Vec<CarriedSetting>, ControlError> {
+    let handler: &dyn HeadsHandler = heads;
+    let mut shares = handler.shares().await?.shares;
+    let mut exports = handler.exports().await?.exports;
+    shares.retain(|share| share.filesystem == filesystem);
+    exports.retain(|export| export.filesystem.split('/').next() == Some(filesystem));
+    let store = heads.user_store();
+    let own = store.site_accounts();
+    let mut users = BTreeMap::<String, Vec<String>>::new();
+    for (user, groups) in sites.extra_memberships(&own) {
+        users.entry(user).or_default().push(membership_note(&groups));
+    }
+    for user in own.users.iter().filter(|user| sites.clashing_users.contains(&user.name)) {
+        if let Some(share) = shares.iter().find(|share| store.is_admitted(share, user)) {
+            let note = format!("{CLASH_NOTE}, and share {} admits it", share.name);
+            users.entry(user.name.clone()).or_default().push(note);
+        }
+    }
+    for setting in all {
+        if let Setting::User(user) = setting
+            && store.has_other_password(user)
+        {
+            users
+                .entry(user.name.clone())
+                .or_default()
+                .push("its password differs from the source's".to_owned());
+        }
+    }
+    let mut found: Vec<_> =
+        users.iter().map(|(user, notes)| difference("user", user, notes.join("; "))).collect();
+    for share in shares {
+        let theirs = source_share(all, &share.name).cloned().map(|mut theirs| {
+            sites.fit_share(store, &mut theirs);
+            json!(theirs)
+        });
+        let ours: SetShare = serde_json::from_value(json!(share)).map_err(internal)?;
+        found.extend(compare(&json!(ours), theirs).map(|why| difference("share", &share.name, why)));
+    }
+    for export in exports.into_iter().map(export_request) {
+        let theirs = all.iter().find_map(|setting| match setting {
+            Setting::Export(theirs) if theirs.path == export.path => Some(json!(theirs)),
+            _ => None,
+        });
+        found.extend(compare(&json!(export), theirs).map(|why| difference("export", &export.path, why)));
+    }
+    Ok(found)
+}
+
+fn membership_note(groups: &str) -> String {
+    format!("it is a member of {groups} here, but not at the source")
+}
+
+fn source_share<'a>(all: &'a [Setting], name: &str) -> Option<&'a SetShare> {
+    all.iter().find_map(|setting| match setting {
+        Setting::Share(share) if share.name.to_uppercase() == name.to_uppercase() => Some(&**share),
+        _ => None,
+    })
+}
+
+/// Describes how a share or export of this site differs from the source's, if it does.
+fn compare(ours: &Value, theirs: Option<Value>) -> Option<String> {
+    let Some(theirs) = theirs else { return Some("it stays, although the source lacks it".to_owned()) };
+    let mut keys: BTreeSet<&str> = BTreeSet::new();
+    for fields in [ours, &theirs].into_iter().filter_map(Value::as_object) {
+        keys.extend(fields.keys().map(String::as_str));
+    }
+    let changes: Vec<String> = keys
+        .into_iter()
+        .filter(|key| !matches!(*key, "name" | "filesystem") && ours[*key] != theirs[*key])
+        .map(|key| format!("{key}={} here and {} at the source", ours[key], theirs[key]))
+        .collect();
+    (!changes.is_empty()).then(|| format!("it stays, with {}", changes.join("; ")))
 }
 
 /// Reports the local users whose ids get them other files in the replica `name` than at the source.
 pub(super) async fn clashes(site: &Site, name: &str, all: &[Setting]) -> Vec<CarriedSetting> {
     let Ok(heads) = site.local.heads_of(name).await else { return Vec::new() };
-    let sites = SiteComparison::new(source_accounts(all), &heads.user_store().site_accounts());
-    let why = "its ids may be those of another or a deleted account of the source";
-    sites.clashing_users.iter().map(|user| difference("user", user, why.to_owned())).collect()
+    let own = heads.user_store().site_accounts();
+    let sites = SiteComparison::new(source_accounts(all), &own);
+    let mut notes = sites.extra_memberships(&own);
+    for note in notes.values_mut() {
+        *note = membership_note(note);
+    }
+    notes.extend(sites.clashing_users.into_iter().map(|user| (user, CLASH_NOTE.to_owned())));
+    notes.into_iter().map(|(user, note)| difference("user", &user, note)).collect()
 }
 
 /// A report on something of this site that differs from the source, and stays as it is.
@@ -255,28 +344,50 @@ fn difference(kind: &str, name: &str, why: String) -> CarriedSetting {
     }
 }
 
-/// Names a share or bucket through which a local user reaches the filesystem `name` with an id of another at the
-/// source. `fs` is the replica: that filesystem, or an origin of it.
+/// Names a share or bucket of the filesystem `name` that gives a local user more access than the source does.
+/// `fs` is the replica: that filesystem, or an origin of it.
 pub(super) async fn exposure(site: &Site, name: &str, fs: FsId) -> Option<String> {
     let all = decode(&site.local.carried(fs)).ok().filter(|all| !all.is_empty())?;
     let heads = site.local.heads_of(name).await.ok()?;
-    let mut own = heads.user_store().site_accounts();
-    let clashing = SiteComparison::new(source_accounts(&all), &own).clashing_users;
-    if clashing.is_empty() {
-        return None;
-    }
-    own.users.retain(|user| clashing.contains(&user.name));
-    let (users, local) = (own.users, vfs::tenant::local(name).to_owned());
+    let local = vfs::tenant::local(name).to_owned();
     // As in `activate`, the protocol servers need the node's runtime.
     let finding =
-        site.local.node.runtime().spawn_boxed(async move { find_access(&heads, &local, &users).await });
+        site.local.node.runtime().spawn_boxed(async move { find_exposure(&heads, &local, &all).await });
     let access = finding.await.ok()??;
-    Some(format!(
-        "replication of {name}: {access}, whose ids may be those of another or a deleted account of the source"
-    ))
+    Some(format!("replication of {name}: {access}"))
+}
+
+async fn find_exposure(heads: &Heads, filesystem: &str, all: &[Setting]) -> Option<String> {
+    let own = heads.user_store().site_accounts();
+    let sites = SiteComparison::new(source_accounts(all), &own);
+    let mut users = own.users.clone();
+    users.retain(|user| sites.clashing_users.contains(&user.name));
+    if let Some(access) = find_access(heads, filesystem, &users).await {
+        return Some(format!(
+            "{access}, whose ids may be those of another or a deleted account of the source"
+        ));
+    }
+    let members = sites.extra_memberships(&own);
+    users.clone_from(&own.users);
+    users.retain(|user| members.contains_key(&user.name));
+    if let Some(access) = find_access(heads, filesystem, &users).await {
+        return Some(format!("{access}, who is a member of a group here, but not at the source"));
+    }
+    let handler: &dyn HeadsHandler = heads;
+    let shares = handler.shares().await.ok()?.shares;
+    shares.iter().filter(|share| share.filesystem == filesystem).find_map(|share| {
+        let theirs = source_share(all, &share.name)?;
+        let user = own.users.iter().find(|user| {
+            heads.user_store().is_admitted(share, user) && sites.is_refused_at_source(theirs, user)
+        })?;
+        Some(format!("share {} admits {}, whom the source's share does not admit", share.name, user.name))
+    })
 }
 
 async fn find_access(heads: &Heads, filesystem: &str, users: &[admin::UserReport]) -> Option<String> {
+    if users.is_empty() {
+        return None;
+    }
     let handler: &dyn HeadsHandler = heads;
     let shares = handler.shares().await.ok()?.shares;
     for share in shares.iter().filter(|share| share.filesystem == filesystem) {

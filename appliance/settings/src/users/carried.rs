@@ -32,6 +32,11 @@ impl UserStore {
         self.rows.rows().into_iter().map(carry).collect()
     }
 
+    /// Whether a user of another cluster exists here with another password.
+    pub fn has_other_password(&self, user: &CarriedUser) -> bool {
+        self.table.get(&user.name).is_some_and(|own| own.uid == user.uid && own.nt_hash != user.nt_hash)
+    }
+
     /// Adds a user of another cluster, unless it would act as root or as an existing user.
     pub async fn adopt(&self, user: CarriedUser) -> Result<(), ControlError> {
         let CarriedUser { name, uid, gid, groups, nt_hash } = user;

@@ -111,6 +111,47 @@ impl SiteComparison {
         SiteComparison { source, clashing_gids: ours.into_keys().collect(), clashing_users }
     }
 
+    /// The source's account of a local user.
+    fn at_source(&self, user: &UserReport) -> Option<&UserReport> {
+        self.source.user(&user.name).filter(|it| it.uid == user.uid)
+    }
+
+    /// The users of both sites that are in a group of the source only here, each with the names of these groups.
+    /// A group that the source may have deleted counts too.
+    pub fn extra_memberships(&self, own: &SiteAccounts) -> BTreeMap<String, String> {
+        let by_name: BTreeMap<_, _> =
+            self.source.users.iter().map(|it| (it.name.to_lowercase(), it)).collect();
+        let mut found = BTreeMap::new();
+        for user in &own.users {
+            let Some(&same) = by_name.get(&user.name.to_lowercase()) else { continue };
+            let mut names: Vec<&str> = Vec::new();
+            for gid in gids(user).filter(|gid| gids(same).all(|other| other != *gid)) {
+                let may_be_deleted = IDS.contains(&gid) && Some(gid) <= self.source.highest_id;
+                let deleted = own.groups.get(&gid).filter(|_| may_be_deleted);
+                names.extend(self.source.groups.get(&gid).or(deleted).map(String::as_str));
+            }
+            if same.uid == user.uid && !names.is_empty() {
+                found.insert(user.name.clone(), names.join(", "));
+            }
+        }
+        found
+    }
+
+    /// Whether a local user has an account at the source that the lists of the source's `share` do not admit.
+    pub fn is_refused_at_source(&self, share: &SetShare, user: &UserReport) -> bool {
+        let users = share.users.as_deref().unwrap_or_default();
+        let groups = share.groups.as_deref().unwrap_or_default();
+        if (users.is_empty() && groups.is_empty()) || users.iter().any(|name| same_name(name, &user.name)) {
+            return false;
+        }
+        self.at_source(user).is_some_and(|same| {
+            !groups
+                .iter()
+                .filter_map(|name| self.source.gid(name).or(name.parse::<u32>().ok()))
+                .any(|gid| gids(same).any(|it| it == gid))
+        })
+    }
+
     /// An entry for a user, as the receiver must spell it.
     fn user(&self, own: &SiteAccounts, name: &str) -> String {
         let is_other = own.user(name).is_some_and(|user| {
