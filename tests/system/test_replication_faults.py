@@ -172,11 +172,17 @@ class BadItems(Pair):
         self.assertRegex(self.failure("switch"), "cannot read /dir/returns.*read-only")
         self.assertIn("not checked: the tree of data", target.plexus("fsck"))
         source.plexus("replication", "promote", "data", "--force")
+        incomplete = report(target)["snapshot"]
+        target.plexus("filesystem", "clone", f"data@{incomplete}", "drill")
 
         for name, body in objects.items():
             s3.put_object(Bucket="cold", Key=name, Body=body)
         sync(source)
         self.assertEqual(describe(copy), describe(top))
+        wait_for("the incomplete snapshot to expire", lambda: incomplete not in snapshots(target))
+        wait_for("the clone's alert", lambda: "drill lacks data" in target.plexus("alert", "list"))
+        self.assertEqual(target.get("/v1/status")["health"], "lost")
+        target.plexus("filesystem", "delete", "drill", "--yes", "--force", "--wait")
         self.await_alerts("replication_incomplete", False)
         self.assertEqual(target.get("/v1/status")["health"], "healthy")
         target.plexus("fsck")

@@ -2,11 +2,12 @@
 //!
 //! Every node has the tables and admits senders (`tables`, `transport`). The first owner sends (`source`), receives
 //! (`replica`), reports and prunes (`monitor`, `history`), and answers administrators (`handlers`). `carried` has the
-//! settings that come along.
+//! settings that come along. `incomplete` finds missing data in all filesystems and snapshots.
 
 mod carried;
 mod handlers;
 mod history;
+mod incomplete;
 mod monitor;
 mod replica;
 mod source;
@@ -45,6 +46,7 @@ struct Site {
     quotas: QuotaAdmin,
     rounds: source::Rounds,
     inboxes: replica::Inboxes,
+    incomplete: parking_lot::Mutex<incomplete::Findings>,
     /// Read-locked by each request of a sender, from before its token is checked.
     receiving: RwLock<()>,
 }
@@ -64,16 +66,21 @@ impl ReplicationAdmin {
             quotas,
             rounds: source::Rounds::default(),
             inboxes: replica::Inboxes::default(),
+            incomplete: parking_lot::Mutex::default(),
             receiving: RwLock::new(()),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn_boxed(source::run(site.clone()));
         tasks.spawn_boxed(monitor::run(site.clone()));
+        tasks.spawn_boxed(incomplete::run(site.clone()));
         ReplicationAdmin { _service: replica::serve(&site), site, changing: Mutex::new(()), _tasks: tasks }
     }
 
-    /// Whether a replica, or a former one, has files with data that its source could not read.
+    /// Whether a filesystem or a snapshot has files with data that a source could not read.
     pub(crate) fn lacks_data(&self) -> bool {
+        if !self.site.incomplete.lock().is_empty() {
+            return true;
+        }
         let replicas = self.site.local.replicas.rows();
         replicas.iter().any(|row| self.site.inboxes.with(row.fs(), |it| !it.missing_files.is_empty()))
     }

@@ -92,6 +92,14 @@ fn lag(report: &ReplicationReport) -> Option<String> {
 /// The messages of alerts, by kind and subject.
 type Alerts = BTreeMap<(&'static str, String), String>;
 
+fn incomplete_alerts(site: &Site) -> Alerts {
+    let findings = site.incomplete.lock().clone();
+    findings
+        .into_iter()
+        .map(|(name, message)| ((INCOMPLETE, format!("filesystem {name}")), message))
+        .collect()
+}
+
 /// `fs` and the filesystems that it was cloned from, directly or not.
 ///
 /// A deleted origin has no name to find it by, so all deleted clones that are still in use stand in for it.
@@ -135,7 +143,8 @@ async fn id_clash(site: &Site, filesystems: &[(String, FsId)], name: &str, fs: F
 }
 
 async fn alerts_of(site: &Site, filesystems: Vec<(String, FsId)>) -> Alerts {
-    let mut all = Alerts::new();
+    // The report of a source or a replica replaces the scan's message.
+    let mut all = incomplete_alerts(site);
     for (name, fs) in filesystems.clone() {
         if let Ok(Some(message)) = tokio::time::timeout(PERIOD, id_clash(site, &filesystems, &name, fs)).await
         {
@@ -194,7 +203,7 @@ pub(super) async fn run(site: Arc<Site>) {
             replica::refresh_missing(&site, row.fs()).await;
         }
         if site.local.sources.rows().is_empty() && replicas.is_empty() {
-            raised.set(Alerts::new());
+            raised.set(incomplete_alerts(&site));
         } else if let Ok(all) = site.filesystems().await {
             raised.set(alerts_of(&site, all).await);
         }
