@@ -201,6 +201,18 @@ class OneNode(ProtectedCase):
         self.assertEqual(file.read_text(), "older")
         self.assertIn("no entry", self.node.plexus(*restore, "--to", "/other", status=1))
 
+        # Later deletions displace the entry "newer", and then the directory's entry.
+        file.unlink()
+        listed = json.loads(self.node.plexus("--json", "recycle-bin", "list", "default", "/again/file"))["entries"]
+        [displaced] = [it for it in listed if "~" in it["path"]]
+        self.node.plexus(*restore[:-1], displaced["id"])
+        self.assertEqual(file.read_text(), "newer")
+        file.unlink()
+        file.parent.rmdir()
+        file.parent.mkdir()
+        file.parent.rmdir()
+        self.assertIn("deleted 2 entries", self.node.plexus("recycle-bin", "empty", "default", "/again/file", "--yes"))
+
     def object_locks(self):
         plexus = self.node.plexus
         plexus("filesystem", "create", "worm")

@@ -6,12 +6,13 @@ use admin::{
     RestoreDeleted, SetRecycleBin,
 };
 use frontend::{BinEntry, BinSettings, BinWalk, Frontend};
+use namespace::recycle::displaced_name;
 use server::{BinSweeper, Coherent, Routed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{Cred, FileId, FileKind, FsError, FsId, Name};
 use vfs::audit::{Origin, Protocol};
-use vfs::{Ctx, Rename, RenameHow, Vfs};
+use vfs::{Ctx, Lookup, Rename, RenameHow, Vfs};
 
 const DEFAULT: BinSettings = BinSettings { enabled: false, keep_seconds: 30 * 86_400 };
 const KEEP_SECONDS_MAX: u64 = 36_500 * 86_400;
@@ -47,9 +48,19 @@ fn unavailable(error: FsError) -> ControlError {
     failed("the recycle bin", error)
 }
 
-/// The entries whose old paths are at or below one path.
+/// Whether `listed` is the name that the entry `file` gets when a later deletion takes its name `original`.
+///
+/// A shortened name does not count, because several names are shortened to it.
+fn is_displaced(listed: &Name, file: FileId, original: &str) -> bool {
+    let Ok(name) = Name::new(original.as_bytes().to_vec()) else { return false };
+    listed.as_bytes().len() == original.len() + format!("~{:x}", file.ino.0).len()
+        && displaced_name(&name, file.ino.0).is_ok_and(|displaced| displaced == *listed)
+}
+
+/// The entries whose old paths are at or below one path. A displaced entry matches by either of its names.
 struct Selection {
     files: Arc<Frontend>,
+    shared: Arc<Coherent>,
     walk: BinWalk,
     top: String,
     /// The directory whose bin is being walked, and its path.
@@ -68,14 +79,52 @@ impl Selection {
                 };
             }
             let path = format!("{}{}", self.origin_path, joined(&entry.names));
-            if path
-                .strip_prefix(self.top.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            {
+            if self.includes(&path, &entry).await.map_err(unavailable)? {
                 return Ok(Some((path, entry)));
             }
         }
         Ok(None)
+    }
+
+    /// Whether the entry that is listed as `path` is at or below the top.
+    async fn includes(&self, path: &str, entry: &BinEntry) -> Result<bool, FsError> {
+        let wanted: Vec<&str> = self.top.split('/').collect();
+        let listed: Vec<&str> = path.split('/').collect();
+        let origin_parts = listed.len() - entry.names.len();
+        for (index, part) in wanted.into_iter().enumerate() {
+            let Some(&name) = listed.get(index) else { return Ok(false) };
+            if name == part {
+                continue;
+            }
+            // Most names need no lookup.
+            let stem = part.split('.').next().unwrap_or_default();
+            if index < origin_parts || !name.starts_with(stem) || !name.contains('~') {
+                return Ok(false);
+            }
+            let depth = index - origin_parts;
+            let Some(file) = self.file_at(entry, depth).await? else { return Ok(false) };
+            if !is_displaced(&entry.names[depth], file, part) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The file with the name `entry.names[depth]`; `None` if it has left the bin meanwhile.
+    async fn file_at(&self, entry: &BinEntry, depth: usize) -> Result<Option<FileId>, FsError> {
+        if depth + 1 == entry.names.len() {
+            return Ok(Some(entry.attr.file));
+        }
+        let Some(mut dir) = self.files.recycle_bins().bin_of(entry.origin).await? else { return Ok(None) };
+        let (files, ctx) = (Routed::new(self.shared.clone()), Ctx::new(Cred::root()));
+        for name in &entry.names[..=depth] {
+            let found = files.lookup(&ctx, Lookup { dir, name: name.clone() }).await;
+            dir = match found {
+                Err(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => return Ok(None),
+                found => found?.attr.file,
+            };
+        }
+        Ok(Some(dir))
     }
 }
 
@@ -96,7 +145,8 @@ impl RecycleBinAdmin {
     async fn select(&self, name: &str, path: &str) -> Result<Selection, ControlError> {
         let (fs, files) = (self.filesystem(name).await?, self.0.files.clone());
         let walk = files.recycle_bins().walk(fs).await.map_err(unavailable)?;
-        Ok(Selection { files, walk, top: normalized(path), origin: None, origin_path: String::new() })
+        let (shared, top) = (self.0.shared.clone(), normalized(path));
+        Ok(Selection { files, shared, walk, top, origin: None, origin_path: String::new() })
     }
 
     /// Moves an entry with the old path `path` out of the recycle bin.
@@ -110,8 +160,9 @@ impl RecycleBinAdmin {
         let files = Routed::new(self.0.shared.clone());
         let (parent, last) = to.unwrap_or(path).rsplit_once('/').ok_or(FsError::Invalid)?;
         let to_name = match to {
-            Some(_) => Name::new(last.as_bytes().to_vec()).map_err(|_| FsError::Invalid)?,
-            None => entry.name.clone(),
+            // The path has replacements for bytes that are not UTF-8.
+            None if String::from_utf8_lossy(entry.name.as_bytes()) == last => entry.name.clone(),
+            _ => Name::new(last.as_bytes().to_vec()).map_err(|_| FsError::Invalid)?,
         };
         let to_dir = match to {
             None if entry.names.len() == 1 => entry.origin,
@@ -193,17 +244,23 @@ impl RecycleBinHandler for RecycleBinAdmin {
     }
 
     async fn recycle_bin_restore(&self, name: String, request: RestoreDeleted) -> Result<(), ControlError> {
-        let (mut selection, mut latest) = (self.select(&name, &request.path).await?, None::<BinEntry>);
+        let mut selection = self.select(&name, &request.path).await?;
+        let mut latest = None::<(bool, BinEntry)>;
         while let Some((path, entry)) = selection.next_entry().await? {
-            let is_later = latest.as_ref().is_none_or(|other| recency(other) <= recency(&entry));
+            // A displaced entry was deleted before the entry that has its name, even if it has changed since.
+            let has_name = path == selection.top;
+            let is_later = latest.as_ref().is_none_or(|(other_has_name, other)| {
+                (*other_has_name, recency(other)) <= (has_name, recency(&entry))
+            });
+            let is_top = path.matches('/').count() == selection.top.matches('/').count();
             let is_chosen = request.id.as_ref().is_none_or(|id| *id == id_of(&entry));
-            if path == selection.top && !entry.names.is_empty() && is_chosen && is_later {
-                latest = Some(entry);
+            if is_top && !entry.names.is_empty() && is_chosen && is_later {
+                latest = Some((has_name, entry));
             }
         }
         let with_id = request.id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
         let missing = format!("the recycle bin has no entry {}{with_id}", request.path);
-        let entry = latest.ok_or_else(|| ControlError::new(ErrorKind::NotFound, missing))?;
+        let (_, entry) = latest.ok_or_else(|| ControlError::new(ErrorKind::NotFound, missing))?;
         let to = request.to.as_deref().map(normalized);
         let moved = self.move_out(&name, &selection.top, entry, to.as_deref()).await;
         let target = request.to.unwrap_or(request.path);
