@@ -144,6 +144,7 @@ class BadItems(Pair):
         s3.create_bucket(Bucket="cold")
         place = ["--endpoint", s3.meta.endpoint_url, "--bucket", "cold", "--access-key", key["access_key"]]
         source.plexus("object-store", "add", "cold", *place, stdin=key["secret_key"])
+        self.assertIn("read-only", target.plexus("recycle-bin", "empty", "data", "--yes", status=1))
         (top / "dir").mkdir()
         (top / "dir/returns").write_bytes(old)
         whole = sync(source)

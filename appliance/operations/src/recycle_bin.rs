@@ -279,6 +279,11 @@ impl RecycleBinHandler for RecycleBinAdmin {
         name: String,
         path: Option<String>,
     ) -> Result<DeletedTotal, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        // A purge skips each entry that it cannot remove, which would be all of them.
+        if self.0.files.snapshots().is_replica(fs) {
+            return Err(conflict(format!("{name} is read-only: empty the recycle bin at its source")));
+        }
         let mut selection = self.select(&name, &path.unwrap_or_default()).await?;
         let begun = env::steady::latest(self.0.files.recycle_bins().now().seconds);
         let mut total = DeletedTotal::default();
