@@ -11,8 +11,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use types::{Attr, FileId, FileKind, FsError, Name};
-use vfs::{Link, Mknod, NodeKind, ReadLink, Rename, RenameHow, Symlink};
+use types::{Attr, ByteRange, FileId, FileKind, FsError, Name};
+use vfs::{Commit, Link, Mknod, NodeKind, ReadLink, Rename, RenameHow, Symlink};
 
 pub(crate) const TEMPORARY_PREFIX: &str = ".plexus-import-";
 const HARD_LINKED_FILES_MAX: usize = 4_000_000;
@@ -90,7 +90,13 @@ impl Pass {
         let (vfs, ctx, dir) = (&self.target.vfs, &self.target.ctx, item.dir());
         if let Some(old) = item.old.as_ref().filter(|old| has_same_content(&inode.stat, old)) {
             let origin = self.origin(old.file).await?;
-            let written = copy.is_none().then_some(old.content);
+            let mut old = old.clone();
+            if old.kind == FileKind::File && !origin.as_ref().is_some_and(|it| it.is_untouched(&old)) {
+                // The content version of a file changes once more when its dirty data are written back.
+                vfs.commit(ctx, Commit { file: old.file, range: ByteRange::new(0, u64::MAX) }).await?;
+                old.content = self.target.attr(old.file).await?.content;
+            }
+            let (written, old) = (copy.is_none().then_some(old.content), &old);
             if copy.is_none() && self.is_current(item, &inode, old, origin.as_ref()).await? {
                 self.update(&item.path(), &inode, old).await?;
                 *copy = Some(old.file);
