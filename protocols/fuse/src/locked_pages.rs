@@ -6,7 +6,7 @@
 
 use crate::pages::Pages;
 use types::{DelegationId, FileId};
-use vfs::{Ctx, FsResult, GetAttr, Vfs};
+use vfs::{Ctx, FsResult, GetAttr, Read, Vfs};
 
 /// What locks have done to the pages of an open file.
 #[derive(Clone, Copy, Default)]
@@ -37,7 +37,13 @@ pub(crate) async fn refresh(
     };
     let attr = vfs.getattr(ctx, GetAttr { file }).await?.attr;
     if before.change != Some(attr.change) {
-        pages.refresh(&attr).await;
+        let mut last = None;
+        if pages.has_grown(&attr) {
+            let offset = attr.size - 1;
+            let read = vfs.read_uncached(ctx, Read { file, open: None, offset, length: 1 }).await;
+            last = read.ok().and_then(|read| Some((offset, *read.data.first()?)));
+        }
+        pages.refresh(&attr, last).await;
     }
     pages.with_locked(file, |locked| (locked.change, locked.sole_use) = (Some(attr.change), sole_use));
     Ok(())

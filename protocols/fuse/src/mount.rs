@@ -120,13 +120,13 @@ impl Mount {
             );
         }
         thread::Builder::new().name("fuse-pages".to_owned()).spawn(move || {
-            orders.carry_out(|file, size| {
+            orders.carry_out(|file, last| {
                 numbers.each_node(file, |node| {
                     // The kernel writes a dirty page up to the file's size, so a larger size would put the page's zeros
                     // over another client's append. The last page may be cached again before the size is raised.
-                    if size > 0 {
+                    if let Some((offset, byte)) = last {
                         device.invalidate_pages(node)?;
-                        device.raise_size(node, size)?;
+                        device.store(node, offset, &[byte])?;
                     }
                     device.invalidate_pages(node)
                 })

@@ -46,8 +46,10 @@ impl Heard {
     }
 }
 
-/// A file, the size that the kernel's must reach if it is not 0, and the receiver of the completion.
-type Order = (FileId, u64, oneshot::Sender<()>);
+/// The offset and the value of a file's last byte.
+pub(crate) type LastByte = (u64, u8);
+/// A file, its last byte if the kernel's size must be raised, and the receiver of the completion.
+type Order = (FileId, Option<LastByte>, oneshot::Sender<()>);
 
 /// The open files.
 pub(crate) struct Pages {
@@ -171,19 +173,27 @@ impl Pages {
 
     /// Returns when the kernel has dropped the pages, attributes and ACLs of the file.
     pub(crate) async fn invalidate(&self, file: FileId) {
-        self.order(file, 0).await;
+        self.order(file, None).await;
     }
 
-    /// Like [`Self::invalidate`], and raises the kernel's size of a regular file to that in `attr`.
-    pub(crate) async fn refresh(&self, attr: &Attr) {
-        self.told(attr);
-        self.order(attr.file, if attr.kind == FileKind::File { attr.size } else { 0 }).await;
+    /// Whether an open regular file is longer than the kernel knows.
+    pub(crate) fn has_grown(&self, attr: &Attr) -> bool {
+        let known = self.with_appends(attr.file, |appends, size| size.max(appends.written_end));
+        attr.kind == FileKind::File && known.is_some_and(|known| attr.size > known)
     }
 
-    async fn order(&self, file: FileId, size: u64) {
+    /// Like [`Self::invalidate`]. With `last`, also raises the kernel's size of the file to that in `attr`.
+    pub(crate) async fn refresh(&self, attr: &Attr, last: Option<LastByte>) {
+        if last.is_some() {
+            self.told(attr);
+        }
+        self.order(attr.file, last).await;
+    }
+
+    async fn order(&self, file: FileId, last: Option<LastByte>) {
         let (done, gone) = oneshot::channel();
         // Fails when the mount has ended, with all its pages.
-        if self.orders.send((file, size, done)).await.is_ok() {
+        if self.orders.send((file, last, done)).await.is_ok() {
             let _ = gone.await;
         }
     }
@@ -207,9 +217,9 @@ impl Pages {
 impl Orders {
     /// Has `let_go` do it until the mount ends. Blocks, and belongs on a thread of its own: the kernel lets go of a page only
     /// when nobody reads it, for which others of us may have to answer first.
-    pub(crate) fn carry_out(mut self, let_go: impl Fn(FileId, u64) -> io::Result<()>) {
-        while let Some((file, size, done)) = self.0.blocking_recv() {
-            match let_go(file, size) {
+    pub(crate) fn carry_out(mut self, let_go: impl Fn(FileId, Option<LastByte>) -> io::Result<()>) {
+        while let Some((file, last, done)) = self.0.blocking_recv() {
+            match let_go(file, last) {
                 // The kernel does not know it any more.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(%file, %error, "cannot invalidate the kernel's cached pages of a changed file");

@@ -95,9 +95,11 @@ impl Device {
         Ok(self.send(0, INVAL_INODE, &Message::new().u64s([node.0, 0, 0]).0)?)
     }
 
-    /// Raises the kernel's size of a regular file to `size`, by storing no bytes there. A larger size stays.
-    pub(crate) fn raise_size(&self, node: NodeId, size: u64) -> io::Result<()> {
-        Ok(self.send(0, STORE, &Message::new().u64s([node.0, size]).u32s([0; 2]).0)?)
+    /// Puts data into the page cache of a regular file. Unless they are empty, that raises the kernel's size to their end.
+    pub(crate) fn store(&self, node: NodeId, offset: u64, data: &[u8]) -> io::Result<()> {
+        let mut message = Message::new();
+        message.u64s([node.0, offset]).u32s([data.len() as u32, 0]).bytes(data);
+        Ok(self.send(0, STORE, &message.0)?)
     }
 
     /// Makes the kernel look `name` up again, and keeps the mounts below it. Before Linux 6.2 the kernel drops the
