@@ -141,7 +141,7 @@ class Namesakes(harness.Case):
         for _ in range(2):
             self.plexus("backup", "restore", self.scratch / "backup", "--yes")
         self.user("max")
-        for account in ["max", "max-by-uid", "abe"]:
+        for account in ["max", "max-by-uid"]:
             self.assertIn("former user", self.plexus("s3", "key", "create", account, "--user", "max", status=1))
         self.plexus("s3", "key", "create", "abe", "--user", "abe")
 

@@ -161,7 +161,9 @@ class Permissions(harness.Case):
             self.assertRaises(SMBResponseException, self.smb("bob", "moved").read, path)
             for user, share in [("ann", "moved"), ("bob", "stays")]:
                 self.assertEqual(self.smb(user, share).read(path), b"text")
-        # The same directory closes both places, but the share begins below it.
+        # The same directory closes both places, but the share or mount begins below it.
         private = "private/.snapshots/old/file"
-        self.assertEqual(self.smb("ann", "stays").read(private), b"text")
         self.assertRaises(SMBResponseException, self.smb("bob", "stays").read, private)
+        self.top = self.fuse(self.node, "default/home/stays")
+        for uid, admitted in [(ANN, True), (BOB, False)]:
+            self.shell(uid, f"cat {private}", admitted)

@@ -128,7 +128,8 @@ def flush(handle):
 
 def lock(handle, offset, length, flags):
     element = SMB2LockElement()
-    element["offset"], element["length"], element["flags"] = offset, length, flags
+    # smbprotocol packs the length as a signed number.
+    element["offset"], element["length"], element["flags"] = offset, length - (length >> 63 << 64), flags
     HANDLES[handle].lock([element])
 
 
