@@ -187,6 +187,13 @@ impl Locks {
         Others { access, deny, locks: holders.any(is_other) || waiters.any(is_other) }
     }
 
+    /// The client of each open for reading, except the opens of `client`.
+    #[must_use]
+    pub fn other_readers(&self, client: Client) -> Vec<Client> {
+        let others = self.shares.iter().filter(|(_, share)| share.access.read && share.client != client);
+        others.map(|(_, share)| share.client).collect()
+    }
+
     /// All that is held in a family, lowest offset first.
     pub fn held_in(&self, space: Space) -> impl Iterator<Item = &Conflict> {
         self.held(space).iter()

@@ -1,7 +1,7 @@
 //! The mount's side of cache leases: the TTL left when a reply arrives, the heartbeat, and the handling of
 //! invalidations and other callbacks from the daemon.
 
-use crate::links::{Connected, Member};
+use crate::links::{Connected, Member, To};
 use crate::session::{Backoff, Shared};
 use bytes::Bytes;
 use env::SpawnIn;
@@ -10,6 +10,7 @@ use rpc::callback::Callback;
 use rpc::callback::FenceEpoch;
 use rpc::callback::{Invalidation, open_lease};
 use rpc::wire::{Answer, Call};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -17,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use types::Leased;
-use vfs::{BoxFuture, FindReply, FsResult, GetAttrReply, LookupReply, ReadDirReply, Reply};
+use types::{ByteRange, FileId, Leased};
+use vfs::{BoxFuture, FindReply, FsResult, GetAttrReply, HeadCallback, LookupReply, ReadDirReply, Reply};
 
 /// The interval between heartbeats: a fraction of the kernel's cache TTL.
 const HEARD_AGAIN: Duration = Duration::from_millis(250);
@@ -79,6 +80,7 @@ where
     let (mut answering, mut pauses) = (JoinSet::new(), Backoff::new());
     let (fenced, fences) = watch::channel(0);
     answering.spawn_boxed(catch_up(shared.clone(), owner.member.clone(), fences));
+    answering.spawn_boxed(revalidate(shared.clone(), owner.clone()));
     while !owner.member.is_closed() {
         // A poll confirms that the callbacks before it have been applied.
         let (client, poll) = (owner.member.clone(), Call::PollCallbacks { client: shared.options.client() });
@@ -128,6 +130,9 @@ where
                     shared.retained.forget(file, range, before);
                     answering.spawn_boxed(async move { answer(&client, question).await });
                 }
+                Callback::Changed { file, range, question } => {
+                    answering.spawn_boxed(refresh(shared, client, file, range, question));
+                }
                 Callback::Fenced { passing } => {
                     fenced.send_replace(passing);
                 }
@@ -151,6 +156,35 @@ where
     }
     drop(fenced);
     while answering.join_next().await.is_some() {}
+}
+
+/// Subscribes to the changes of open files at one owner, and has the kernel catch up on those that it has missed.
+async fn revalidate(shared: Arc<Shared>, owner: Connected) {
+    let Some(caches) = shared.caches.get().filter(|_| shared.head.is_none()) else { return };
+    if owner.understands(4) {
+        // The greeting has done this, except on the mount's first connections. If it fails, so has the connection.
+        let _ = owner
+            .member
+            .call(Call::CachesPages { client: shared.options.client() }, Bytes::new(), None)
+            .await;
+    }
+    let opens = shared.opens.all().into_iter().filter(|(_, open)| open.access.read);
+    for file in opens.map(|(_, open)| open.file).collect::<BTreeSet<_>>() {
+        if shared.links.owner_of(To::File(file)).is_none_or(|it| it == owner.link.owner) {
+            caches(HeadCallback::Revalidate(file)).await;
+        }
+    }
+}
+
+/// Has the kernel drop what another client has changed, and acknowledges that.
+async fn refresh(shared: Arc<Shared>, owner: Member, file: FileId, range: ByteRange, question: u64) {
+    let mut mutes = false;
+    if let Some(caches) = shared.caches.get() {
+        mutes = !caches(HeadCallback::Changed(file, range)).await;
+    }
+    // If this call is lost, the daemon sees the mount reconnect instead.
+    let refreshed = Call::Refreshed { client: shared.options.client(), file, question, mutes };
+    let _ = owner.call(refreshed, Bytes::new(), None).await;
 }
 
 /// Sends heartbeats while the attribute cache is in use. The cache needs the answers of all owners.

@@ -119,6 +119,11 @@ impl Backend for Frontend {
         self.locks.elsewhere(file, client)
     }
 
+    fn readers_elsewhere(&self, file: FileId, client: ClientId) -> Vec<ClientId> {
+        let readers = self.locks.read(file, |locks| locks.other_readers(locking::Client(client.0)));
+        readers.into_iter().map(|reader| ClientId(reader.0)).collect()
+    }
+
     async fn expect_back(&self, client: ClientId) -> FsResult<()> {
         let (this, holds) = (self.clone(), locking::Holds::open(locking::ShareAccess::NONE));
         run_to_completion(async move { this.reclaim().note_holds(client, holds).await }).await

@@ -91,6 +91,16 @@ pub enum Callback {
         /// What the session must do.
         what: HolderCallback,
     },
+    /// Another client has changed a file that the mount has open for reading. Sent only after
+    /// [`crate::wire::Call::CachesPages`].
+    Changed {
+        /// The file.
+        file: FileId,
+        /// The changed bytes. The file may have grown to their end. A range without an end leaves the size open.
+        range: ByteRange,
+        /// The number to acknowledge with [`crate::wire::Call::Refreshed`].
+        question: u64,
+    },
 }
 
 /// What a head session must do about a delegation of one of its clients.

@@ -20,7 +20,9 @@ pub fn of_call(call: &Call) -> Route {
         Call::Sequence { .. } => Route::Each,
         Call::Attach { .. } | Call::Restored { .. } => Route::Each,
         // Acknowledgements go to the owner that sent the callback.
-        Call::Invalidated { .. } | Call::Done { .. } | Call::CaughtUp { .. } => Route::Each,
+        Call::Invalidated { .. } | Call::Done { .. } | Call::Refreshed { .. } | Call::CaughtUp { .. } => {
+            Route::Each
+        }
         Call::Authenticate { .. }
         | Call::Reads(..)
         | Call::Relay(_)
@@ -29,6 +31,7 @@ pub fn of_call(call: &Call) -> Route {
         | Call::Join
         | Call::Revision
         | Call::Suspend
+        | Call::CachesPages { .. }
         | Call::Hello { .. }
         | Call::HeadHello { .. }
         | Call::Probe

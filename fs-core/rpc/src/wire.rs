@@ -18,7 +18,7 @@ use vfs::{
 pub const SERVICE: &str = "vfs/16";
 
 /// Counts the releases that have added calls or requests to [`SERVICE`]. Releases up to 0.9 have revision 0.
-pub const REVISION: u32 = 3;
+pub const REVISION: u32 = 4;
 
 /// Why the first of several owners refuses the services of a sole owner. A mount of an earlier release shows this
 /// text. Later ones recognise it and use [`group_service`], so it must not change.
@@ -295,6 +295,23 @@ pub enum Call {
     Suspend,
     /// Waits until the owners' epochs have another sum than this. The reply is [`Answer::Epochs`]. Needs revision 3.
     PollEpochs(u64),
+    /// Asks for a [`Callback::Changed`] after other clients' changes of the files that this mount has open for
+    /// reading. Needs revision 4.
+    CachesPages {
+        /// The mount.
+        client: ClientId,
+    },
+    /// Acknowledges a [`Callback::Changed`]: the mount's kernel no longer shows the old bytes or the old size.
+    Refreshed {
+        /// The mount.
+        client: ClientId,
+        /// The file.
+        file: FileId,
+        /// The number that the callback carried.
+        question: u64,
+        /// The mount caches nothing of the file, and needs no such callback until it reads or opens the file again.
+        mutes: bool,
+    },
 }
 
 impl Query for Call {
@@ -307,6 +324,8 @@ impl Query for Call {
             // Other requests may be waiting for these while they occupy all request slots.
             Call::Request { remark: Some(RequestNote::Late(..) | RequestNote::Opened), .. }
             | Call::Done { .. }
+            | Call::CachesPages { .. }
+            | Call::Refreshed { .. }
             | Call::Sequence { .. }
             | Call::ReturnDelegation { .. } => true,
             Call::WriteBehind { .. } | Call::IsOurs { .. } | Call::Locks { .. } => true,

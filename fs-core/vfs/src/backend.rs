@@ -21,6 +21,9 @@ pub trait Backend: Vfs + Any {
     /// What the opens and locks of clients other than `client` do with a file.
     fn open_elsewhere(&self, file: FileId, client: ClientId) -> OpenElsewhere;
 
+    /// The client of each open of a file for reading, except the opens of `client`.
+    fn readers_elsewhere(&self, file: FileId, client: ClientId) -> Vec<ClientId>;
+
     /// Replaces all locks of `client` on a file. The caller must know that no other client has any.
     fn hold(&self, file: FileId, client: ClientId, locks: &[Lock]);
 

@@ -2,7 +2,7 @@
 
 use crate::{AskHolder, BoxFuture};
 use std::time::Duration;
-use types::Leased;
+use types::{ByteRange, FileId, Leased};
 
 /// What a head can give up on request. It is granted nothing of a kind that it has not subscribed to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +27,15 @@ pub enum HeadCallback {
     Delegation(AskHolder),
     /// [`crate::Vfs::sole_use`] of a file with locks is ending. The head writes back the pages that programs have
     /// changed through mappings, before another client can lock the file.
-    WriteBack(types::FileId),
+    WriteBack(FileId),
+    /// Another client has changed these bytes of a file that the head has open for reading, and waits for the answer.
+    /// The file may have grown to the end of the range. If the range has no end, any size is possible.
+    ///
+    /// The answer `false` says that the head caches nothing of the file, and needs no such callback until it reads or
+    /// opens the file again.
+    Changed(FileId, ByteRange),
+    /// The head may have missed [`HeadCallback::Changed`] for a file that it has open for reading.
+    Revalidate(FileId),
 }
 
 /// Handles a head's callbacks. Its result is the head's answer.

@@ -51,7 +51,10 @@ impl Desk {
         undo: impl FnOnce(T) + Send + 'static,
     ) {
         let (room, guard) = (self.room.clone(), reply.guard.take());
+        let is_parked = reply.is_parked();
         let permit = match room.clone().try_acquire_owned() {
+            // It may wait for other requests, and so must leave them their slots.
+            _ if is_parked => None,
             // No room: this thread waits, and the kernel keeps what it would have read.
             Err(_) if reply.may_block() => self.runtime.block_on(room.clone().acquire_owned()).ok(),
             permit => permit.ok(),
@@ -62,7 +65,8 @@ impl Desk {
             let mut work = std::pin::pin!(async move {
                 let _guard = guard;
                 // The entries of an io_uring queue bound how many requests wait here.
-                let _permit = if permit.is_some() { permit } else { room.acquire_owned().await.ok() };
+                let _permit =
+                    if permit.is_some() || is_parked { permit } else { room.acquire_owned().await.ok() };
                 work.await
             });
             let (reply, result) = match at_once(work.as_mut()).await {

@@ -158,9 +158,9 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
         }
         FSYNC => ops::file::fsync(head, request, node, OpenId(args.u64()?), reply),
         READ => {
-            let (open, offset, length, _) = (OpenId(args.u64()?), args.u64()?, args.u32()?, args.u32()?);
+            let (open, offset, length, how) = (OpenId(args.u64()?), args.u64()?, args.u32()?, args.u32()?);
             let (_owner, flags) = (args.u64()?, OFlags::from_bits_retain(args.u32()?));
-            ops::data::read(head, request, (node, open), offset, length, flags, reply);
+            ops::data::read(head, request, (node, open), offset, length, (how, flags), reply);
         }
         WRITE => {
             let (open, offset, length, how) = (OpenId(args.u64()?), args.u64()?, args.u32()?, args.u32()?);

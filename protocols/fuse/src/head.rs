@@ -1,5 +1,6 @@
 //! The state of a session, which all its requests share.
 
+use crate::acl_cache::AclCache;
 use crate::answer::Desk;
 use crate::caller::Callers;
 use crate::gone::Gone;
@@ -9,7 +10,8 @@ use crate::lockers::Lockers;
 use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
 use crate::owners::Owners;
-use crate::pages::{Orders, Pages};
+use crate::page_cache::PageCache;
+use crate::pages::Pages;
 use crate::pins::Pins;
 use crate::prefetch::Prefetch;
 use crate::remainders::Remainders;
@@ -40,6 +42,8 @@ pub(crate) struct Head {
     pub(crate) late_replies: Arc<LateReplies>,
     pub(crate) moved: Arc<MovedDirectories>,
     pub(crate) pages: Arc<Pages>,
+    pub(crate) page_cache: Arc<PageCache>,
+    pub(crate) acl_cache: Arc<AclCache>,
     pub(crate) pins: Arc<Pins>,
     pub(crate) trusted: Arc<Trusted>,
     /// `None` unless reads set access times.
@@ -51,7 +55,6 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// With the orders to the kernel that come out of it.
     pub(crate) fn new(
         vfs: Arc<dyn Vfs>,
         root: FileId,
@@ -59,20 +62,29 @@ impl Head {
         features: Features,
         device: &Arc<Device>,
         runtime: Handle,
-    ) -> (Head, Orders) {
-        let (pages, orders) = Pages::new();
+    ) -> Head {
         let (numbers, trusted) = (Numbers { root, idmap: options.idmap }, Arc::<Trusted>::default());
         let (pins, notified) = (Arc::<Pins>::default(), device.clone());
-        let invalidate = Box::new(move |file: FileId| {
+        let invalidate = move |file: FileId| {
             // It fails only if the kernel no longer has the inode or the connection.
             let _ = numbers.each_node(file, |node| notified.invalidate_attributes(node));
-        });
-        let head = Head {
+        };
+        let owners = Arc::new(Owners::new(root, options.idmap, Box::new(invalidate.clone())));
+        let pages = Arc::new(Pages::new(owners.clone()));
+        Head {
+            page_cache: Arc::new(PageCache::new(
+                pages.clone(),
+                &vfs,
+                device.clone(),
+                numbers,
+                options.client,
+            )),
+            acl_cache: Arc::new(AclCache::new(trusted.clone(), Box::new(invalidate))),
             vfs,
             numbers,
             prefetch: Arc::new(Prefetch::new(options.prefetch, numbers, trusted.clone())),
             remainders: Arc::default(),
-            owners: Arc::new(Owners::new(root, options.idmap, invalidate)),
+            owners,
             desk: Desk::new(runtime, options.in_flight, pins.clone()),
             pins,
             access_times: (options.relatime && !options.read_only).then(Arc::default),
@@ -83,11 +95,10 @@ impl Head {
             gone: Arc::default(),
             late_replies: Arc::new(LateReplies::new(device.clone())),
             moved: Arc::new(MovedDirectories::new(features.names_expire.then(|| device.clone()), numbers)),
-            pages: Arc::new(pages),
+            pages,
             trusted,
             features,
-        };
-        (head, orders)
+        }
     }
 
     /// What may be trusted of names in `dir` that are asked for now.

@@ -2,8 +2,7 @@
 //!
 //! A request is answered by the thread that read it when the file system answers at once; only what
 //! has to wait goes to the runtime. The kernel's write-back cache is not used (it would own sizes and
-//! times). Names are not cached beyond a call, because other heads change the same folders; attributes are for as long
-//! as the file system lets them be trusted.
+//! times). Names, attributes and ACLs are cached under the file system's leases, and pages until it reports a change.
 //!
 //! The kernel decides who may do what; see `rights` and `idmap`. `wire` speaks the protocol, through /dev/fuse or
 //! io_uring, and holds all unsafe code.
@@ -12,6 +11,7 @@
 
 mod abandoned;
 mod access_times;
+mod acl_cache;
 mod answer;
 mod appends;
 mod caller;
@@ -31,6 +31,8 @@ mod mount;
 mod moved;
 mod options;
 mod owners;
+mod page_cache;
+mod page_state;
 mod pages;
 mod pins;
 mod prefetch;

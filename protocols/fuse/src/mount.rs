@@ -3,6 +3,7 @@
 use crate::abandoned::Watched;
 use crate::head::Head;
 use crate::options::MountOptions;
+use crate::page_state::PageState;
 use crate::wire::{Device, Handler, negotiate};
 use crate::{fusermount, kernel, locked_pages};
 use std::ffi::OsStr;
@@ -84,9 +85,9 @@ impl Mount {
     fn serve(self, device: Arc<Device>, path: &Path) -> io::Result<Session> {
         let Mount { vfs, root, options, runtime } = self;
         let (features, transport) = negotiate(&device, &options)?;
-        let (head, orders) =
-            Head::new(vfs.clone(), root, options.clone(), features, &device, runtime.clone());
+        let head = Head::new(vfs.clone(), root, options.clone(), features, &device, runtime.clone());
         let (numbers, trusted, pages) = (head.numbers, head.trusted.clone(), head.pages.clone());
+        let cache = head.page_cache.clone();
         let threads = transport.start(&device, &(Arc::new(head) as Arc<dyn Handler>))?;
         {
             let _entered = runtime.enter();
@@ -102,36 +103,28 @@ impl Mount {
                 Box::new(move |callback| {
                     let (trusted, of_attributes, of_name) =
                         (trusted.clone(), of_attributes.clone(), of_name.clone());
-                    let (files, pages) = (files.clone(), pages.clone());
+                    let (files, pages, cache) = (files.clone(), pages.clone(), cache.clone());
                     Box::pin(async move {
-                        if let (HeadCallback::WriteBack(file), Some(vfs)) = (callback, files.upgrade()) {
-                            locked_pages::write_back(&*vfs, &pages, file).await;
-                        }
-                        let HeadCallback::Invalidate(what) = callback else { return false };
-                        match what {
-                            Leased::Attributes(file) => {
-                                trusted.end_attributes(file, |file| of_attributes(file)).await
+                        match callback {
+                            HeadCallback::Invalidate(Leased::Attributes(file)) => {
+                                trusted.end_attributes(file, |file| of_attributes(file)).await;
+                                pages.with_state(file, PageState::note_invalidation);
                             }
-                            Leased::Names(_) | Leased::Missing(..) => trusted.end_names(what, of_name).await,
+                            HeadCallback::Invalidate(names) => trusted.end_names(names, of_name).await,
+                            HeadCallback::Changed(file, range) => return cache.changed(file, range).await,
+                            HeadCallback::Revalidate(file) => cache.revalidate(&cache.own_ctx(), file).await,
+                            HeadCallback::WriteBack(file) => {
+                                if let Some(vfs) = files.upgrade() {
+                                    locked_pages::write_back(&*vfs, (&pages, &cache), file).await;
+                                }
+                            }
+                            HeadCallback::Delegation(_) => return false,
                         }
                         true
                     })
                 }),
             );
         }
-        thread::Builder::new().name("fuse-pages".to_owned()).spawn(move || {
-            orders.carry_out(|file, last| {
-                numbers.each_node(file, |node| {
-                    // The kernel writes a dirty page up to the file's size, so a larger size would put the page's zeros
-                    // over another client's append. The last page may be cached again before the size is raised.
-                    if let Some((offset, byte)) = last {
-                        device.invalidate_pages(node)?;
-                        device.store(node, offset, &[byte])?;
-                    }
-                    device.invalidate_pages(node)
-                })
-            })
-        })?;
         let numbers = device_at(path);
         if let Some(numbers) = &numbers
             && options.readahead_kib > 0

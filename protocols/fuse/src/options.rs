@@ -1,6 +1,5 @@
 //! What can be chosen about a mount.
 
-use std::time::Duration;
 use vfs::ClientId;
 
 /// Options of a mount; `Default` is what a coherent mount for everybody needs.
@@ -10,10 +9,6 @@ pub struct MountOptions {
     pub source: String,
     /// To whom the opens and locks of this mount belong; unique among all mounts.
     pub client: ClientId,
-    /// How long the kernel may trust a name. Zero as long as others change files without telling us.
-    pub entry_timeout: Duration,
-    /// How long the kernel may trust attributes. Zero as above.
-    pub attr_timeout: Duration,
     /// Threads that read requests, at least 1.
     pub threads: usize,
     /// Let all users in, not only the one who mounts.
@@ -47,8 +42,6 @@ impl Default for MountOptions {
         MountOptions {
             source: "plexus".to_owned(),
             client: ClientId(0),
-            entry_timeout: Duration::ZERO,
-            attr_timeout: Duration::ZERO,
             threads: 4,
             allow_other: true,
             require_allow_other: false,

@@ -6,6 +6,7 @@
 
 use crate::idmap::KernelOwner;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use types::{Acl, Attr, FileId, Flags};
 
@@ -30,6 +31,10 @@ struct Cached {
     owner: KernelOwner,
     /// The opens for writing, if the mount allows idmapping.
     writers: u32,
+    /// The kernel may have an older ACL than `acl`.
+    has_old_acl: bool,
+    /// The kernel's size is at least this. While the file is open, its page state has the current bound.
+    size_min: u64,
 }
 
 impl Cached {
@@ -49,6 +54,8 @@ impl Cached {
             is_read_only,
             owner,
             writers: 0,
+            has_old_acl: false,
+            size_min: attr.size,
         }
     }
 
@@ -59,11 +66,20 @@ impl Cached {
 
     fn update(&mut self, attr: &Attr) {
         self.owner.send(attr.uid, self.writers > 0 || attr.change < self.change);
+        self.size_min = self.size_min.min(attr.size);
         if attr.change >= self.change {
             let is_uncertain = self.is_uncertain || !self.matches(attr);
             let (lookups, writers, owner) = (self.lookups, self.writers, self.owner.clone());
-            *self = Cached { lookups, is_uncertain, owner, writers, ..Cached::of(attr) };
+            let (has_old_acl, size_min) = (self.has_old_acl, self.size_min);
+            *self =
+                Cached { lookups, is_uncertain, owner, writers, has_old_acl, size_min, ..Cached::of(attr) };
         }
+    }
+
+    /// Whether the kernel's view of the ACL in `current` differs from its view of the last one.
+    fn has_other_acl(&self, current: &Attr) -> bool {
+        let is_same = self.matches(current) && self.is_read_only == current.flags.has(Flags::READ_ONLY);
+        self.acl != current.acl || (self.acl.is_some() && !is_same)
     }
 }
 
@@ -100,30 +116,61 @@ impl Owners {
 
     /// Records a reply that raises the kernel's lookup count. Call before the reply.
     pub(crate) fn looked_up(&self, attr: &Attr) {
-        // The kernel keeps its ACL if it finds a known inode under a new name or in a listing.
-        if self.has_other_acl(attr) {
-            (self.invalidate)(attr.file);
-        }
         let mut inodes = self.inodes();
         let cached = inodes.entry(attr.file).or_insert_with(|| Cached::of(attr));
+        // The kernel keeps its ACL if it finds a known inode under a new name or in a listing.
+        let has_old_acl = std::mem::take(&mut cached.has_old_acl) || cached.has_other_acl(attr);
         cached.update(attr);
         cached.lookups += 1;
+        drop(inodes);
+        if has_old_acl {
+            (self.invalidate)(attr.file);
+        }
     }
 
-    /// Records the reply to a getattr.
-    pub(crate) fn refreshed(&self, attr: &Attr) {
+    /// Records the reply to a getattr. Call before the reply. Returns false if the kernel must not cache it.
+    ///
+    /// An invalidation makes the kernel discard the reply, and check the call against the old mode. So a reply with a
+    /// new ACL is applied without a TTL, and the next one drops the ACL.
+    pub(crate) fn refreshed(&self, attr: &Attr) -> bool {
         let mut inodes = self.inodes();
-        if let Some(cached) = inodes.get_mut(&attr.file) {
-            cached.update(attr);
-        } else if attr.file == self.root {
-            inodes.insert(attr.file, Cached::of(attr));
+        let Some(cached) = inodes.get_mut(&attr.file) else {
+            if attr.file == self.root {
+                inodes.insert(attr.file, Cached::of(attr));
+            }
+            return true;
+        };
+        let is_new = cached.has_other_acl(attr);
+        let had_old_acl = std::mem::replace(&mut cached.has_old_acl, is_new);
+        cached.update(attr);
+        drop(inodes);
+        if had_old_acl && !is_new {
+            (self.invalidate)(attr.file);
+        }
+        !is_new
+    }
+
+    /// A lower bound on the kernel's size of a file that is not open.
+    pub(crate) fn size_min(&self, file: FileId) -> u64 {
+        self.inodes().get(&file).map_or(0, |cached| cached.size_min)
+    }
+
+    pub(crate) fn set_size_min(&self, file: FileId, size: u64) {
+        if let Some(cached) = self.inodes().get_mut(&file) {
+            cached.size_min = size;
         }
     }
 
     /// Records the reply to a setattr. The kernel holds the inode's lock, and always applies it.
     pub(crate) fn set(&self, attr: &Attr) {
-        self.refreshed(attr);
-        if let Some(cached) = self.inodes().get_mut(&attr.file).filter(|cached| cached.matches(attr)) {
+        let mut inodes = self.inodes();
+        let cached = match inodes.entry(attr.file) {
+            Entry::Occupied(cached) => cached.into_mut(),
+            Entry::Vacant(root) if attr.file == self.root => root.insert(Cached::of(attr)),
+            Entry::Vacant(_) => return,
+        };
+        cached.update(attr);
+        if cached.matches(attr) {
             cached.is_uncertain = false;
             cached.owner = KernelOwner::new(attr.uid);
         }
@@ -172,16 +219,6 @@ impl Owners {
 
     pub(crate) fn has_no_acl(&self, file: FileId) -> bool {
         self.inodes().get(&file).is_some_and(|cached| cached.acl.is_none())
-    }
-
-    /// Whether the kernel may have cached another ACL than that in `current`.
-    pub(crate) fn has_other_acl(&self, current: &Attr) -> bool {
-        let is_same = |cached: &Cached| {
-            cached.matches(current) && cached.is_read_only == current.flags.has(Flags::READ_ONLY)
-        };
-        let differs =
-            |cached: &Cached| cached.acl != current.acl || (cached.acl.is_some() && !is_same(cached));
-        self.inodes().get(&current.file).is_some_and(differs)
     }
 
     /// Whether the kernel's view of the ACL may allow more than the ACL does.

@@ -1,92 +1,133 @@
-//! Pages that the kernel keeps of open files and folders, where neither size nor time tells that they are old.
-//!
-//! The kernel asks for attributes before it answers from its pages, and lets go of them when the size or the time of the
-//! last change is another one. Who writes through another door and sets the time back moves neither: only the change
-//! attribute tells, which the kernel does not know.
+//! The files and directories that the kernel has open, each with what the mount tracks about its pages.
 
 use crate::appends::Appends;
 use crate::locked_pages::LockedPages;
+use crate::owners::Owners;
+use crate::page_state::PageState;
 use crate::writers::Writers;
+use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
-use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use tokio::sync::{mpsc, oneshot};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use types::{Attr, FileId, FileKind, Time};
-use vfs::OpenId;
+use vfs::{OpenAccess, OpenId};
 
-/// Files whose pages wait to be let go.
-const WAITING_MAX: usize = 256;
-
-/// What the kernel has heard last of an open file.
 #[derive(Default)]
-struct Known {
+struct OpenInode {
+    /// Includes the opens in progress.
     opens: u64,
-    /// Those of them that bypass the page cache.
-    uncached: HashSet<OpenId>,
+    state: PageState,
+    /// Held during a refresh of the kernel's cache.
+    turn: Arc<AsyncMutex<()>>,
     appends: Appends,
     writers: Writers,
     locked: LockedPages,
-    /// Nothing before a folder is listed.
-    heard: Option<Heard>,
+    /// `None` until a directory is listed.
+    last_reply: Option<Version>,
 }
 
-struct Heard {
+/// The kernel drops pages by itself if the size or the modification time differs. Only the change attribute shows a write
+/// after which the time was set back, and the kernel does not know that attribute.
+struct Version {
     size: u64,
     modified: Time,
-    /// Of when its pages are no older than; `None` where they may be.
+    /// The pages are no older than this. `None` if they may be of any age.
     change: Option<u64>,
 }
 
-impl Heard {
-    fn of(attr: &Attr) -> Heard {
-        // The kernel does not look at the size of a folder.
+impl Version {
+    fn of(attr: &Attr) -> Version {
+        // The kernel ignores the size of a directory.
         let size = if attr.kind == FileKind::Directory { 0 } else { attr.size };
-        Heard { size, modified: attr.mtime, change: Some(attr.change) }
+        Version { size, modified: attr.mtime, change: Some(attr.change) }
     }
 }
 
-/// The offset and the value of a file's last byte.
-pub(crate) type LastByte = (u64, u8);
-/// A file, its last byte if the kernel's size must be raised, and the receiver of the completion.
-type Order = (FileId, Option<LastByte>, oneshot::Sender<()>);
-
-/// The open files.
 pub(crate) struct Pages {
-    open: Mutex<HashMap<FileId, Known>>,
-    orders: mpsc::Sender<Order>,
+    open: Mutex<HashMap<FileId, OpenInode>>,
+    /// Keeps the bound on the kernel's size while a file is not open.
+    owners: Arc<Owners>,
 }
 
-/// Where files come out whose pages are to go.
-pub(crate) struct Orders(mpsc::Receiver<Order>);
+/// An open in progress. The owner may send notifications for the file before its reply.
+pub(crate) struct Opening(Arc<Pages>, FileId);
+
+impl Drop for Opening {
+    fn drop(&mut self) {
+        self.0.closed(self.1);
+    }
+}
 
 impl Pages {
-    pub(crate) fn new() -> (Pages, Orders) {
-        let (orders, out) = mpsc::channel(WAITING_MAX);
-        (Pages { open: Mutex::default(), orders }, Orders(out))
+    pub(crate) fn new(owners: Arc<Owners>) -> Pages {
+        Pages { open: Mutex::default(), owners }
     }
 
-    fn open(&self) -> MutexGuard<'_, HashMap<FileId, Known>> {
+    fn open(&self) -> MutexGuard<'_, HashMap<FileId, OpenInode>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A file is open: the kernel lets go of what it had.
-    pub(crate) fn opened(&self, attr: &Attr) {
-        let mut open = self.open();
-        let known = open.entry(attr.file).or_default();
-        known.opens += 1;
-        known.heard = Some(Heard::of(attr));
-        known.appends.written_end = known.appends.written_end.min(attr.size);
+    fn with<T>(&self, file: FileId, visit: impl FnOnce(&mut OpenInode) -> T) -> Option<T> {
+        self.open().get_mut(&file).map(visit)
     }
 
-    /// Records whether an open bypasses the page cache.
-    pub(crate) fn set_uncached(&self, file: FileId, open: OpenId, is_uncached: bool) {
-        if let Some(known) = self.open().get_mut(&file) {
-            match is_uncached {
-                true => known.uncached.insert(open),
-                false => known.uncached.remove(&open),
-            };
+    fn add_open(&self, file: FileId, visit: impl FnOnce(&mut OpenInode)) {
+        let mut open = self.open();
+        let inode = open.entry(file).or_insert_with(|| OpenInode {
+            state: PageState::new(self.owners.size_min(file)),
+            ..OpenInode::default()
+        });
+        inode.opens += 1;
+        visit(inode);
+    }
+
+    /// Call before an open of an existing file is sent.
+    pub(crate) fn opening(self: &Arc<Self>, file: FileId) -> Opening {
+        self.add_open(file, |inode| inode.state.unmute());
+        Opening(self.clone(), file)
+    }
+
+    /// Records the reply to an open of a file. `sets_size`: the kernel takes the size in `attr` as it is.
+    pub(crate) fn opened(&self, attr: &Attr, (open, access): (OpenId, OpenAccess), sets_size: bool) {
+        self.add_open(attr.file, |inode| {
+            if inode.last_reply.replace(Version::of(attr)).is_none() {
+                // The kernel drops the pages of earlier opens.
+                inode.state.change = Some(attr.change).filter(|_| inode.state.size_min() == attr.size);
+            }
+            inode.appends.written_end = inode.appends.written_end.min(attr.size);
+            if access.read {
+                inode.state.add_reader(open, access.write);
+            }
+            if sets_size {
+                inode.state.set_size(attr.size);
+            }
+        });
+    }
+
+    /// Records an open of a directory, with its attributes if the kernel keeps its listing.
+    pub(crate) fn opened_directory(&self, dir: FileId, kept: Option<&Attr>) {
+        self.add_open(dir, |inode| inode.last_reply = kept.map(Version::of).or(inode.last_reply.take()));
+    }
+
+    /// An open directory is listed: the kernel's listing is no older than these attributes.
+    pub(crate) fn listed(&self, attr: &Attr) {
+        self.with(attr.file, |inode| {
+            inode.last_reply.get_or_insert_with(|| Version::of(attr));
+        });
+    }
+
+    /// An open has ended.
+    pub(crate) fn closed(&self, file: FileId) {
+        if let Entry::Occupied(mut inode) = self.open().entry(file) {
+            inode.get_mut().opens -= 1;
+            if inode.get().opens == 0 {
+                self.owners.set_size_min(file, inode.remove().state.size_min());
+            }
         }
+    }
+
+    pub(crate) fn with_state<T>(&self, file: FileId, visit: impl FnOnce(&mut PageState) -> T) -> Option<T> {
+        self.with(file, |inode| visit(&mut inode.state))
     }
 
     /// Calls `visit` with the appends to an open file, and the size that the kernel was given last.
@@ -95,138 +136,70 @@ impl Pages {
         file: FileId,
         visit: impl FnOnce(&mut Appends, u64) -> T,
     ) -> Option<T> {
-        let mut open = self.open();
-        let known = open.get_mut(&file)?;
-        Some(visit(&mut known.appends, known.heard.as_ref().map_or(0, |heard| heard.size)))
+        self.with(file, |inode| {
+            let replied = inode.last_reply.as_ref().map_or(0, |version| version.size);
+            visit(&mut inode.appends, replied.max(inode.state.size_min()))
+        })
     }
 
-    /// Calls `visit` with the writers of an open file.
     pub(crate) fn with_writers<T>(&self, file: FileId, visit: impl FnOnce(&mut Writers) -> T) -> Option<T> {
-        self.open().get_mut(&file).map(|known| visit(&mut known.writers))
+        self.with(file, |inode| visit(&mut inode.writers))
     }
 
-    /// Calls `visit` with what locks have done to an open file.
     pub(crate) fn with_locked<T>(
         &self,
         file: FileId,
         visit: impl FnOnce(&mut LockedPages) -> T,
     ) -> Option<T> {
-        self.open().get_mut(&file).map(|known| visit(&mut known.locked))
+        self.with(file, |inode| visit(&mut inode.locked))
     }
 
-    /// Call after a write(2) up to `end`. If it bypassed the page cache, drops the pages that other opens may have mapped.
-    pub(crate) async fn written(&self, file: FileId, open: OpenId, end: u64) {
-        let is_outdated = |known: &mut Known| {
-            known.appends.written_end = known.appends.written_end.max(end);
-            known.uncached.contains(&open) && known.opens > known.uncached.len() as u64
-        };
-        if self.open().get_mut(&file).is_some_and(is_outdated) {
-            Box::pin(self.invalidate(file)).await;
-        }
+    /// Waits for the file's earlier refreshes. `None` if the file is not open.
+    pub(crate) async fn turn(&self, file: FileId) -> Option<OwnedMutexGuard<()>> {
+        Some(self.with(file, |inode| inode.turn.clone())?.lock_owned().await)
     }
 
-    /// A folder is open, of which nothing has been asked yet.
-    pub(crate) fn opened_unheard(&self, dir: FileId) {
-        self.open().entry(dir).or_default().opens += 1;
+    /// Whether `attr` could raise the kernel's size of an open regular file.
+    pub(crate) fn may_grow(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::File
+            && self.with_state(attr.file, |state| attr.size > state.size_min()) == Some(true)
     }
 
-    /// An open folder is listed: what the kernel keeps is not older than these attributes.
-    pub(crate) fn listed(&self, attr: &Attr) {
-        let mut open = self.open();
-        if let Some(known) = open.get_mut(&attr.file) {
-            known.heard.get_or_insert_with(|| Heard::of(attr));
-        }
-    }
-
-    /// An open has ended.
-    pub(crate) fn closed(&self, file: FileId) {
-        let mut open = self.open();
-        if let Entry::Occupied(mut known) = open.entry(file) {
-            known.get_mut().opens -= 1;
-            if known.get().opens == 0 {
-                known.remove();
-            }
-        }
-    }
-
-    /// The kernel hears of these attributes, not because it wants to know whether its pages are old.
+    /// Records a reply with attributes.
     pub(crate) fn told(&self, attr: &Attr) {
-        self.is_hidden(attr, false);
-    }
-
-    /// The kernel has set attributes, and takes these for what has come of it: without letting go of pages, although they may also
-    /// tell of what others have changed before.
-    pub(crate) fn set(&self, attr: &Attr) {
-        self.with_appends(attr.file, |appends, _| appends.written_end = attr.size);
-        let mut open = self.open();
-        if let Some(heard) = open.get_mut(&attr.file).and_then(|known| known.heard.as_mut()) {
-            *heard = Heard { change: None, ..Heard::of(attr) };
-        }
-    }
-
-    /// It does want to know: returns when it has no pages that are older than these attributes without its seeing that.
-    pub(crate) async fn asked(&self, attr: &Attr) {
-        if self.is_hidden(attr, true) {
-            self.invalidate(attr.file).await;
-        }
-    }
-
-    /// Returns when the kernel has dropped the pages, attributes and ACLs of the file.
-    pub(crate) async fn invalidate(&self, file: FileId) {
-        self.order(file, None).await;
-    }
-
-    /// Whether an open regular file is longer than the kernel knows.
-    pub(crate) fn has_grown(&self, attr: &Attr) -> bool {
-        let known = self.with_appends(attr.file, |appends, size| size.max(appends.written_end));
-        attr.kind == FileKind::File && known.is_some_and(|known| attr.size > known)
-    }
-
-    /// Like [`Self::invalidate`]. With `last`, also raises the kernel's size of the file to that in `attr`.
-    pub(crate) async fn refresh(&self, attr: &Attr, last: Option<LastByte>) {
-        if last.is_some() {
-            self.told(attr);
-        }
-        self.order(attr.file, last).await;
-    }
-
-    async fn order(&self, file: FileId, last: Option<LastByte>) {
-        let (done, gone) = oneshot::channel();
-        // Fails when the mount has ended, with all its pages.
-        if self.orders.send((file, last, done)).await.is_ok() {
-            let _ = gone.await;
-        }
-    }
-
-    /// Whether the file has changed and the kernel cannot see it.
-    fn is_hidden(&self, attr: &Attr, to_be_shown: bool) -> bool {
-        let mut open = self.open();
-        let Some(heard) = open.get_mut(&attr.file).and_then(|known| known.heard.as_mut()) else {
-            return false;
-        };
-        let now = Heard::of(attr);
-        let seen = (heard.size, heard.modified) != (now.size, now.modified);
-        let hidden = !seen && heard.change != now.change;
-        if seen || to_be_shown {
-            *heard = now;
-        }
-        hidden
-    }
-}
-
-impl Orders {
-    /// Has `let_go` do it until the mount ends. Blocks, and belongs on a thread of its own: the kernel lets go of a page only
-    /// when nobody reads it, for which others of us may have to answer first.
-    pub(crate) fn carry_out(mut self, let_go: impl Fn(FileId, Option<LastByte>) -> io::Result<()>) {
-        while let Some((file, last, done)) = self.0.blocking_recv() {
-            match let_go(file, last) {
-                // The kernel does not know it any more.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(%file, %error, "cannot invalidate the kernel's cached pages of a changed file");
-                }
-                _ => {}
+        self.with(attr.file, |inode| {
+            inode.state.replied(attr.size);
+            let new = Version::of(attr);
+            if let Some(last) = &mut inode.last_reply
+                && (last.size, last.modified) != (new.size, new.modified)
+            {
+                *last = new;
             }
-            let _ = done.send(());
+        });
+    }
+
+    /// Records the reply to a setattr. The kernel applies it without dropping pages, although it may also show other
+    /// clients' changes.
+    pub(crate) fn set(&self, attr: &Attr) {
+        let is_open = self.with(attr.file, |inode| {
+            inode.appends.written_end = attr.size;
+            inode.state.set_size(attr.size);
+            if let Some(last) = &mut inode.last_reply {
+                *last = Version { change: None, ..Version::of(attr) };
+            }
+        });
+        if is_open.is_none() {
+            self.owners.set_size_min(attr.file, attr.size);
         }
+    }
+
+    /// Whether the file has changed in a way that the kernel cannot see in `attr`. The caller must then drop all pages.
+    pub(crate) fn has_hidden_change(&self, attr: &Attr) -> bool {
+        let is_hidden = |inode: &mut OpenInode| {
+            let new = Version::of(attr);
+            let last = std::mem::replace(inode.last_reply.as_mut()?, Version::of(attr));
+            Some((last.size, last.modified) == (new.size, new.modified) && last.change != new.change)
+        };
+        self.with(attr.file, is_hidden).flatten() == Some(true)
     }
 }

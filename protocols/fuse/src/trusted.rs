@@ -124,9 +124,9 @@ impl Trusted {
         self.said().bare.get(&file).is_some_and(|until| *until > Instant::now())
     }
 
-    /// Whether the attributes that the kernel got last are still under a lease.
-    pub(crate) fn has_attributes(&self, file: FileId) -> bool {
-        self.said().attributes.get(&file).is_some_and(|term| term.until > Instant::now())
+    /// The end of the lease on the attributes that the kernel got last, unless it has passed.
+    pub(crate) fn lease_end(&self, file: FileId) -> Option<Instant> {
+        self.said().attributes.get(&file).map(|term| term.until).filter(|until| *until > Instant::now())
     }
 
     /// The kernel gives it one.

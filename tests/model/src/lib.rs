@@ -200,6 +200,12 @@ impl Backend for Model {
         OpenElsewhere { locks, ..state.opens.elsewhere(file.ino, client) }
     }
 
+    fn readers_elsewhere(&self, file: FileId, client: ClientId) -> Vec<ClientId> {
+        let state = self.state();
+        let opens = state.opens.table.values().filter(|open| open.ino == file.ino && open.access.read);
+        opens.map(|open| open.client).filter(|reader| *reader != client).collect()
+    }
+
     fn hold(&self, file: FileId, client: ClientId, locks: &[Lock]) {
         self.state().locks.hold(file.ino, client, locks);
     }

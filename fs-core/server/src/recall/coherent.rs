@@ -12,6 +12,7 @@ pub(crate) mod open_leases;
 mod operations;
 mod overwrites;
 mod owners;
+pub(crate) mod page_caches;
 pub(crate) mod recycle;
 mod replacements;
 mod smb_leases;
@@ -87,6 +88,7 @@ pub struct Coherent {
     holds: Holds,
     trees: trees::Trees,
     open_leases: open_leases::OpenLeases,
+    pub(crate) page_caches: page_caches::PageCaches,
     /// Set on a standalone node.
     pub(crate) local: Option<standalone::LocalSession>,
 }
@@ -204,6 +206,7 @@ impl Coherent {
             holds: Holds::default(),
             trees: Default::default(),
             open_leases: Default::default(),
+            page_caches: Default::default(),
             local: None,
         }
     }
@@ -425,7 +428,10 @@ impl Coherent {
         let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
         let wanted = Delegate { file, kind: Delegation::Behind, reclaim };
         let is_in_use = || {
+            // The kernel of another mount that reads the file would not show the buffered writes.
             self.inner.open_elsewhere(file, client).locks
+                || open_leases::is_held_by_others(self, client, file)
+                || !page_caches::subscribers(self, client, file).is_empty()
                 || self.leases.lock().is_held_by_others(self.now(), client, Leased::Attributes(file))
         };
         self.delegated(&ctx, wanted, is_in_use).await.ok()

@@ -69,6 +69,7 @@ pub(super) fn count_call(call: &Call) {
             | Call::Sequence { .. }
             | Call::Probe
             | Call::Suspend
+            | Call::CachesPages { .. }
             | Call::PollEpochs(_)
     ) && IS_COUNTED.try_with(|()| ()).is_err()
     {

@@ -1,6 +1,6 @@
 //! The daemon's RPC service: answers requests, and ends clients that are gone for good.
 
-use crate::recall::coherent::{Coherent, new_files, open_leases};
+use crate::recall::coherent::{Coherent, new_files, open_leases, page_caches};
 use crate::sessions::mounts::Process;
 use crate::sessions::suspension::{self, Suspensions};
 use bytes::Bytes;
@@ -357,6 +357,14 @@ impl Handler<Call, Answer> for Service {
             }
             Call::Done { question } => {
                 self.vfs.answered(question);
+                (Answer::Noted, Bytes::new())
+            }
+            Call::CachesPages { client } => {
+                self.vfs.page_caches.add_mount(client);
+                (Answer::Noted, Bytes::new())
+            }
+            Call::Refreshed { client, file, question, mutes } => {
+                page_caches::refreshed(&self.vfs, client, file, question, mutes);
                 (Answer::Noted, Bytes::new())
             }
             Call::ReturnDelegation { id } => {

@@ -49,7 +49,10 @@ impl Gate {
                     }
                 }
             }
-            Call::PollCallbacks { client } | Call::Heartbeat { client } | Call::CaughtUp { client, .. } => {
+            Call::PollCallbacks { client }
+            | Call::Heartbeat { client }
+            | Call::CachesPages { client }
+            | Call::CaughtUp { client, .. } => {
                 *client = own;
             }
             Call::Invalidated { told: notified } => notified.retain_mut(|invalidation| {
@@ -79,6 +82,13 @@ impl Gate {
                 }
             }
             Call::Done { question } => sealer.unseal(Kind::Callback, question),
+            Call::Refreshed { client, file, question, .. } => {
+                *client = own;
+                sealer.unseal(Kind::Callback, question);
+                if self.unseal_file(session, file).is_err() {
+                    return refuse(Answer::Noted);
+                }
+            }
             Call::ReturnDelegation { id } => sealer.unseal(Kind::Delegation, &mut id.0),
             Call::Tree { ctx, root, call } => {
                 if let Err(error) = Box::pin(self.admit_tree_call(session, ctx, root, call)).await {

@@ -144,7 +144,9 @@ impl Session {
                 sealer.seal_file(leased_file(&mut invalidation.what));
                 sealer.seal(Kind::Lease, &mut invalidation.lease);
             }
-            Callback::Flush { file, question } | Callback::Discard { file, question, .. } => {
+            Callback::Flush { file, question }
+            | Callback::Discard { file, question, .. }
+            | Callback::Changed { file, question, .. } => {
                 sealer.seal_file(file);
                 sealer.seal(Kind::Callback, question);
             }

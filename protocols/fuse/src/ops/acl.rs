@@ -83,7 +83,7 @@ impl Head {
         request: &Request,
         file: FileId,
     ) -> impl Future<Output = FsResult<Option<Attr>>> + use<> {
-        let has_none = self.trusted.has_attributes(file) && self.owners.has_no_acl(file);
+        let has_none = self.trusted.lease_end(file).is_some() && self.owners.has_no_acl(file);
         let asking = (!has_none).then(|| (self.vfs.clone(), self.ctx(request)));
         let gone = self.gone.clone();
         async move {

@@ -15,22 +15,13 @@ impl Head {
         &self,
         send: fn(Reply, &Stat, Duration),
     ) -> impl FnOnce(Reply, (Attr, Duration)) + Send + 'static {
-        let (numbers, timeout) = (self.numbers, self.options.attr_timeout);
+        let numbers = self.numbers;
         let (pages, trusted, owners) = (self.pages.clone(), self.trusted.clone(), self.owners.clone());
         let asked = trusted.asked();
         move |reply, (attr, trust)| {
             pages.told(&attr);
-            if owners.has_other_acl(&attr) {
-                // The kernel keeps its ACL over a stat(2). An invalidation now would make it drop this reply.
-                let (pages, file) = (pages.clone(), attr.file);
-                env::spawn(async move {
-                    tokio::time::sleep(crate::trusted::TAKEN).await;
-                    pages.invalidate(file).await;
-                });
-            }
-            owners.refreshed(&attr);
-            let trust = trusted.attributes(asked, attr.file, trust);
-            send(reply, &numbers.attr(&attr), timeout.max(trust));
+            let trust = if owners.refreshed(&attr) { trust } else { Duration::ZERO };
+            send(reply, &numbers.attr(&attr), trusted.attributes(asked, attr.file, trust));
         }
     }
 }
@@ -43,7 +34,7 @@ pub(crate) fn getattr(
     send: fn(Reply, &Stat, Duration),
 ) {
     let (ctx, file, gone) = (head.ctx(request), head.numbers.file(ino), head.gone.clone());
-    let (pages, prefetch, pins) = (head.pages.clone(), head.prefetch.clone(), head.pins.clone());
+    let (cache, prefetch, pins) = (head.page_cache.clone(), head.prefetch.clone(), head.pins.clone());
     head.serve(
         request.pid,
         reply,
@@ -56,7 +47,7 @@ pub(crate) fn getattr(
                     }
                     reply => reply?,
                 };
-                pages.asked(&attr).await;
+                cache.before_getattr(&ctx, &attr).await;
                 Ok((attr, trust))
             })
         },
@@ -73,7 +64,7 @@ pub(crate) fn setattr(
     reply: Reply,
 ) {
     let (rights, file, owners) = (head.rights(request), head.numbers.file(ino), head.owners.clone());
-    let (pages, numbers, timeout) = (head.pages.clone(), head.numbers, head.options.attr_timeout);
+    let (pages, cache, numbers) = (head.pages.clone(), head.page_cache.clone(), head.numbers);
     // The open speaks for the size only; an open that reads must not stand in the way of the rest.
     let open = open.filter(|_| set.size.is_some());
     let wanted = SetAttrOf { file, open, set, if_ctime: None };
@@ -102,11 +93,21 @@ pub(crate) fn setattr(
     head.serve(
         request.pid,
         reply,
-        |_| Ok(async move { rights.setattr(wanted, kill_setid).await }),
+        |_| {
+            Ok(async move {
+                // During a truncate, the kernel writes no page back.
+                let truncates = wanted.set.size.is_some();
+                let attr = rights.setattr(wanted, kill_setid).await?;
+                if !truncates {
+                    cache.before_attributes(&rights.ctx, &attr).await;
+                }
+                Ok(attr)
+            })
+        },
         move |reply, attr| {
             pages.set(&attr);
             owners.set(&attr);
-            reply.attr(&numbers.attr(&attr), timeout);
+            reply.attr(&numbers.attr(&attr), Duration::ZERO);
         },
     );
 }

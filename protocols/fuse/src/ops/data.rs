@@ -6,9 +6,11 @@ use crate::prefetch::{Key, Kind};
 use crate::wire::{NodeId, Reply, Request};
 use bytes::Bytes;
 use rustix::fs::OFlags;
-use types::{Cred, FsError};
+use types::{ByteRange, Cred, FsError};
 use vfs::{Durability, OpenId, Read, Write, WriteOffset};
 
+/// In `read_flags` and `write_flags`. Only a transfer that bypasses the page cache has a lock owner.
+const HAS_LOCK_OWNER: u32 = 1 << 1;
 // `fuse_write_in.write_flags`: the data are pages of a mapping; the write clears setuid and setgid bits.
 const WRITE_CACHE: u32 = 1 << 0;
 const WRITE_KILL_SUIDGID: u32 = 1 << 2;
@@ -21,7 +23,7 @@ pub(crate) fn read(
     (ino, open): (NodeId, OpenId),
     offset: u64,
     length: u32,
-    flags: OFlags,
+    (how, flags): (u32, OFlags),
     reply: Reply,
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
@@ -29,6 +31,10 @@ pub(crate) fn read(
     let sets_time = head.access_times.as_ref().is_some_and(|times| times.take(open));
     let reply = if sets_time { head.changing([Key::inode(ino)], reply) } else { reply };
     let (prefetch, end) = (head.prefetch.clone(), offset.saturating_add(length.into()));
+    let (range, pages) = (ByteRange { offset, end }, head.pages.clone());
+    let mark = (how & HAS_LOCK_OWNER == 0)
+        .then(|| pages.with_state(file, |state| state.begin_read(range)))
+        .flatten();
     head.serve(
         request.pid,
         reply,
@@ -46,7 +52,11 @@ pub(crate) fn read(
                 if sets_time {
                     Box::pin(crate::access_times::note_read(&*vfs, &ctx, file)).await;
                 }
-                Ok(data)
+                let end = offset + data.len() as u64;
+                match mark.and_then(|mark| pages.with_state(file, |state| state.end_read(range, end, mark))) {
+                    Some(false) => Err(FsError::Interrupted),
+                    _ => Ok(data),
+                }
             })
         },
         |reply, data| reply.data(&data),
@@ -76,7 +86,7 @@ pub(crate) fn write(
     // The kernel's idea of the end may be old. Pages of a mapping have their place already.
     let appends = flags.contains(OFlags::APPEND) && how & WRITE_CACHE == 0;
     let append = appends.then(|| Append::begin(head.pages.clone(), file, open, offset, length));
-    let end = offset.saturating_add(length.into());
+    let (range, is_direct) = (ByteRange::new(offset, length.into()), how & HAS_LOCK_OWNER != 0);
     let offset = if appends { WriteOffset::End } else { WriteOffset::At(offset) };
     let durability = if flags.contains(OFlags::SYNC) {
         Durability::File
@@ -86,21 +96,28 @@ pub(crate) fn write(
         Durability::Unstable
     };
     let wanted = Write { file, open: Some(open), offset, data, durability };
-    let pages = head.pages.clone();
+    let (pages, cache) = (head.pages.clone(), head.page_cache.clone());
     pages.with_writers(file, |writers| writers.add(request.pid));
+    pages.with_state(file, |state| state.begin_write(range, is_direct));
     head.serve(
         request.pid,
         reply,
         |vfs| {
             Ok(async move {
-                if let Some(append) = &append
-                    && !append.turn().await
-                {
-                    return Err(FsError::Io);
+                let is_in_order = match &append {
+                    Some(append) => append.turn().await,
+                    None => true,
+                };
+                let written = if is_in_order { vfs.write(&ctx, wanted).await } else { Err(FsError::Io) };
+                if !is_direct {
+                    pages.with_state(file, |state| state.end_write(range));
                 }
-                vfs.write(&ctx, wanted).await?;
+                written?;
                 if how & WRITE_CACHE == 0 {
-                    pages.written(file, open, end).await;
+                    cache.written(file, range, is_direct).await;
+                    pages.with_appends(file, |appends, _| {
+                        appends.written_end = appends.written_end.max(range.end)
+                    });
                 }
                 append.into_iter().for_each(Append::succeed);
                 Ok(())

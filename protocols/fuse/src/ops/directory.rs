@@ -28,7 +28,6 @@ struct Page {
     dir: NodeId,
     numbers: Numbers,
     pages: Arc<Pages>,
-    timeout: Duration,
     trusts: Trusts,
     /// The inodes whose lookup count the reply raises.
     looked_up: Vec<(Name, Attr)>,
@@ -50,11 +49,13 @@ impl Page {
         if !self.dirents.has_room(name) {
             return false;
         }
-        let attributes = entry.attr.as_ref().filter(|_| self.dirents.is_plus()).map(|attr| {
+        // The lookup of a file that has grown drops its padded pages first.
+        let attr = entry.attr.as_ref().filter(|attr| self.dirents.is_plus() && !self.pages.may_grow(attr));
+        let attributes = attr.map(|attr| {
             self.pages.told(attr);
             self.looked_up.push((entry.name.clone(), attr.clone()));
             let trust = self.trusts.entry(OsStr::from_bytes(name), attr, trust);
-            (self.numbers.entry(attr, Some(self.dir)), self.timeout.max(trust))
+            (self.numbers.entry(attr, Some(self.dir)), trust)
         });
         let attributes = attributes.as_ref().map(|(stat, ttl)| (stat, *ttl));
         self.dirents.add(
@@ -171,19 +172,12 @@ pub(crate) fn opendir(head: &Head, ino: NodeId, reply: Reply) {
     let dir = head.numbers.file(ino);
     if head.owners.server_decides(dir) {
         // A cached listing would be shown to callers that the ACL refuses.
-        head.pages.opened_unheard(dir);
+        head.pages.opened_directory(dir, None);
         return reply.opened(head.remainders.open(), 0);
     }
-    let keep = match head.trusted.listing(dir) {
-        Some(attr) => {
-            head.pages.opened(&attr);
-            KEEP_CACHE
-        }
-        None => {
-            head.pages.opened_unheard(dir);
-            0
-        }
-    };
+    let kept = head.trusted.listing(dir);
+    head.pages.opened_directory(dir, kept.as_ref());
+    let keep = if kept.is_some() { KEEP_CACHE } else { 0 };
     reply.opened(head.remainders.open(), CACHE_DIR | keep);
 }
 
@@ -205,9 +199,8 @@ pub(crate) fn readdir(
     let (trusted, prefetch, remainders) =
         (head.trusted.clone(), head.prefetch.clone(), head.remainders.clone());
     let folder = Folder { rights: head.rights(request), dir, open, trusted, prefetch, remainders };
-    let timeout = head.options.entry_timeout.min(head.options.attr_timeout);
     let (numbers, pages, trusts) = (head.numbers, head.pages.clone(), head.trusts(dir));
-    let mut page = Page { dirents, dir: ino, numbers, pages, timeout, trusts, looked_up: Vec::new() };
+    let mut page = Page { dirents, dir: ino, numbers, pages, trusts, looked_up: Vec::new() };
     let work = async move { folder.fill(offset, &mut page).await.map(|()| page) };
     head.desk.answer(request.pid, reply, work, move |reply, page| page.send(&owners, &moved, reply));
 }

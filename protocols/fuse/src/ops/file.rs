@@ -5,7 +5,7 @@ use crate::prefetch::Kind;
 use crate::rights::Rights;
 use crate::translate::name;
 use crate::wire::request::opcode;
-use crate::wire::{DIRECT_IO, KEEP_CACHE, NodeId, Reply, Request};
+use crate::wire::{DIRECT_IO, NodeId, Reply, Request};
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -42,18 +42,15 @@ fn request_of(target: OpenTarget, flags: OFlags, create: Option<Create>) -> Open
 /// The page cache splits a write at a page boundary, and another mount could append between the parts. So an open
 /// for appending bypasses it, unless that would forbid a shared mapping, or leave set-id bits in the kernel's cache
 /// that a write has cleared.
-fn caching(head: &Head, flags: OFlags) -> impl FnOnce(&OpenReply) -> u32 + use<> {
-    // Pages survive the open only while the kernel may trust attributes for a time.
-    let keep = if head.options.attr_timeout.is_zero() { 0 } else { KEEP_CACHE };
-    let (OpenAccess { read, write }, pages) = (access(flags), head.pages.clone());
-    let appends = write && flags.contains(OFlags::APPEND) && (!read || head.features.maps_uncached);
+fn caching(head: &Head, request: &Request, flags: OFlags) -> impl FnOnce(&OpenReply) -> u32 + use<> {
+    let (access, pages) = (access(flags), head.pages.clone());
+    let appends =
+        access.write && flags.contains(OFlags::APPEND) && (!access.read || head.features.maps_uncached);
+    let sets_size = request.opcode != opcode::OPEN || flags.contains(OFlags::TRUNC);
     move |opened| {
-        pages.opened(&opened.attr);
-        if !appends || opened.attr.mode.0 & SET_ID_BITS != 0 {
-            return keep;
-        }
-        pages.set_uncached(opened.attr.file, opened.open, true);
-        keep | DIRECT_IO
+        pages.opened(&opened.attr, (opened.open, access), sets_size);
+        // Without `KEEP_CACHE`, the kernel drops the pages from before the open, for which no notifications have come.
+        if appends && opened.attr.mode.0 & SET_ID_BITS == 0 { DIRECT_IO } else { 0 }
     }
 }
 
@@ -113,7 +110,9 @@ pub(crate) fn open(
     (flags, kill_setid): (OFlags, bool),
     reply: Reply,
 ) {
-    let (rights, file, caching) = (head.rights(request), head.numbers.file(ino), caching(head, flags));
+    let (rights, file, caching) =
+        (head.rights(request), head.numbers.file(ino), caching(head, request, flags));
+    let (opening, cache) = (head.pages.opening(file), head.page_cache.clone());
     let wanted = request_of(OpenTarget::File(file), flags, None);
     let only_reads = !wanted.access.write && !wanted.truncate && !flags.contains(OFlags::DIRECT);
     let prefetch = only_reads.then(|| head.prefetch.clone());
@@ -123,6 +122,9 @@ pub(crate) fn open(
         reply,
         Ok(async move {
             let opened = checked_open(&rights, wanted, flags, kill_setid).await?;
+            if access(flags).read {
+                cache.before_open(&rights.ctx, &opened.attr, opened.open).await;
+            }
             if let Some(prefetch) = prefetch {
                 prefetch.used(&rights, file, Kind::Content);
             }
@@ -130,7 +132,9 @@ pub(crate) fn open(
         }),
         move |reply, opened| {
             access_times.inspect(|times| times.opened(opened.open, &opened.attr));
-            reply.opened(opened.open, caching(&opened));
+            let flags = caching(&opened);
+            drop(opening);
+            reply.opened(opened.open, flags);
         },
     );
 }
@@ -143,8 +147,9 @@ pub(crate) fn create(
     (flags, kill_setid): (OFlags, bool),
     reply: Reply,
 ) {
-    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head, flags));
-    let (numbers, timeout) = (head.numbers, head.options.entry_timeout.min(head.options.attr_timeout));
+    let (rights, dir, caching) =
+        (head.rights(request), head.numbers.file(parent), caching(head, request, flags));
+    let numbers = head.numbers;
     let (trusts, named) = (head.trusts(dir), text.to_owned());
     let work = name(text).map(|name| {
         let how = if flags.contains(OFlags::EXCL) { CreateHow::Guarded } else { CreateHow::Unchecked };
@@ -153,7 +158,7 @@ pub(crate) fn create(
         async move { checked_open(&rights, request, flags, kill_setid).await }
     });
     head.serve_open((request, flags), reply, work, move |reply, opened| {
-        let trust = timeout.max(trusts.made(&named, &opened.attr, opened.trust));
+        let trust = trusts.made(&named, &opened.attr, opened.trust);
         let attr = numbers.attr(&opened.attr);
         reply.created(&attr, trust, opened.open, caching(&opened));
     });
@@ -168,7 +173,8 @@ pub(crate) fn tmpfile(
     flags: OFlags,
     reply: Reply,
 ) {
-    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head, flags));
+    let (rights, dir, caching) =
+        (head.rights(request), head.numbers.file(parent), caching(head, request, flags));
     let numbers = head.numbers;
     let (mode, set) = super::acl::creation_mode(bits, umask);
     let wanted = Tmpfile { dir, mode, mode_before_umask: set.mode_before_umask.unwrap_or(mode), uid: None };
@@ -215,7 +221,7 @@ pub(crate) fn release(
     reply: Reply,
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
-    head.pages.set_uncached(file, open, false);
+    head.pages.with_state(file, |state| state.remove_reader(open));
     head.pages.closed(file);
     head.owners.count_writer(file, -i32::from(access(flags).write));
     if let Some(times) = &head.access_times {

@@ -4,6 +4,7 @@ use crate::caller::is_interrupted;
 use crate::head::{Head, NONSENSE};
 use crate::interrupts::Interruptible;
 use crate::lockers::Lockers;
+use crate::page_cache::PageCache;
 use crate::pages::Pages;
 use crate::wire::{NodeId, Reply, Request};
 use crate::{locked_pages, status};
@@ -118,10 +119,13 @@ pub(crate) fn set(
         closing: lockers.closing(file, open.0),
         lockers,
         pages: head.pages.clone(),
+        cache: head.page_cache.clone(),
         lock,
     };
+    // Any lock request may wait for the kernel's reads and writes of the file.
+    let is_parked = reply.park();
     if wait && kind != LockKind::Unlock {
-        if !reply.park() {
+        if !is_parked {
             return reply.error(Errno::NOLCK);
         }
         let interruptible = head.interrupts.register(request.unique);
@@ -137,6 +141,7 @@ struct Attempt {
     ctx: Ctx,
     lockers: Arc<Lockers>,
     pages: Arc<Pages>,
+    cache: Arc<PageCache>,
     /// The file's other opens that may have been closed before the request was made.
     closing: Vec<u64>,
     lock: Lock,
@@ -147,7 +152,7 @@ impl Attempt {
         // A closed open may have had the same owner, so its release must not overtake this request.
         self.lockers.releases_in_progress(self.lock.file, &self.closing).await;
         if self.lock.kind != LockKind::Exclusive {
-            locked_pages::write_back(&*self.vfs, &self.pages, self.lock.file).await;
+            locked_pages::write_back(&*self.vfs, (&self.pages, &self.cache), self.lock.file).await;
         }
         self.vfs.lock(&self.ctx, self.lock.clone()).await
     }
@@ -155,9 +160,7 @@ impl Attempt {
     /// Shows the new holder what earlier holders have written. The lock is held, so the call must not fail any more.
     async fn refresh(&self) {
         let (file, is_exclusive) = (self.lock.file, self.lock.kind == LockKind::Exclusive);
-        if locked_pages::refresh(&*self.vfs, &self.ctx, &self.pages, file, is_exclusive).await.is_err() {
-            self.pages.invalidate(file).await;
-        }
+        locked_pages::refresh(&*self.vfs, &self.ctx, (&self.pages, &self.cache), file, is_exclusive).await;
     }
 
     /// Does not wait for other holders. An owner that closes the file before the reply, as a killed process

@@ -56,12 +56,10 @@ impl Head {
         parent: Option<NodeId>,
     ) -> impl FnOnce(Reply, Attr, Duration, Duration) + Send + 'static {
         let (numbers, pages, owners) = (self.numbers, self.pages.clone(), self.owners.clone());
-        let (entry, timeout) = (self.options.entry_timeout, self.options.attr_timeout);
         move |reply, attr, attributes, name| {
             pages.told(&attr);
             numbers.looked_up(&attr, parent);
             owners.looked_up(&attr);
-            let (attributes, name) = (timeout.max(attributes), entry.max(name));
             reply.entry(&numbers.entry(&attr, parent), name, attributes);
         }
     }
@@ -84,6 +82,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
     let (server_decides, prefetch, moved) =
         (head.owners.server_decides(dir), head.prefetch.clone(), head.moved.clone());
     let pins = head.pins.is_repeating(request.pid).then(|| head.pins.clone());
+    let cache = head.page_cache.clone();
     head.serve(
         request.pid,
         reply,
@@ -100,6 +99,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                     && let Some(mut listed) = prefetch.lookup(&rights, dir, &name).await
                 {
                     moved.drop_former_name(dir, &mut listed).await;
+                    cache.before_attributes(&rights.ctx, &listed.attr).await;
                     return Ok((name, FindReply::Entry(listed)));
                 }
                 let wanted = Find { dir, name: name.clone() };
@@ -109,6 +109,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                 };
                 if let FindReply::Entry(entry) = &mut found {
                     moved.drop_former_name(dir, entry).await;
+                    cache.before_attributes(&rights.ctx, &entry.attr).await;
                 }
                 Ok((name, found))
             })
@@ -119,8 +120,14 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
 
 /// The kernel has forgotten what somebody has a handle of (open_by_handle_at(2), which knfsd is built on).
 fn by_number(head: &Head, request: &Request, node: NodeId, reply: Reply) {
-    let (ctx, file) = (head.ctx(request), head.numbers.file(node));
-    let work = |vfs: Arc<dyn Vfs>| Ok(async move { vfs.getattr(&ctx, GetAttr { file }).await });
+    let (ctx, file, cache) = (head.ctx(request), head.numbers.file(node), head.page_cache.clone());
+    let work = |vfs: Arc<dyn Vfs>| {
+        Ok(async move {
+            let found = vfs.getattr(&ctx, GetAttr { file }).await?;
+            cache.before_attributes(&ctx, &found.attr).await;
+            Ok(found)
+        })
+    };
     let entry = head.timed_entry(snapshot_nodes::parent(node));
     head.serve(request.pid, reply, work, |reply, found| {
         entry(reply, found.attr, Duration::ZERO, Duration::ZERO)
@@ -222,12 +229,17 @@ pub(crate) fn link(
     reply: Reply,
 ) {
     let (rights, file, dir) = (head.rights(request), head.numbers.file(ino), head.numbers.file(parent));
+    let cache = head.page_cache.clone();
     head.serve(
         request.pid,
         reply,
         |_| {
             let request = Link { file, dir, name: name(text)? };
-            Ok(async move { Ok(rights.link(request).await?.attr) })
+            Ok(async move {
+                let attr = rights.link(request).await?.attr;
+                cache.before_attributes(&rights.ctx, &attr).await;
+                Ok(attr)
+            })
         },
         head.entry(),
     );

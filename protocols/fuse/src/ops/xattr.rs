@@ -28,9 +28,13 @@ fn give(reply: Reply, size: u32, value: &[u8]) {
 
 pub(crate) fn get(head: &Head, request: &Request, ino: NodeId, text: &OsStr, size: u32, reply: Reply) {
     if let Some(kind) = acl::kind(text) {
-        let idmap = head.options.idmap;
-        let attr = head.attr_with_acl(request, head.numbers.file(ino));
-        let value = async move { acl::value(attr.await?.as_ref(), kind, idmap).ok_or(FsError::NoAttribute) };
+        let (file, idmap, cache) = (head.numbers.file(ino), head.options.idmap, head.acl_cache.clone());
+        let attr = head.attr_with_acl(request, file);
+        let value = async move {
+            let attr = attr.await?;
+            cache.limit(file);
+            acl::value(attr.as_ref(), kind, idmap).ok_or(FsError::NoAttribute)
+        };
         return head.serve(request.pid, reply, |_| Ok(value), move |reply, value| give(reply, size, &value));
     }
     let (mut rights, file) = (head.rights(request), head.numbers.file(ino));

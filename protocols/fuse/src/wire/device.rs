@@ -9,6 +9,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use types::ByteRange;
 use types::limits::IO_BYTES_MAX;
 
 /// The size of `struct fuse_out_header`.
@@ -22,6 +23,7 @@ const INVAL_ENTRY: i32 = 3;
 const STORE: i32 = 4;
 const RETRIEVE: i32 = 5;
 const EXPIRE_ONLY: u32 = 1;
+const OFFSET_MAX: u64 = i64::MAX as u64;
 
 /// `struct fuse_out_header`. A notification has its code in `error`, and 0 in `unique`.
 pub(crate) fn out_header(unique: u64, error: i32, body_bytes: usize) -> [u8; OUT_HEADER_BYTES] {
@@ -90,9 +92,13 @@ impl Device {
         Ok(self.send(0, INVAL_INODE, &Message::new().u64s([node.0, u64::MAX, 0]).0)?)
     }
 
-    /// Also drops the inode's pages, and waits for those that are being read or written.
-    pub(crate) fn invalidate_pages(&self, node: NodeId) -> io::Result<()> {
-        Ok(self.send(0, INVAL_INODE, &Message::new().u64s([node.0, 0, 0]).0)?)
+    /// Also drops the pages that overlap `range`, which must not be empty. Writes dirty pages back, and waits for those
+    /// that are being read or written.
+    pub(crate) fn invalidate_pages(&self, node: NodeId, range: ByteRange) -> io::Result<()> {
+        // Both numbers are signed, and a length of 0 stands for the rest of the file.
+        let (offset, length) =
+            (range.offset.min(OFFSET_MAX), if range.end > OFFSET_MAX { 0 } else { range.len() });
+        Ok(self.send(0, INVAL_INODE, &Message::new().u64s([node.0, offset, length]).0)?)
     }
 
     /// Puts data into the page cache of a regular file. Unless they are empty, that raises the kernel's size to their end.

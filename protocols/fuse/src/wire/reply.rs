@@ -138,13 +138,14 @@ pub(crate) enum Sink {
 pub(crate) struct Reply {
     unique: u64,
     sink: Option<Sink>,
+    is_parked: bool,
     /// Lives until the request's work has ended, even if its caller is killed.
     pub(crate) guard: Option<Box<dyn Send>>,
 }
 
 impl Reply {
     pub(crate) fn new(unique: u64, sink: Sink) -> Reply {
-        Reply { unique, sink: Some(sink), guard: None }
+        Reply { unique, sink: Some(sink), is_parked: false, guard: None }
     }
 
     /// Whether the receiving thread may block. The thread of an io_uring queue may not: it also submits replies.
@@ -152,12 +153,17 @@ impl Reply {
         !matches!(self.sink, Some(Sink::Ring(_)))
     }
 
-    /// Declares, on the receiving thread, that the request may wait for ever. False if too many do.
+    /// Declares, on the receiving thread, that a lock request may wait for other requests. False if too many do.
     pub(crate) fn park(&mut self) -> bool {
-        match &mut self.sink {
+        self.is_parked = match &mut self.sink {
             Some(Sink::Ring(slot)) => slot.park(),
             _ => true,
-        }
+        };
+        self.is_parked
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        self.is_parked
     }
 
     fn send(&mut self, error: i32, body: &[u8]) {

@@ -5,7 +5,7 @@
 //! A request holds an entry of its queue until its reply. Any thread writes the reply into the entry, but only the
 //! queue's thread submits it, because the kernel delivers the entry's next request in the submitting thread.
 //!
-//! A blocked lock is *parked*: the queue gets a further entry in its place. The kernel fills a new entry only with a
+//! A lock request is *parked*: the queue gets a further entry in its place. The kernel fills a new entry only with a
 //! later request, and takes requests from its backlog only when a reply is committed. If parked requests may hold all
 //! the entries that had a backlog, the thread therefore provokes a request, whose commit fetches the next one.
 
@@ -248,7 +248,7 @@ impl Queue {
         let slot = Slot { mailbox: self.mailbox.clone(), entry, index, commit_id, is_parked: false };
         let args = Args::split(&fixed, &self.arguments, data);
         handler.handle(&request, args, Reply::new(request.unique, Sink::Ring(slot)));
-        if request.opcode == opcode::SETLKW {
+        if matches!(request.opcode, opcode::SETLK | opcode::SETLKW) {
             let parked = self.mailbox.parked.load(Ordering::Relaxed);
             self.grow(DEPTH + parked)?;
             if parked >= DEPTH {

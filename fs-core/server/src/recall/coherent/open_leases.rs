@@ -168,6 +168,11 @@ pub(super) fn returned(this: &Coherent, acknowledged: &Invalidation) {
     }
 }
 
+/// Whether another client than `client` has the lease of `file`.
+pub(super) fn is_held_by_others(this: &Coherent, client: ClientId, file: FileId) -> bool {
+    this.open_leases.0.lock().leases.range(keys_of(file)).any(|(key, _)| key.1 != client)
+}
+
 /// Whether a client has a lease.
 pub(crate) fn has_any(this: &Coherent, client: ClientId) -> bool {
     this.open_leases.0.lock().leases.keys().any(|key| key.1 == client)

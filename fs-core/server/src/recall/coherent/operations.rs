@@ -2,9 +2,9 @@
 //! recalled.
 
 use super::smb_leases::cache_use;
-use super::{Coherent, open_leases, recycle, replacements};
+use super::{Coherent, open_leases, page_caches, recycle, replacements};
 use locking::{Ends, Need};
-use types::{Attr, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
+use types::{Attr, ByteRange, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
 use vfs::*;
 
 impl Coherent {
@@ -156,6 +156,7 @@ macro_rules! operations {
             $(async fn $look(&self, ctx: &Ctx, request: $look_request) -> FsResult<$look_reply> {
                 self.all_are_back(ctx).await?;
                 let (file, need) = request.looks();
+                self.page_caches.note_read(ctx.client, file);
                 self.inner.break_caching(ctx, file, cache_use(need)).await?;
                 self.delegating.see(ctx, file, need).await?;
                 self.inner.$look(ctx, request).await
@@ -204,7 +205,6 @@ operations! {
         symlink(Symlink) -> CreateReply;
         mknod(Mknod) -> CreateReply;
         link(Link) -> LinkReply;
-        allocate(Allocate) -> ();
         setxattr(SetXattr) -> SetXattrReply;
         removexattr(RemoveXattr) -> SetXattrReply;
         create_stream(CreateStream) -> NamedStream;
@@ -213,6 +213,19 @@ operations! {
         retain(Retain) -> GetAttrReply;
         set_guard(SetGuard) -> GetAttrReply;
         note_read(NoteRead) -> ();
+    }
+
+    async fn allocate(&self, ctx: &Ctx, request: Allocate) -> FsResult<()> {
+        let (file, range, how) = (request.file, request.range, request.how);
+        let mut alone = self.alone(ctx, request.effects()).await?;
+        alone.make(|| self.inner.allocate(ctx, request)).await?;
+        alone.replaced(ctx).await;
+        match how {
+            AllocateHow::ReserveKeepSize => {}
+            AllocateHow::Reserve => page_caches::changed(self, ctx, file, ByteRange::new(range.end, 0)).await,
+            _ => page_caches::changed(self, ctx, file, range).await,
+        }
+        Ok(())
     }
 
     async fn rename(&self, ctx: &Ctx, request: Rename) -> FsResult<RenameReply> {
@@ -247,9 +260,13 @@ operations! {
     }
 
     async fn setattr(&self, ctx: &Ctx, request: SetAttrOf) -> FsResult<GetAttrReply> {
+        let size = request.set.size;
         let mut alone = self.alone(ctx, request.effects()).await?;
         let reply = alone.make(|| self.inner.setattr(ctx, request)).await?;
         alone.replaced(ctx).await;
+        if let Some(size) = size {
+            page_caches::changed(self, ctx, reply.attr.file, ByteRange::new(size, u64::MAX)).await;
+        }
         drop(alone);
         if reply.attr.kind == FileKind::Directory {
             recycle::refresh(self, reply.attr.file, ctx.restores).await;
@@ -297,9 +314,11 @@ operations! {
         if !self.inner.knows_grant(ctx.client, &request) {
             return Err(FsError::NotSupported);
         }
+        let (file, range) = (request.file, request.range);
         let mut alone = self.alone(ctx, request.effects()).await?;
         let reply = alone.make(|| self.inner.write_direct(ctx, request)).await?;
         alone.replaced(ctx).await;
+        page_caches::changed(self, ctx, file, range).await;
         Ok(reply)
     }
 
@@ -370,7 +389,10 @@ operations! {
         }
         let denied = open_leases::denied_by_open(self, &request).await?;
         let _reported = open_leases::recall(self, ctx, denied).await?;
-        let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
+        // A mount's kernel would not show the writes that another mount buffers.
+        let subscribes = request.need() == Need::Look && self.page_caches.is_mount(ctx.client);
+        let need = if subscribes { Need::Lock } else { request.need() };
+        let of: Vec<_> = known.map(|file| (file, need)).into_iter().collect();
         let _uncached = match known {
             Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
             None => None,
@@ -381,9 +403,14 @@ operations! {
         {
             self.delegating.see(ctx, file, Need::Look).await?;
         }
+        let size = request.size();
         let mut alone = self.alone(ctx, request.effects()).await?;
         let reply = alone.make(|| self.inner.open(ctx, request)).await?;
         alone.replaced(ctx).await;
+        self.page_caches.note_read(ctx.client, reply.attr.file);
+        if let Some(size) = size.filter(|_| !reply.created) {
+            page_caches::changed(self, ctx, reply.attr.file, ByteRange::new(size, u64::MAX)).await;
+        }
         Ok(reply)
     }
 
@@ -454,9 +481,12 @@ operations! {
             self.inner.break_caching(ctx, request.from, CacheUse::Read).await?;
             self.delegating.see(ctx, request.from, Need::Look).await?;
         }
+        let length = if request.length == 0 { u64::MAX } else { request.length };
+        let (file, range) = (request.to, ByteRange::new(request.to_offset, length));
         let mut alone = self.alone(ctx, request.effects()).await?;
         alone.make(|| self.inner.clone_range(ctx, request)).await?;
         alone.replaced(ctx).await;
+        page_caches::changed(self, ctx, file, range).await;
         Ok(())
     }
 
@@ -475,6 +505,7 @@ operations! {
         self.trees.between_batches(request.client, || self.delegating.end_client(request.client)).await;
         self.unsynced.end_client(request.client);
         open_leases::end_client(self, request.client);
+        self.page_caches.end_client(request.client);
         self.listeners.forget(request.client);
         self.mount_list.ended(request.client);
         self.inner.end_client(ctx, request).await

@@ -1,6 +1,6 @@
 //! Overwrites of bytes that another mount would replay after a restart of the daemon.
 
-use super::{Changing, Coherent};
+use super::{Changing, Coherent, page_caches};
 use crate::recall::unsynced::OverwriteGuard;
 use crate::sessions::serve::RECONNECT_GRACE;
 use env::awake;
@@ -144,23 +144,23 @@ impl Coherent {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone_for(ctx, writer, request.effects()).await?;
         let mut reply = alone.make(|| self.inner.write(writer, request)).await?;
+        let (range, mut sequence) = (ByteRange::new(reply.offset, bytes), 0);
         // A client that cannot receive callbacks keeps replay data at its own risk.
-        let is_subscribed = self.listeners.has(ctx.client);
-        let Some(replacing) = alone.replacing.first().filter(|_| is_subscribed) else {
-            return Ok((reply, 0));
-        };
-        if reply.durability != Durability::Unstable {
-            replacing.done(ctx.client);
-            return Ok((reply, 0));
+        if let Some(replacing) = alone.replacing.first().filter(|_| self.listeners.has(ctx.client)) {
+            if reply.durability != Durability::Unstable {
+                replacing.done(ctx.client);
+            } else if let Some(retained) = self.unsynced.written(replacing, range) {
+                sequence = retained;
+            } else {
+                Box::pin(self.inner.commit(ctx, Commit { file, range })).await?;
+                replacing.done(ctx.client);
+                reply.durability = Durability::File;
+            }
         }
-        let range = ByteRange::new(reply.offset, bytes);
-        if let Some(turn) = self.unsynced.written(replacing, range) {
-            return Ok((reply, turn));
+        if bytes > 0 {
+            page_caches::changed(self, ctx, file, range).await;
         }
-        Box::pin(self.inner.commit(ctx, Commit { file, range })).await?;
-        replacing.done(ctx.client);
-        reply.durability = Durability::File;
-        Ok((reply, 0))
+        Ok((reply, sequence))
     }
 
     /// Commits for a client that has recorded all its writes to the file up to sequence number `noted`, and

@@ -2,7 +2,7 @@
 //! owner keeps the locks and leases of the names in it, wherever their inodes are.
 
 use super::smb_leases::cache_use;
-use super::{Coherent, Recall};
+use super::{Coherent, Recall, page_caches};
 use bytes::Bytes;
 use frontend::owners::holds::{AwaitSessions, HeldNames, Hold, Outcome, Ticket, first_id, without_effect};
 use frontend::owners::{decode, encode};
@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use types::{Attr, FileId, FileKind, FsError, Leased};
+use types::{Attr, ByteRange, FileId, FileKind, FsError, Leased};
 use vfs::*;
 use vfs::{Overwrite, Target};
 
@@ -35,6 +35,8 @@ enum HoldCall {
     Attributes(Ctx, Vec<FileId>),
     /// Replies with the request's [`Reply`].
     Run(Ctx, Box<Request>),
+    /// Notifies the mounts that read a file of a change that has been made. Release 0.12 cannot decode this.
+    Changed(Ctx, FileId, ByteRange),
 }
 
 impl OwnerCall for HoldCall {
@@ -74,6 +76,12 @@ impl Coherent {
         });
         this
     }
+}
+
+/// [`page_caches::changed`] for a file of another owner.
+pub(super) async fn changed_at(this: &Coherent, owner: OwnerId, ctx: &Ctx, file: FileId, range: ByteRange) {
+    // An owner of release 0.12 notifies no mount. If the owner has failed, the mounts revalidate at its successor.
+    let _ = this.ask::<()>(owner, HoldCall::Changed(ctx.clone(), file, range)).await;
 }
 
 /// The directory entries among `places` that exist, each as its directory and its inode.
@@ -139,6 +147,11 @@ impl Coherent {
                 }
                 return encode(&all);
             }
+            HoldCall::Changed(ctx, file, range) if self.holds.foreign(file).is_none() => {
+                Box::pin(page_caches::changed(self, &ctx, file, range)).await;
+            }
+            // The shards have been regrouped, so the mounts have revalidated on new connections.
+            HoldCall::Changed(..) => {}
             HoldCall::Run(ctx, request) => return encode(&Box::pin(request.run(self, &ctx)).await?),
         }
         encode(&())

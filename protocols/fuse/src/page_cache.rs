@@ -1,0 +1,292 @@
+//! Brings the kernel's pages and size of an open file up to date.
+//!
+//! Three events do so: the owner's notification of another client's change, a reply whose attributes the kernel could
+//! not apply safely, and a revalidation at a lock or on a new connection. Each ends in a [`Refresh`]. The refreshes of
+//! one file take turns, on threads that may block: the kernel drops a page only after its read or write has been answered.
+//! `docs/internals/caching.md` has the table of states.
+
+use crate::page_state::{ALL, BLOCKED_AFTER, PageState, hull};
+use crate::pages::Pages;
+use crate::translate::Numbers;
+use crate::wire::Device;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+use types::{Attr, ByteRange, Cred, FileId, FileKind, FsError};
+use vfs::{ClientId, Ctx, FsResult, GetAttr, OpenId, Read, Vfs};
+
+/// How long a request waits for a refresh, which may in turn wait for a request that has found no free slot.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct PageCache {
+    pages: Arc<Pages>,
+    /// The file system keeps the handler of callbacks, which must not keep the file system.
+    vfs: Weak<dyn Vfs>,
+    device: Arc<Device>,
+    numbers: Numbers,
+    client: ClientId,
+}
+
+/// What to do to the kernel's cache of one file.
+#[derive(Clone, Copy, Default)]
+struct Refresh {
+    /// The pages to drop.
+    outdated: Option<ByteRange>,
+    /// The file has had at least this size.
+    size: u64,
+    /// Whether it has had exactly this size.
+    is_exact: bool,
+    /// An open for reading that the table does not have yet.
+    open: Option<OpenId>,
+}
+
+/// The byte with which `FUSE_NOTIFY_STORE` raises the size. A store without data would not.
+#[derive(Clone, Copy)]
+struct LastByte {
+    offset: u64,
+    value: u8,
+    /// [`PageState::lowerings`] before it was read.
+    lowerings: u64,
+}
+
+impl PageCache {
+    pub(crate) fn new(
+        pages: Arc<Pages>,
+        vfs: &Arc<dyn Vfs>,
+        device: Arc<Device>,
+        numbers: Numbers,
+        client: ClientId,
+    ) -> PageCache {
+        PageCache { pages, vfs: Arc::downgrade(vfs), device, numbers, client }
+    }
+
+    /// For what the mount does by itself.
+    pub(crate) fn own_ctx(&self) -> Ctx {
+        Ctx { client: self.client, ..Ctx::new(Cred::root()) }
+    }
+
+    async fn getattr(&self, ctx: &Ctx, file: FileId) -> FsResult<Attr> {
+        Ok(self.vfs.upgrade().ok_or(FsError::Io)?.getattr(ctx, GetAttr { file }).await?.attr)
+    }
+
+    /// Handles [`vfs::HeadCallback::Changed`], and returns whether the owner is to go on notifying.
+    pub(crate) async fn changed(self: Arc<Self>, file: FileId, range: ByteRange) -> bool {
+        let Some(mutes) = self.pages.with_state(file, PageState::note_notification) else { return true };
+        let cache = self.clone();
+        let mut refreshing = env::spawn(async move {
+            let ctx = cache.own_ctx();
+            let mut refresh = Refresh { outdated: Some(range), size: range.end, ..Refresh::default() };
+            if mutes {
+                refresh = Refresh { outdated: Some(ALL), ..Refresh::default() };
+            } else if range.end == u64::MAX {
+                let size = cache.getattr(&ctx, file).await.map(|attr| attr.size);
+                refresh = Refresh {
+                    outdated: Some(ALL),
+                    size: size.unwrap_or(0),
+                    is_exact: size.is_ok(),
+                    open: None,
+                };
+            }
+            cache.refresh(&ctx, file, refresh).await;
+        });
+        // Two mounts that write to one page would each wait for the other's write. The locked page shows nothing old.
+        while timeout(BLOCKED_AFTER, &mut refreshing).await.is_err() {
+            if self.pages.with_state(file, |state| state.is_blocked_by_write()) == Some(true) {
+                return true;
+            }
+        }
+        !(mutes && self.pages.with_state(file, |state| state.is_muted) == Some(true))
+    }
+
+    /// Refreshes the whole file if it has changed since the last revalidation.
+    pub(crate) async fn revalidate(self: &Arc<Self>, ctx: &Ctx, file: FileId) {
+        let Ok(attr) = self.getattr(ctx, file).await else { return self.drop_pages(file, ALL).await };
+        if self.pages.with_state(file, |state| state.change != Some(attr.change)) == Some(true) {
+            let refresh = Refresh { outdated: Some(ALL), size: attr.size, is_exact: true, open: None };
+            self.refresh(ctx, file, refresh).await;
+            self.pages.with_state(file, |state| state.change = Some(attr.change));
+        }
+    }
+
+    /// Call before the reply to an open for reading. The file may have grown before the open subscribed the mount.
+    pub(crate) async fn before_open(self: &Arc<Self>, ctx: &Ctx, attr: &Attr, open: OpenId) {
+        if self.pages.may_grow(attr) {
+            let refresh = Refresh { size: attr.size, open: Some(open), ..Refresh::default() };
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.refresh(ctx, attr.file, refresh))).await;
+        }
+    }
+
+    /// Call before a reply with attributes, which must not raise the size over padded pages.
+    pub(crate) async fn before_attributes(self: &Arc<Self>, ctx: &Ctx, attr: &Attr) {
+        if self.pages.may_grow(attr) {
+            let raising = async {
+                let Some(turn) = self.pages.turn(attr.file).await else { return };
+                if self.pages.with_state(attr.file, |state| state.has_padding()) == Some(true) {
+                    // The kernel will discard the reply, and so not drop the pages by itself.
+                    let refresh = Refresh { outdated: Some(ALL), size: attr.size, ..Refresh::default() };
+                    self.refresh_in_turn(ctx, attr.file, refresh, turn).await;
+                }
+            };
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, raising)).await;
+        }
+    }
+
+    /// Call before the reply to a getattr, by which the kernel decides whether its pages are current.
+    pub(crate) async fn before_getattr(self: &Arc<Self>, ctx: &Ctx, attr: &Attr) {
+        if self.pages.has_hidden_change(attr) {
+            // The pages of a directory are its listing, which the state does not follow.
+            self.pages.with_state(attr.file, |state| state.has_pages |= attr.kind == FileKind::Directory);
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(attr.file, ALL))).await;
+        }
+        self.before_attributes(ctx, attr).await;
+    }
+
+    /// Call before the reply to a successful write(2).
+    pub(crate) async fn written(self: &Arc<Self>, file: FileId, range: ByteRange, is_direct: bool) {
+        if is_direct && self.pages.with_state(file, |state| state.has_pages) == Some(true) {
+            let dropping = async {
+                let Some(turn) = self.pages.turn(file).await else { return };
+                // An append may have landed at another offset than the kernel's, and then only in the padding.
+                let padding = self.pages.with_state(file, PageState::take_padding).flatten();
+                self.in_kernel(turn, move |cache| {
+                    padding.into_iter().chain([range]).try_for_each(|range| cache.drop_now(file, range))
+                })
+                .await;
+            };
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, dropping)).await;
+        }
+        let starts_drop = self.pages.with_state(file, |state| {
+            state.raise(range.end);
+            state.is_muted && !is_direct && state.written.replace(hull(state.written, range)).is_none()
+        });
+        if starts_drop == Some(true) {
+            // The write may have locked one of these pages until its reply.
+            let cache = self.clone();
+            env::spawn(async move {
+                let Some(turn) = cache.pages.turn(file).await else { return };
+                let written = cache.pages.with_state(file, |state| state.written.take()).flatten();
+                cache
+                    .in_kernel(turn, move |cache| written.map_or(Ok(()), |range| cache.drop_now(file, range)))
+                    .await;
+            });
+        }
+    }
+
+    /// Writes the dirty pages of `range` back, and drops all its pages.
+    pub(crate) async fn drop_pages(self: &Arc<Self>, file: FileId, range: ByteRange) {
+        self.refresh(&self.own_ctx(), file, Refresh { outdated: Some(range), ..Refresh::default() }).await;
+    }
+
+    async fn refresh(self: &Arc<Self>, ctx: &Ctx, file: FileId, refresh: Refresh) {
+        if let Some(turn) = self.pages.turn(file).await {
+            self.refresh_in_turn(ctx, file, refresh, turn).await;
+        }
+    }
+
+    async fn refresh_in_turn(
+        self: &Arc<Self>,
+        ctx: &Ctx,
+        file: FileId,
+        refresh: Refresh,
+        turn: OwnedMutexGuard<()>,
+    ) {
+        if refresh.is_exact {
+            self.pages.with_state(file, |state| state.lower(refresh.size));
+        }
+        let last = self.last_byte(ctx, file, refresh).await;
+        if last.is_some() || self.pages.with_state(file, |state| state.has_pages) == Some(true) {
+            self.in_kernel(turn, move |cache| {
+                refresh.outdated.map_or(Ok(()), |range| cache.drop_now(file, range))?;
+                last.map_or(Ok(()), |last| cache.raise_now(file, last))
+            })
+            .await;
+        }
+    }
+
+    /// Reads the byte before `refresh.size`, if the kernel's size may be smaller and the file still has this byte.
+    async fn last_byte(&self, ctx: &Ctx, file: FileId, refresh: Refresh) -> Option<LastByte> {
+        let (readers, lowerings) = self.pages.with_state(file, |state| {
+            (refresh.size > state.size_min()).then(|| (state.readers(), state.lowerings()))
+        })??;
+        let (vfs, offset) = (self.vfs.upgrade()?, refresh.size - 1);
+        // An open may be closed meanwhile. Without one, the caller needs the right to read.
+        for open in [refresh.open.or(readers.first().copied()), readers.last().copied(), None] {
+            match vfs.read_uncached(ctx, Read { file, open, offset, length: 1 }).await {
+                Err(FsError::BadOpen) => {}
+                read => return Some(LastByte { offset, value: *read.ok()?.data.first()?, lowerings }),
+            }
+        }
+        None
+    }
+
+    /// Runs `work` on a thread that may block. The turn lasts until its end, even if the caller is cancelled.
+    async fn in_kernel(
+        self: &Arc<Self>,
+        turn: OwnedMutexGuard<()>,
+        work: impl FnOnce(&PageCache) -> io::Result<()> + Send + 'static,
+    ) {
+        let cache = self.clone();
+        let working = tokio::task::spawn_blocking(move || {
+            // `NotFound`: the kernel no longer has the inode.
+            if let Err(error) = work(&cache)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!(%error, "cannot refresh the kernel's cache of a changed file");
+            }
+            drop(turn);
+        });
+        // This fails only when the runtime ends.
+        let _ = working.await;
+    }
+
+    /// Makes a call that waits for the locks of the pages in `range`.
+    fn locking(
+        &self,
+        file: FileId,
+        range: ByteRange,
+        call: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.pages.with_state(file, |state| state.note_call(Some(range)));
+        let result = call();
+        self.pages.with_state(file, |state| state.note_call(None));
+        result
+    }
+
+    fn invalidate(&self, file: FileId, range: ByteRange) -> io::Result<()> {
+        self.locking(file, range, || {
+            self.numbers.each_node(file, |node| self.device.invalidate_pages(node, range))
+        })
+    }
+
+    fn drop_now(&self, file: FileId, range: ByteRange) -> io::Result<()> {
+        if range.is_empty() || self.pages.with_state(file, |state| state.begin_drop(range)) != Some(true) {
+            return Ok(());
+        }
+        self.invalidate(file, range)
+    }
+
+    fn raise_now(&self, file: FileId, last: LastByte) -> io::Result<()> {
+        // A dirty page is written up to the size, so a larger size would also put its padding over the new bytes.
+        if let Some(padding) = self.pages.with_state(file, PageState::take_padding).flatten() {
+            self.invalidate(file, padding)?;
+        }
+        let is_current = |state: &mut PageState| state.lowerings() == last.lowerings;
+        if self.pages.with_state(file, is_current) != Some(true) {
+            return Ok(());
+        }
+        let byte = ByteRange::new(last.offset, 1);
+        self.locking(file, byte, || {
+            self.numbers.each_node(file, |node| self.device.store(node, last.offset, &[last.value]))
+        })?;
+        // The store may have made a padded page, or have overwritten a write of this mount.
+        self.invalidate(file, byte)?;
+        self.pages.with_state(file, |state| {
+            if is_current(state) {
+                state.raise(byte.end);
+            }
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,299 @@
+//! What the kernel may have cached of an open file's content and size. It cannot be asked, so this follows from the
+//! requests and replies.
+//!
+//! The kernel fills the rest of a page with zeros after a short read, and shows them as soon as its size of the file
+//! grows. So these *padded* pages must be dropped before any reply or notification raises the size.
+
+use std::time::{Duration, Instant};
+use types::ByteRange;
+use vfs::OpenId;
+
+pub(crate) const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
+/// The largest page size of Linux.
+const PAGE_BYTES_MAX: u64 = 64 << 10;
+/// A mount that has written between so many notifications, and has not read, is muted.
+const MUTE_AFTER: u32 = 8;
+/// A call into the kernel that overlaps a write of this mount counts as blocked after this time.
+pub(crate) const BLOCKED_AFTER: Duration = Duration::from_millis(20);
+
+#[derive(Default)]
+pub(crate) struct PageState {
+    /// The opens for reading, and whether each can also write.
+    readers: Vec<(OpenId, bool)>,
+    /// False only if the kernel certainly has no page.
+    pub(crate) has_pages: bool,
+    /// The kernel's size is at least this. It may discard a reply, so a reply never raises this bound.
+    size_min: u64,
+    /// The largest size that the kernel may still have.
+    size_max: u64,
+    /// Counts the events that may have lowered the kernel's size.
+    lowerings: u64,
+    /// Covers the padding of all padded pages.
+    padding: Option<ByteRange>,
+    /// The writes in progress for which the kernel may have locked pages.
+    writes: Vec<ByteRange>,
+    /// The range of the notification that the kernel is executing, and its start.
+    call: Option<(ByteRange, Instant)>,
+    /// Changes with each notification to the kernel.
+    calls: u64,
+    /// The short reads that have been failed since the last safe one.
+    refused: Vec<ByteRange>,
+    has_written: bool,
+    /// The notifications since the last read that have each followed a write.
+    write_rounds: u32,
+    /// The owner may have stopped notifying, so written pages must not stay cached.
+    pub(crate) is_muted: bool,
+    /// Written pages of a muted file that are waiting to be dropped.
+    pub(crate) written: Option<ByteRange>,
+    /// The change attribute at the last revalidation.
+    pub(crate) change: Option<u64>,
+}
+
+/// The number of notifications to the kernel before a read. `None` if one was in progress.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadMark(Option<u64>);
+
+/// The smallest range that covers both.
+pub(crate) fn hull(one: Option<ByteRange>, other: ByteRange) -> ByteRange {
+    one.map_or(other, |one| ByteRange { offset: one.offset.min(other.offset), end: one.end.max(other.end) })
+}
+
+impl PageState {
+    pub(crate) fn new(size_min: u64) -> PageState {
+        PageState { size_min, size_max: size_min, ..PageState::default() }
+    }
+
+    pub(crate) fn size_min(&self) -> u64 {
+        self.size_min
+    }
+
+    pub(crate) fn add_reader(&mut self, open: OpenId, can_write: bool) {
+        self.readers.push((open, can_write));
+    }
+
+    pub(crate) fn remove_reader(&mut self, open: OpenId) {
+        self.readers.retain(|(reader, _)| *reader != open);
+    }
+
+    pub(crate) fn readers(&self) -> Vec<OpenId> {
+        self.readers.iter().map(|(open, _)| *open).collect()
+    }
+
+    /// Call before a request that makes the owner notify this mount again: an open or a read.
+    pub(crate) fn unmute(&mut self) {
+        (self.is_muted, self.write_rounds) = (false, 0);
+    }
+
+    /// Records a notification, and returns whether the file is muted now.
+    pub(crate) fn note_notification(&mut self) -> bool {
+        self.write_rounds = self.write_rounds.saturating_add(std::mem::take(&mut self.has_written).into());
+        self.is_muted =
+            self.write_rounds >= MUTE_AFTER && self.readers.iter().all(|(_, can_write)| *can_write);
+        self.is_muted
+    }
+
+    /// Call before a read into the page cache is sent.
+    pub(crate) fn begin_read(&mut self, range: ByteRange) -> ReadMark {
+        self.unmute();
+        self.has_pages = true;
+        if range.end > self.size_min {
+            self.pad(ByteRange { offset: range.offset.max(self.size_min), ..range });
+        }
+        ReadMark(self.call.is_none().then_some(self.calls))
+    }
+
+    /// Records that the data of a read end at `end`. Returns false if the read must fail instead.
+    ///
+    /// A short read lowers the kernel's size, unless a notification has come since the request. After another client's
+    /// truncate, the kernel would then show zeros up to the former size. It silently repeats a failed readahead.
+    pub(crate) fn end_read(&mut self, range: ByteRange, end: u64, mark: ReadMark) -> bool {
+        if end >= range.end {
+            return true;
+        }
+        if mark.0 == Some(self.calls) {
+            self.size_max = end;
+            self.refused.clear();
+        } else if end < self.size_max && !self.refused.iter().any(|refused| refused.overlaps(&range)) {
+            self.refused.push(range);
+            return false;
+        }
+        self.pad(ByteRange { offset: end, ..range });
+        self.lower(end);
+        true
+    }
+
+    /// Call before a notification that waits for the locks of the pages in `range`, and with `None` after any.
+    pub(crate) fn note_call(&mut self, range: Option<ByteRange>) {
+        self.call = range.map(|range| (range, Instant::now()));
+        self.calls += 1;
+    }
+
+    /// Records an invalidation of the attributes alone.
+    pub(crate) fn note_invalidation(&mut self) {
+        self.calls += 1;
+    }
+
+    /// Call before a write is sent. A direct write has no pages.
+    pub(crate) fn begin_write(&mut self, range: ByteRange, is_direct: bool) {
+        self.has_written = true;
+        if !is_direct {
+            self.has_pages = true;
+            self.writes.push(range);
+        }
+    }
+
+    /// Call when a write that was not direct has ended, whatever its outcome.
+    pub(crate) fn end_write(&mut self, range: ByteRange) {
+        if let Some(position) = self.writes.iter().position(|write| *write == range) {
+            self.writes.swap_remove(position);
+        }
+    }
+
+    /// Whether the call into the kernel is probably waiting for a page that a write of this mount has locked.
+    pub(crate) fn is_blocked_by_write(&self) -> bool {
+        let pages = |range: &ByteRange| ByteRange {
+            offset: range.offset / PAGE_BYTES_MAX,
+            end: range.end.div_ceil(PAGE_BYTES_MAX),
+        };
+        self.call.is_some_and(|(range, since)| {
+            since.elapsed() >= BLOCKED_AFTER
+                && self.writes.iter().any(|write| pages(write).overlaps(&pages(&range)))
+        })
+    }
+
+    fn pad(&mut self, range: ByteRange) {
+        self.padding = Some(hull(self.padding, range));
+    }
+
+    pub(crate) fn has_padding(&self) -> bool {
+        self.padding.is_some()
+    }
+
+    /// The padded pages, which the caller is about to drop.
+    pub(crate) fn take_padding(&mut self) -> Option<ByteRange> {
+        self.padding.take()
+    }
+
+    /// Call before `range` is dropped. Returns false if there is nothing to drop.
+    pub(crate) fn begin_drop(&mut self, range: ByteRange) -> bool {
+        let has_pages = self.has_pages;
+        if range == ALL {
+            (self.has_pages, self.padding) = (false, None);
+        }
+        has_pages
+    }
+
+    /// The kernel has set its size to at least `size`.
+    pub(crate) fn raise(&mut self, size: u64) {
+        self.size_min = self.size_min.max(size);
+        self.size_max = self.size_max.max(size);
+    }
+
+    /// The kernel may set its size to `size`.
+    pub(crate) fn lower(&mut self, size: u64) {
+        if size < self.size_min {
+            self.size_min = size;
+            self.lowerings += 1;
+        }
+    }
+
+    /// Changes whenever a size that was read earlier may have become too large.
+    pub(crate) fn lowerings(&self) -> u64 {
+        self.lowerings
+    }
+
+    /// The kernel sets its size to `size`, and pads the last page.
+    pub(crate) fn set_size(&mut self, size: u64) {
+        (self.size_min, self.size_max) = (size, size);
+        self.lowerings += 1;
+        if self.has_pages {
+            self.pad(ByteRange::new(size, 1));
+        }
+    }
+
+    /// Records a reply with this size, which the kernel may apply or discard.
+    pub(crate) fn replied(&mut self, size: u64) {
+        self.lower(size);
+        self.size_max = self.size_max.max(size);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: ByteRange = ByteRange { offset: 4096, end: 8192 };
+
+    #[test]
+    fn a_read_beyond_the_known_size_counts_as_padded_before_its_reply() {
+        let mut state = PageState::new(5000);
+        let mark = state.begin_read(ByteRange::new(0, 4096));
+        assert!(state.end_read(ByteRange::new(0, 4096), 4096, mark) && !state.has_padding());
+        let mark = state.begin_read(PAGE);
+        assert_eq!(state.take_padding(), Some(ByteRange { offset: 5000, end: 8192 }));
+        assert!(state.end_read(PAGE, 4500, mark));
+        assert_eq!(
+            (state.size_min(), state.take_padding()),
+            (4500, Some(ByteRange { offset: 4500, end: 8192 }))
+        );
+    }
+
+    #[test]
+    fn only_dropping_all_pages_proves_that_there_are_none() {
+        let mut state = PageState::new(0);
+        assert!(!state.begin_drop(ALL));
+        state.begin_write(PAGE, true);
+        assert!(!state.begin_drop(ALL));
+        state.begin_write(PAGE, false);
+        assert!(state.begin_drop(PAGE) && state.begin_drop(ALL) && !state.begin_drop(PAGE));
+    }
+
+    #[test]
+    fn a_short_read_that_cannot_lower_the_size_fails_once() {
+        let mut state = PageState::new(10_000);
+        let before = state.begin_read(PAGE);
+        state.note_call(Some(ALL));
+        assert!(state.end_read(PAGE, PAGE.end, before), "it is not short");
+        assert!(!state.end_read(PAGE, 5000, before));
+        let repeated = state.begin_read(PAGE);
+        assert!(state.end_read(PAGE, 5000, repeated));
+        state.note_call(None);
+        let safe = state.begin_read(PAGE);
+        assert!(state.end_read(PAGE, 5000, safe));
+        state.note_invalidation();
+        assert!(state.end_read(PAGE, 5000, safe), "the kernel has the right size");
+        assert!(!state.end_read(PAGE, 4500, safe));
+    }
+
+    #[test]
+    fn only_a_mount_that_writes_and_does_not_read_is_muted() {
+        let is_muted_after = |can_write, each: fn(&mut PageState)| {
+            let mut state = PageState::new(0);
+            state.add_reader(OpenId(1), can_write);
+            (0..2 * MUTE_AFTER).fold(false, |_, _| {
+                each(&mut state);
+                state.note_notification()
+            })
+        };
+        let write: fn(&mut PageState) = |state| state.begin_write(PAGE, true);
+        assert!(is_muted_after(true, write));
+        assert!(!is_muted_after(false, write), "a follower has the file open");
+        assert!(!is_muted_after(true, |_| {}));
+        assert!(!is_muted_after(true, |state| {
+            state.begin_write(PAGE, true);
+            state.begin_read(PAGE);
+        }));
+    }
+
+    #[test]
+    fn only_a_write_to_the_same_pages_blocks_a_drop() {
+        let mut state = PageState::new(0);
+        state.call = Instant::now().checked_sub(BLOCKED_AFTER).map(|since| (PAGE, since));
+        state.begin_write(ByteRange::new(PAGE_BYTES_MAX, 1), false);
+        assert!(!state.is_blocked_by_write());
+        state.begin_write(ByteRange::new(5000, 1), false);
+        assert!(state.is_blocked_by_write());
+        state.end_write(ByteRange::new(5000, 1));
+        assert!(!state.is_blocked_by_write());
+    }
+}
