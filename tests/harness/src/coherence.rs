@@ -1,10 +1,12 @@
 //! One truth at all doors: workers at two FUSE mounts and two NFS mounts do random operations on the same few files and
 //! names, and what they have seen must be explained by one order in which each operation happens at once, at some
 //! moment between its beginning and its end (Herlihy and Wing 1990); for NFS with defaults, by close-to-open.
+//! Each [`CacheWorker`] checks one more use of the kernel's caches or locks.
 //!
 //! Meanwhile the daemon, mounts, workers and the guest are stopped, or killed and started again. In a
 //! cluster the mounts are on different nodes, and the nodes are killed, stopped and cut off.
 
+mod cache_workers;
 mod check;
 mod cifs;
 mod evidence;
@@ -25,6 +27,7 @@ mod sessions;
 mod show;
 mod worker;
 
+pub use cache_workers::{CacheChecks, CacheWorker};
 pub use hands::lead_hands;
 pub use places::Way;
 pub use worker::CoherenceWorker;
@@ -105,6 +108,8 @@ pub struct Coherence {
     pub cifs: bool,
     /// Whether a worker reads over S3.
     pub s3: bool,
+    /// The workers that run in addition to the random operations.
+    pub cache_workers: Vec<CacheWorker>,
     /// Operations on the same files, before others take their places.
     pub generation: u64,
     /// The guest whose kernel is the NFS client; without it, only the FUSE mounts are looked at.
@@ -127,7 +132,9 @@ pub struct Coherence {
 pub struct CoherenceReport {
     /// Operations at each mount.
     pub operations: BTreeMap<String, u64>,
-    /// Those of which nobody knows whether they have happened.
+    /// What each cache worker has checked.
+    pub cache_checks: BTreeMap<&'static str, CacheChecks>,
+    /// Operations of which nobody knows whether they have happened.
     pub unknown: u64,
     /// Those of the cifs worker that failed after an outage of its server.
     pub interrupted: u64,
@@ -165,6 +172,7 @@ impl Coherence {
             at_nfs: 2,
             cifs: false,
             s3: false,
+            cache_workers: CacheWorker::ALL.to_vec(),
             generation: 2000,
             guest: Some(Guest::uml()),
             minor: 2,
@@ -196,7 +204,7 @@ impl Coherence {
         let weighed = evidence::Evidence::kept(folder)?.weigh(folder)?;
         let (operations, unknown, undecided) = (weighed.operations, weighed.unknown, weighed.undecided);
         let (interrupted, clock, checked) = (weighed.interrupted, weighed.clock, weighed.took);
-        let rest = CoherenceReport::default();
+        let rest = CoherenceReport { cache_checks: weighed.cache_checks, ..CoherenceReport::default() };
         Ok(CoherenceReport { operations, unknown, interrupted, undecided, clock, checked, ..rest })
     }
 

@@ -36,7 +36,8 @@ mod workload;
 pub use attached::{attach, make, run};
 pub use cluster::{Cluster, ClusterOptions};
 pub use coherence::{
-    ClusterPlan, Coherence, CoherenceError, CoherenceReport, CoherenceWorker, Way, lead_hands,
+    CacheChecks, CacheWorker, ClusterPlan, Coherence, CoherenceError, CoherenceReport, CoherenceWorker, Way,
+    lead_hands,
 };
 pub use daemon::{Daemon, DaemonError, DaemonOptions, Network, TABLES};
 pub use disk::Disk;

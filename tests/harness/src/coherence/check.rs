@@ -81,7 +81,9 @@ impl Of<'_> {
         match self.object.kind {
             Kind::Block { .. } | Kind::Size => self.register(),
             Kind::Cut | Kind::Log => self.linear::<Blocks>(&self.timed(blocks), looks::<Blocks>),
-            Kind::Counter => self.linear::<Counter>(&self.timed(counter), looks::<Counter>),
+            Kind::Counter | Kind::FlockCounter => {
+                self.linear::<Counter>(&self.timed(counter), looks::<Counter>)
+            }
             Kind::Names | Kind::Room { .. } => {
                 let mut timed = Vec::new();
                 for (from, operation) in self.operations.iter().enumerate() {

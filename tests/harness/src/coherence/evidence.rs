@@ -1,8 +1,9 @@
 //! What a run has left: the logs of all workers, and what else has to be known to weigh them.
 
 use super::CoherenceError;
+use super::cache_workers::{CacheChecks, CacheWorker, judge};
 use super::check::{Doer, Violation, violations};
-use super::history::{Act, Behind, Operation, Outcome, read};
+use super::history::{Act, Behind, Kind, Operation, Outcome, read};
 use super::places::Way;
 use super::show::shown;
 use super::worker::log_of;
@@ -38,6 +39,11 @@ pub(super) struct Evidence {
     pub(super) lives: Vec<Life>,
     /// A door, and from when until when its mount was killed and not yet back for all.
     pub(super) excuses: Vec<(String, u64, u64)>,
+    /// From when until when a mount was stopped.
+    #[serde(default)]
+    pub(super) stops: Vec<(u64, u64)>,
+    #[serde(default)]
+    pub(super) cache_workers: Vec<CacheWorker>,
     /// When the daemon was killed.
     pub(super) deaths: Vec<u64>,
     /// What was done to whom, and when.
@@ -47,6 +53,7 @@ pub(super) struct Evidence {
 /// What it weighs.
 pub(super) struct Weighed {
     pub(super) operations: BTreeMap<String, u64>,
+    pub(super) cache_checks: BTreeMap<&'static str, CacheChecks>,
     pub(super) unknown: u64,
     pub(super) interrupted: u64,
     pub(super) undecided: u64,
@@ -84,6 +91,12 @@ impl Evidence {
         let errors = self.unexplained(&all);
         let unknown = all.iter().filter(|one| one.outcome.is_none()).count() as u64;
         let interrupted = all.iter().filter(|one| self.is_interrupted(one)).count() as u64;
+        let (mut cache_checks, mut cache_violations) = (BTreeMap::new(), Vec::new());
+        for worker in &self.cache_workers {
+            let (checks, texts) = self.cache_results(*worker, job, &all)?;
+            cache_checks.insert(worker.name(), checks);
+            cache_violations.extend(texts.iter().map(|text| format!("{}: {text}", worker.name())));
+        }
         all.retain(|one| !self.is_size_of_before(one));
         let doer = |life: &Life| Doer { name: format!("{}/{}", life.door, life.number), way: life.way };
         let doers: Vec<Doer> = self.lives.iter().map(doer).collect();
@@ -91,19 +104,58 @@ impl Evidence {
             violations(all, &doers).into_iter().partition(Violation::is_undecided);
         let undecided = undecided.len() as u64;
         let took = start.elapsed();
-        if found.is_empty() && errors.is_empty() {
-            return Ok(Weighed { operations, unknown, interrupted, undecided, clock, took });
+        if found.is_empty() && errors.is_empty() && cache_violations.is_empty() {
+            return Ok(Weighed { operations, cache_checks, unknown, interrupted, undecided, clock, took });
         }
         let mut text: Vec<String> = found.iter().take(SHOWN).map(|one| shown(one, &doers)).collect();
         text.extend(errors.iter().map(|((who, act, error), count)| {
             format!("{count} times at {who}: {act} failed with {}", io::Error::from_raw_os_error(*error))
         }));
+        text.extend(cache_violations.iter().cloned());
         Err(CoherenceError::Violated {
             seed: self.seed,
-            count: found.len() + errors.len(),
+            count: found.len() + errors.len() + cache_violations.len(),
             shown: text.join("\n"),
             faults: self.faults.clone(),
         })
+    }
+
+    /// What a cache worker has checked, and its violations.
+    fn cache_results(
+        &self,
+        worker: CacheWorker,
+        job: &Path,
+        all: &[Operation],
+    ) -> io::Result<(CacheChecks, Vec<String>)> {
+        if worker == CacheWorker::Flock {
+            return Ok(self.flock_results(all));
+        }
+        let mut outages = self.stops.clone();
+        outages.extend(self.excuses.iter().map(|(_, from, until)| (*from, *until)));
+        judge(&std::fs::read_to_string(job.join(format!("{}.rounds", worker.name())))?, &outages)
+    }
+
+    /// Counts the increments under `flock` of each protocol. Their order is checked with all other operations.
+    fn flock_results(&self, all: &[Operation]) -> (CacheChecks, Vec<String>) {
+        let protocol = |way: Way| match way {
+            Way::Fuse => "FUSE",
+            Way::Strict | Way::Defaults => "NFS",
+            Way::Cifs => "cifs",
+            Way::S3 => "S3",
+        };
+        let mut checks = CacheChecks::default();
+        // Under faults, the cifs worker takes no locks.
+        for life in self.lives.iter().filter(|life| !matches!(life.way, Way::Cifs | Way::S3)) {
+            checks.passed.insert(protocol(life.way).to_owned(), 0);
+        }
+        for one in all {
+            if one.object.kind == Kind::FlockCounter && matches!(one.outcome, Some(Outcome::Number(_))) {
+                *checks.passed.entry(protocol(self.lives[one.worker].way).to_owned()).or_default() += 1;
+            }
+        }
+        let idle = checks.passed.iter().filter(|(_, count)| **count == 0);
+        let texts: Vec<String> = idle.map(|(name, _)| format!("checked nothing over {name}")).collect();
+        (checks, texts)
     }
 
     /// Whether an NFS client was asked for a size while it was still to claim what it had before the daemon was killed: it leaves aside what it has

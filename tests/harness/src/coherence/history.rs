@@ -26,6 +26,8 @@ pub(super) enum Kind {
     Log,
     /// A number that is counted up under a lock.
     Counter,
+    /// The same under `flock`, which NFS and SMB clients send as a lock of the whole file.
+    FlockCounter,
     /// The names of a folder.
     Names,
     /// The names of one of many folders.

@@ -2,7 +2,7 @@
 
 use super::history::{BLOCK_BYTES, Outcome};
 use super::names::Names;
-use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, StatxFlags, fcntl_lock};
+use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, StatxFlags, fcntl_lock, flock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -208,12 +208,15 @@ impl Places {
         Ok(Outcome::Done)
     }
 
-    /// Counts up under a lock; what was there before.
-    pub(super) fn add(&mut self, name: &'static str) -> Result<Outcome> {
+    /// Counts up under `flock` or an `fcntl` lock. Returns the former count.
+    pub(super) fn add(&mut self, name: &'static str, uses_flock: bool) -> Result<Outcome> {
         let file = self.hold(name, How::Pages)?;
+        let lock = |operation: FlockOperation| {
+            if uses_flock { flock(file, operation) } else { fcntl_lock(file, operation) }
+        };
         let mut tries = 0;
         loop {
-            match fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
+            match lock(FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => break,
                 Err(Errno::AGAIN | Errno::ACCESS) if tries < TRIES => std::thread::sleep(PAUSE),
                 Err(error) => return Err(error),
@@ -228,7 +231,7 @@ impl Places {
         };
         write_all(file, &(counted + 1).to_le_bytes(), 0)?;
         rustix::fs::fsync(file)?;
-        fcntl_lock(file, FlockOperation::Unlock)?;
+        lock(FlockOperation::Unlock)?;
         Ok(Outcome::Number(counted))
     }
 }

@@ -1,5 +1,6 @@
 //! A run: everybody is started, disturbed, and ended.
 
+use super::cache_workers::{CacheProcesses, CacheWorker};
 use super::evidence::{self, Evidence};
 use super::faults::{Fault, Faults, Victims};
 use super::guest::{CLOCKS_FIRST, boot};
@@ -30,6 +31,8 @@ const CLOCK_EACH: Duration = Duration::from_millis(500);
 const DISK_BYTES: u64 = 16 << 30;
 /// So long after a mount is back, one of its workers may still meet what the former one had open.
 const AFTER_KILL: u64 = 5_000_000_000;
+/// The time that a mount gets after a stop to invalidate the kernel's caches, in nanoseconds.
+const AFTER_STOP: u64 = 1_000_000_000;
 
 /// The mounts. The first two are here, the next three in the guest. The last two are optional.
 const DOORS: [(&str, Way); 6] = [
@@ -64,6 +67,7 @@ struct Run<'a> {
     disk: Option<Disk>,
     mounts: Vec<Mount>,
     here: Hands,
+    cache_processes: CacheProcesses,
     /// The guest and the hands in it, unless it is left out.
     guest: Option<(RunningGuest, Far)>,
     listener: TcpListener,
@@ -76,6 +80,8 @@ struct Run<'a> {
     resumed: Vec<(Instant, Fault)>,
     /// When a mount was killed and was back, by door.
     excuses: Vec<(usize, u64, u64)>,
+    /// A mount that was stopped, from when and until when. The end is `u64::MAX` until the mount runs again.
+    stops: Vec<(usize, u64, u64)>,
     /// When the daemon was killed.
     deaths: Vec<u64>,
     report: CoherenceReport,
@@ -123,6 +129,8 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
     let guest = plan.guest.as_ref().map(|guest| boot(guest, plan, &servers, &listener, &job)).transpose()?;
     let (at_nfs, at_cifs) = if guest.is_some() { (plan.at_nfs, plan.cifs.into()) } else { (0, 0) };
     let workers = [plan.at_fuse, plan.at_fuse, at_nfs, at_nfs, at_cifs, plan.s3.into()];
+    let mount_points = [mounts[0].at.as_path(), mounts[1].at.as_path()];
+    let cache_processes = CacheProcesses::start(&plan.cache_workers, &job, plan.seed, mount_points)?;
     let mut run = Run {
         plan,
         folder,
@@ -131,6 +139,7 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
         disk,
         mounts,
         here: Hands::default(),
+        cache_processes,
         guest,
         listener,
         clocks: Vec::new(),
@@ -138,6 +147,7 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
         lives: Vec::new(),
         resumed: Vec::new(),
         excuses: Vec::new(),
+        stops: Vec::new(),
         deaths: Vec::new(),
         report: CoherenceReport::default(),
         told: Vec::new(),
@@ -255,6 +265,7 @@ impl Run<'_> {
         arguments.extend((self.plan.unsynced && !is_far).then(|| "--unsynced".to_owned()));
         // Nothing protects the locks of a persistent handle until its server has restored it.
         arguments.extend((self.plan.faults && way == Way::Cifs).then(|| "--without-locks".to_owned()));
+        arguments.extend(self.plan.cache_workers.contains(&CacheWorker::Flock).then(|| "--flock".to_owned()));
         self.order(door, &Order::Hire(number, arguments))
     }
 
@@ -389,8 +400,14 @@ impl Run<'_> {
         match fault {
             Fault::StopDaemon if signal == Signal::STOP => self.servers.single()?.pause()?,
             Fault::StopDaemon => self.servers.single()?.resume()?,
-            Fault::StopMount(mount) if signal == Signal::STOP => self.mounts[mount].stop()?,
-            Fault::StopMount(mount) => self.mounts[mount].resume()?,
+            Fault::StopMount(mount) if signal == Signal::STOP => {
+                self.stops.push((mount, now(), u64::MAX));
+                self.mounts[mount].stop()?;
+            }
+            Fault::StopMount(mount) => {
+                self.mounts[mount].resume()?;
+                self.end_stops(mount);
+            }
             Fault::StopGuest => {
                 let guest = self.guest.as_ref().and_then(|(guest, _)| i32::try_from(guest.pid()).ok());
                 let guest = guest.and_then(Pid::from_raw).ok_or_else(|| io::Error::other("no process id"))?;
@@ -400,6 +417,14 @@ impl Run<'_> {
             _ => {}
         }
         Ok(())
+    }
+
+    fn end_stops(&mut self, mount: usize) {
+        for (stopped, _, until) in &mut self.stops {
+            if *stopped == mount {
+                *until = (now() + AFTER_STOP).min(*until);
+            }
+        }
     }
 
     fn push(&mut self, post: usize, push: Push) -> Result<(), CoherenceError> {
@@ -468,6 +493,7 @@ impl Run<'_> {
     fn kill_mount(&mut self, mount: usize) -> Result<(), CoherenceError> {
         let killed = now();
         self.mounts[mount].kill()?;
+        self.end_stops(mount);
         self.resumed.retain(|(_, other)| *other != Fault::StopMount(mount));
         // It asks the daemon when it starts.
         self.wake(|other| other == Fault::StopDaemon)?;
@@ -512,6 +538,10 @@ impl Run<'_> {
             let output = self.cut();
             return Err(self.failed(format!("workers have failed: {ended:?}\n{output}")));
         }
+        let failed = self.cache_processes.wait()?;
+        if !failed.is_empty() {
+            return Err(self.failed(format!("cache workers have failed: {failed:?}")));
+        }
         let fsck = self.servers.fsck()?;
         if !fsck.status.success() {
             return Err(self.failed(String::from_utf8_lossy(&[fsck.stdout, fsck.stderr].concat())));
@@ -532,12 +562,15 @@ impl Run<'_> {
             seed: self.plan.seed,
             lives: lives.collect(),
             excuses: excuses.collect(),
+            stops: self.stops.iter().map(|(_, from, until)| (*from, *until)).collect(),
+            cache_workers: self.plan.cache_workers.clone(),
             deaths: self.deaths.clone(),
             faults: self.told.join(" "),
         };
         evidence.keep(&self.job)?;
         let weighed = evidence.weigh(&self.job)?;
         self.report.operations = weighed.operations;
+        self.report.cache_checks = weighed.cache_checks;
         self.report.unknown = weighed.unknown;
         self.report.interrupted = weighed.interrupted;
         self.report.undecided = weighed.undecided;

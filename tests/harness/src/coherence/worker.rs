@@ -18,6 +18,7 @@ pub(super) const SIZE: &str = "s";
 pub(super) const CUT: &str = "c";
 pub(super) const LOG: &str = "l";
 pub(super) const COUNTER: &str = "n";
+const FLOCK_COUNTER: &str = "f";
 /// Blocks of a file that is written at random.
 pub(super) const BLOCKS: u64 = 4;
 /// A mount that is not there for so long does not come back.
@@ -49,8 +50,10 @@ pub struct CoherenceWorker {
     pub synced: bool,
     /// Whether most of what it writes is not synced.
     pub unsynced: bool,
-    /// Whether it leaves the counter alone, which needs a lock.
+    /// Whether it leaves the counters alone, which need a lock.
     pub without_locks: bool,
+    /// Whether it also uses the counter under `flock`.
+    pub flock: bool,
 }
 
 /// Where the worker of that number says what it does.
@@ -136,12 +139,15 @@ impl Work<'_> {
 
     fn step(&mut self) -> io::Result<()> {
         match self.random.below(100) {
-            0..45 => self.on_block(),
+            0..40 => self.on_block(),
+            40..45 if self.worker.flock && !self.worker.without_locks => {
+                self.on_object(Kind::FlockCounter, Act::Add, |places| places.add(FLOCK_COUNTER, true))
+            }
             45..58 => self.on_size(),
             58..68 if self.worker.way != Way::Defaults => self.on_cut(),
             68..73 if self.worker.way != Way::Defaults => self.on_log(),
             73..76 if !self.worker.without_locks => {
-                self.on_object(Kind::Counter, Act::Add, |places| places.add(COUNTER))
+                self.on_object(Kind::Counter, Act::Add, |places| places.add(COUNTER, false))
             }
             76..90 => self.on_names(),
             90..100 => self.in_room(),

@@ -1,7 +1,7 @@
 //! Checks that all doors see one truth, with as many operations as told.
 
 use clap::Args;
-use harness::{ClusterPlan, Coherence};
+use harness::{CacheWorker, ClusterPlan, Coherence};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -40,6 +40,9 @@ pub(crate) struct Arguments {
     /// Also a worker that reads over S3
     #[arg(long)]
     s3: bool,
+    /// Only these workers in addition to the random operations, instead of all
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0..)]
+    workers: Option<Vec<CacheWorker>>,
     /// Only the FUSE mounts
     #[arg(long)]
     fuse: bool,
@@ -55,6 +58,9 @@ pub(crate) struct Arguments {
     /// How long a run on a cluster lasts
     #[arg(long, default_value_t = 60, requires = "cluster")]
     seconds: u64,
+    /// The size of each node's drive in a cluster, instead of 1G
+    #[arg(long, requires = "cluster")]
+    drive_size: Option<String>,
     /// Flags of plexusd
     #[arg(long, default_value = "--drive-size 4G", allow_hyphen_values = true)]
     flags: String,
@@ -80,6 +86,12 @@ pub(crate) fn main(arguments: Arguments) -> ExitCode {
     if let Some((data, parity)) = arguments.cluster {
         let duration = Duration::from_secs(arguments.seconds);
         coherence = Coherence::cluster(arguments.seed, ClusterPlan { data, parity, duration });
+    }
+    if let Some(size) = arguments.drive_size {
+        coherence.options.configuration = format!("drive_size = {size:?}");
+    }
+    if let Some(workers) = arguments.workers {
+        coherence.cache_workers = workers;
     }
     coherence.unsynced = arguments.unsynced;
     coherence.at_fuse = arguments.at_fuse;
@@ -114,6 +126,13 @@ pub(crate) fn main(arguments: Arguments) -> ExitCode {
                 report.faults,
                 report.checked.as_secs_f64()
             );
+            for (worker, checks) in &report.cache_checks {
+                let total: u64 = checks.passed.values().sum();
+                println!(
+                    "{worker}: {total} checks {:?}, {} disturbed rounds",
+                    checks.passed, checks.disturbed_rounds
+                );
+            }
             ExitCode::SUCCESS
         }
         Err(error) => {

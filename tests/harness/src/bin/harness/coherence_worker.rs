@@ -30,6 +30,9 @@ enum Task {
         /// It takes no locks
         #[arg(long)]
         without_locks: bool,
+        /// It also counts under flock
+        #[arg(long)]
+        flock: bool,
     },
     /// Hires, stops and kills workers as the master at ADDRESS says
     Lead { address: String },
@@ -37,8 +40,8 @@ enum Task {
 
 pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let done = match arguments.task {
-        Task::Work { way, root, job, number, seed, synced, unsynced, without_locks } => {
-            CoherenceWorker { way, root, job, number, seed, synced, unsynced, without_locks }.run()
+        Task::Work { way, root, job, number, seed, synced, unsynced, without_locks, flock } => {
+            CoherenceWorker { way, root, job, number, seed, synced, unsynced, without_locks, flock }.run()
         }
         Task::Lead { address } => harness::lead_hands(&address),
     };
