@@ -182,6 +182,8 @@ pub(crate) struct Greeting<'a> {
     pub(crate) expected: Option<NodeKey>,
     pub(crate) turns: DialTurns,
     pub(crate) hello: &'a (dyn Fn() -> Call + Sync),
+    /// Whether a kernel caches the session's files, and so needs [`Call::CachesPages`].
+    pub(crate) caches_pages: bool,
 }
 
 impl Greeting<'_> {
@@ -269,8 +271,6 @@ impl Greeting<'_> {
     /// Greets the daemon at the other end of a new connection.
     async fn greet(&self, member: Member, is_cluster: bool) -> Result<Connection, ConnectError> {
         let hello = (self.hello)();
-        let listener =
-            if let Call::Hello { client, listens: true, .. } = hello { Some(client) } else { None };
         let (first, payload) = member.call(hello.clone(), Bytes::new(), None).await?;
         let (answer, map) = match first {
             Answer::Done(Err(FsError::Busy), _) => return Err(ConnectError::limit(&payload)),
@@ -301,8 +301,8 @@ impl Greeting<'_> {
             Err(error) => return Err(error.into()),
         };
         // Before the recovery, after which other clients change files again.
-        if let Some(client) = listener.filter(|_| revision >= 4) {
-            member.call(Call::CachesPages { client }, Bytes::new(), None).await?;
+        if self.caches_pages && revision >= 4 {
+            member.call(Call::CachesPages { client: self.client }, Bytes::new(), None).await?;
         }
         Ok(Connection { member, instance, known, map, revision, search: None })
     }

@@ -210,7 +210,9 @@ impl Keeper {
             }
         };
         let slots = (owner != OwnerId::FIRST).then(|| shared.links.map());
-        Greeting { client, owner, slots, expected: self.expected, turns: self.turns.clone(), hello: &hello }
+        let (expected, turns) = (self.expected, self.turns.clone());
+        let caches_pages = shared.head.is_none() && shared.caches.get().is_some();
+        Greeting { client, owner, slots, expected, turns, hello: &hello, caches_pages }
             .connect(&shared.address)
             .await
     }

@@ -135,6 +135,7 @@ impl VfsClient {
             expected: None,
             turns: crate::owner::DialTurns::default(),
             hello: &hello,
+            caches_pages: false,
         }
         .connect(&address)
         .await?;
