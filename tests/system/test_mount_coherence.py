@@ -30,8 +30,8 @@ class Caches(unittest.TestCase):
         cls.addClassCleanup(fixture.doCleanups)
         fixture.setUp()
         cls.addClassCleanup(os.umask, os.umask(0o022))
-        node = fixture.daemon()
-        cls.mounts = [fixture.fuse(node) for _ in range(3)]
+        cls.node = fixture.daemon()
+        cls.mounts = [fixture.fuse(cls.node) for _ in range(3)]
 
     def round(self, number=0):
         return Round(self._testMethodName, self.mounts, 1, number, timeout_seconds=60)
@@ -69,6 +69,16 @@ class Caches(unittest.TestCase):
         this.create({"file": content})
         this.run({"readers": actor})
         self.assert_passed(this)
+
+    def test_a_mapping_shows_a_restored_snapshot(self):
+        path = self.mounts[0] / "restored"
+        path.write_bytes(b"old")
+        self.node.plexus("snapshot", "create", "default", "before")
+        path.write_bytes(b"new")
+        with path.open("rb") as file, mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED, mmap.PROT_READ) as mapping:
+            self.assertEqual(mapping[:], b"new")
+            self.node.plexus("snapshot", "restore", "default", "before", "--force", "--yes")
+            self.assertEqual(mapping[:], b"old")
 
     def test_stores_into_disjoint_pages_are_all_kept(self):
         content = os.urandom(4 * PAGE)

@@ -132,6 +132,13 @@ impl LockTable {
         answer.map_or(Err(FsError::Interrupted), decided)
     }
 
+    /// The files of a filesystem that have an open or a lock, in order.
+    pub(crate) fn files_in(&self, fs: types::FsId) -> Vec<FileId> {
+        let mut files: Vec<_> = self.0.lock().inodes.keys().copied().filter(|file| file.fs == fs).collect();
+        files.sort_unstable();
+        files
+    }
+
     /// Answers a request with a deadlock, unless it has just been granted.
     fn refuse_wait(&self, wait: WaitId) {
         let mut table = self.0.lock();

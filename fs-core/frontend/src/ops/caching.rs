@@ -194,4 +194,10 @@ impl Frontend {
         after_breaks(self, ctx, |_| std::future::ready(Ok(Attempt::from(self.locks.break_filesystem(fs)))))
             .await
     }
+
+    /// This owner's files in a filesystem that have an open or a lock.
+    #[must_use]
+    pub fn open_files_in(&self, fs: types::FsId) -> Vec<FileId> {
+        self.locks.files_in(fs)
+    }
 }

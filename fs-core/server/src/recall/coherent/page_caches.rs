@@ -104,9 +104,11 @@ pub(super) fn subscribers(this: &Coherent, client: ClientId, file: FileId) -> Ve
 }
 
 /// Call after the client of `ctx` has changed `range` of `file`. See [`Callback::Changed`] for the range.
+///
+/// Also call for a repeated reply: the first attempt may have been cancelled before it had notified.
 pub(super) async fn changed(this: &Coherent, ctx: &Ctx, file: FileId, range: ByteRange) {
     // A mount that answered would wait for the end of the recovery, after which it revalidates in any case.
-    if ctx.restores || ctx.again {
+    if ctx.restores {
         return;
     }
     if let Some(owner) = this.holds.foreign(file) {

@@ -2,10 +2,10 @@
 //! after a deletion or a restore.
 
 use super::all_owners::Recall;
-use super::{ALL, Coherent, NOBODY};
+use super::{ALL, Coherent, NOBODY, page_caches};
 use frontend::run_to_completion;
 use frontend::{DiffWindow, PathChange, RestoreError, SnapshotInfo};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use locking::Need;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -130,14 +130,19 @@ impl Coherent {
         self.recall_at_all_owners(Recall::Everything(fs)).await
     }
 
-    /// Ends all delegations and leases in a filesystem, and has the clients drop the writes that they would
-    /// replay after a restart.
+    /// Ends all delegations and leases in a filesystem, and has the clients drop their pages and the writes that
+    /// they would replay after a restart.
     pub(super) async fn recall_everything(&self, fs: FsId) -> Result<(), FsError> {
         let ctx = nobody();
         self.all_are_back(&ctx).await?;
         self.frontend()?.break_leases_in(&ctx, fs).await?;
         self.take_back(fs).await;
         self.gone(fs).await;
+        let mut refreshes = Vec::new();
+        for file in self.frontend()?.open_files_in(fs) {
+            refreshes.push(page_caches::changed(self, &ctx, file, ALL));
+        }
+        join_all(refreshes).await;
         for file in self.unsynced.files_in(fs) {
             self.replace(&ctx, &[(file, Need::Change)], Overwrite::Of(ALL)).await?;
         }
