@@ -143,20 +143,15 @@ impl PageCache {
         self.before_attributes(ctx, attr).await;
     }
 
-    /// Call before the reply to a successful write(2).
-    pub(crate) async fn written(self: &Arc<Self>, file: FileId, range: ByteRange, is_direct: bool) {
-        if is_direct && self.pages.with_state(file, |state| state.has_pages) == Some(true) {
-            let dropping = async {
-                let Some(turn) = self.pages.turn(file).await else { return };
-                // An append may have landed at another offset than the kernel's, and then only in the padding.
-                let padding = self.pages.with_state(file, PageState::take_padding).flatten();
-                self.in_kernel(turn, move |cache| {
-                    padding.into_iter().chain([range]).try_for_each(|range| cache.drop_now(file, range))
-                })
-                .await;
-            };
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, dropping)).await;
+    /// Drops all pages before a reply. That costs nothing until the kernel caches a page again.
+    pub(crate) async fn drop_before_reply(self: &Arc<Self>, file: FileId) {
+        if self.pages.with_state(file, |state| state.has_pages) == Some(true) {
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(file, ALL))).await;
         }
+    }
+
+    /// Call before the reply to a successful write(2).
+    pub(crate) fn written(self: &Arc<Self>, file: FileId, range: ByteRange, is_direct: bool) {
         let starts_drop = self.pages.with_state(file, |state| {
             state.raise(range.end);
             state.is_muted && !is_direct && state.written.replace(hull(state.written, range)).is_none()

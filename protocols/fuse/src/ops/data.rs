@@ -114,7 +114,11 @@ pub(crate) fn write(
                 }
                 written?;
                 if how & WRITE_CACHE == 0 {
-                    cache.written(file, range, is_direct).await;
+                    // For `O_DIRECT` the kernel drops the pages at its own offset, which an append may not have used.
+                    if is_direct && (appends || !flags.contains(OFlags::DIRECT)) {
+                        cache.drop_before_reply(file).await;
+                    }
+                    cache.written(file, range, is_direct);
                     pages.with_appends(file, |appends, _| {
                         appends.written_end = appends.written_end.max(range.end)
                     });

@@ -42,7 +42,7 @@ pub(crate) fn fallocate(
     mode: u32,
     reply: Reply,
 ) {
-    let (ctx, file) = (head.writer_ctx(request), head.numbers.file(ino));
+    let (ctx, file, pages) = (head.writer_ctx(request), head.numbers.file(ino), head.pages.clone());
     head.serve(
         request.pid,
         reply,
@@ -50,7 +50,12 @@ pub(crate) fn fallocate(
             let (open, range, how) = (Some(open), ByteRange::new(offset, length), how(mode)?);
             Ok(async move { vfs.allocate(&ctx, Allocate { file, open, range, how }).await })
         },
-        |reply, ()| reply.ok(),
+        move |reply, ()| {
+            if !FallocateFlags::from_bits_retain(mode).contains(FallocateFlags::KEEP_SIZE) {
+                pages.with_state(file, |state| state.raise(offset.saturating_add(length)));
+            }
+            reply.ok();
+        },
     );
 }
 
@@ -89,7 +94,7 @@ pub(crate) fn copy_file_range(
     length: u64,
     reply: Reply,
 ) {
-    let ctx = head.writer_ctx(request);
+    let (ctx, pages) = (head.writer_ctx(request), head.pages.clone());
     let ends = Ends {
         from: (head.numbers.file(from), from_open, from_offset),
         to: (head.numbers.file(to), to_open, to_offset),
@@ -110,7 +115,12 @@ pub(crate) fn copy_file_range(
                 copy(&*vfs, &ctx, ends, length.min(rest).min(COPY_BYTES_MAX)).await
             })
         },
-        |reply, copied| reply.size(copied),
+        move |reply, copied: u32| {
+            if copied > 0 {
+                pages.with_state(ends.to.0, |state| state.raise(to_offset.saturating_add(copied.into())));
+            }
+            reply.size(copied);
+        },
     );
 }
 
