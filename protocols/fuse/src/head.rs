@@ -11,6 +11,7 @@ use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
 use crate::owners::Owners;
 use crate::page_cache::PageCache;
+use crate::page_state::PageState;
 use crate::pages::Pages;
 use crate::pins::Pins;
 use crate::prefetch::Prefetch;
@@ -71,6 +72,11 @@ impl Head {
         };
         let owners = Arc::new(Owners::new(root, options.idmap, Box::new(invalidate.clone())));
         let pages = Arc::new(Pages::new(owners.clone()));
+        let states = pages.clone();
+        let drop_acl = move |file: FileId| {
+            invalidate(file);
+            states.with_state(file, PageState::note_invalidation);
+        };
         Head {
             page_cache: Arc::new(PageCache::new(
                 pages.clone(),
@@ -79,7 +85,7 @@ impl Head {
                 numbers,
                 options.client,
             )),
-            acl_cache: Arc::new(AclCache::new(trusted.clone(), Box::new(invalidate))),
+            acl_cache: Arc::new(AclCache::new(trusted.clone(), Box::new(drop_acl))),
             vfs,
             numbers,
             prefetch: Arc::new(Prefetch::new(options.prefetch, numbers, trusted.clone())),

@@ -131,7 +131,7 @@ impl Owners {
     /// Records the reply to a getattr. Call before the reply. Returns false if the kernel must not cache it.
     ///
     /// An invalidation makes the kernel discard the reply, and check the call against the old mode. So a reply with a
-    /// new ACL is applied without a TTL, and the next one drops the ACL.
+    /// new ACL is applied without a TTL, and the next one that shows no change drops the ACL.
     pub(crate) fn refreshed(&self, attr: &Attr) -> bool {
         let mut inodes = self.inodes();
         let Some(cached) = inodes.get_mut(&attr.file) else {
@@ -140,7 +140,7 @@ impl Owners {
             }
             return true;
         };
-        let is_new = cached.has_other_acl(attr);
+        let is_new = cached.has_other_acl(attr) || (cached.has_old_acl && attr.change != cached.change);
         let had_old_acl = std::mem::replace(&mut cached.has_old_acl, is_new);
         cached.update(attr);
         drop(inodes);
