@@ -2,6 +2,7 @@
 
 mod behind;
 mod locks;
+mod page_caches;
 mod trust;
 mod unheard;
 

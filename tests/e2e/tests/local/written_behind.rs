@@ -44,6 +44,24 @@ fn who_follows_a_log_through_another_mount_misses_no_line() {
     assert_eq!(log.metadata().unwrap().size(), fs::read(there.at.join("log")).unwrap().len() as u64);
 }
 
+/// An open on another mount ends write-behind, whereas a stat only makes the writer flush.
+#[test]
+fn a_stat_through_another_mount_counts_every_buffered_line() {
+    let scratch = TempDir::new().unwrap();
+    let daemon = start(&scratch, &["--drive-size", "1G"]);
+    let (here, there) = (mount(&daemon, &scratch, "here"), mount(&daemon, &scratch, "there"));
+    let (mut log, mut written) = (append(&here.at.join("log")), String::new());
+    for line in 0..1_000 {
+        let text = format!("line {line}\n");
+        log.write_all(text.as_bytes()).unwrap();
+        written.push_str(&text);
+        if line % 7 == 0 {
+            assert_eq!(fs::metadata(there.at.join("log")).unwrap().len(), written.len() as u64);
+        }
+    }
+    assert_eq!(fs::read_to_string(there.at.join("log")).unwrap(), written);
+}
+
 #[test]
 fn who_writes_to_a_full_drive_is_told() {
     let scratch = TempDir::new().unwrap();
@@ -100,15 +118,23 @@ fn what_was_written_outlives_the_daemon_and_others_never_see_less() {
     let (path, other) = (here.at.join("f"), there.at.join("f"));
     let mut file = append(&path);
     let mut written = 0;
-    for _ in 0..5 {
+    for round in 0..5 {
+        // The other mount's read ends the write-behind of "f" for a while. A new file has it in every round.
+        let name = round.to_string();
+        let mut new = append(&here.at.join(&name));
         for _ in 0..500 {
             file.write_all(b"0123456789").unwrap();
             written += 10;
+        }
+        for _ in 0..500 {
+            new.write_all(b"0123456789").unwrap();
         }
         daemon.kill().unwrap();
         daemon.revive().unwrap();
         assert_eq!(fs::metadata(&other).unwrap().len(), written);
         assert_eq!(fs::read(&other).unwrap().len() as u64, written);
+        assert_eq!(fs::metadata(there.at.join(&name)).unwrap().len(), 5_000);
+        assert_eq!(fs::read(there.at.join(&name)).unwrap(), b"0123456789".repeat(500));
     }
     file.sync_all().unwrap();
 }

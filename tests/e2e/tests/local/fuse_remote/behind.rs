@@ -26,13 +26,13 @@ pub(super) async fn open(vfs: &VfsClient, session: u128, file: FileId) -> OpenRe
 }
 
 /// What the daemon has of a file, without asking anybody for more.
-async fn at_the_daemon(daemon: &Daemon, file: FileId) -> Vec<u8> {
+pub(super) async fn at_the_daemon(daemon: &Daemon, file: FileId) -> Vec<u8> {
     let request = Read { file, open: None, offset: 0, length: 1 << 20 };
     daemon.model.read(&Ctx::new(Cred::root()), request).await.unwrap().data.to_vec()
 }
 
 /// Appends until something is here that the daemon does not have. Says how many bytes there are.
-async fn append_behind(daemon: &Daemon, vfs: &VfsClient, opened: &OpenReply) -> usize {
+pub(super) async fn append_behind(daemon: &Daemon, vfs: &VfsClient, opened: &OpenReply) -> usize {
     for _ in 0..10_000 {
         let written = write(vfs, opened, WriteOffset::End, b"x").await.offset as usize + 1;
         if at_the_daemon(daemon, opened.attr.file).await.len() < written {
