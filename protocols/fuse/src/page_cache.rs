@@ -91,7 +91,7 @@ impl PageCache {
             }
             cache.refresh(&ctx, file, refresh).await;
         });
-        // Two mounts that write to one page would each wait for the other's write. The locked page shows nothing old.
+        // Two mounts that write would each wait for the other's write. Pages behind the locked one are dropped late.
         while timeout(BLOCKED_AFTER, &mut refreshing).await.is_err() {
             if self.pages.with_state(file, |state| state.is_blocked_by_write()) == Some(true) {
                 return true;
