@@ -80,6 +80,14 @@ class Caches(unittest.TestCase):
             self.node.plexus("snapshot", "restore", "default", "before", "--force", "--yes")
             self.assertEqual(mapping[:], b"old")
 
+    def test_a_dirty_mapped_page_does_not_undo_a_truncate(self):
+        here, there = (mount / "truncated" for mount in self.mounts[:2])
+        here.write_bytes(b"." * 4 * PAGE)
+        with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+            mapping[0] = mapping[3 * PAGE] = ord("x")
+            os.truncate(there, 3)
+        self.assertEqual(there.read_bytes(), b"x..")
+
     def test_stores_into_disjoint_pages_are_all_kept(self):
         content = os.urandom(4 * PAGE)
 

@@ -5,7 +5,6 @@
 //! are written back when another client asks for the file.
 
 use crate::page_cache::PageCache;
-use crate::page_state::ALL;
 use crate::pages::Pages;
 use std::sync::Arc;
 use types::{DelegationId, FileId};
@@ -42,6 +41,6 @@ pub(crate) async fn refresh(
 /// Call before a lock is released or becomes shared, and when the sole use of a file ends.
 pub(crate) async fn write_back(vfs: &dyn Vfs, (pages, cache): (&Pages, &Arc<PageCache>), file: FileId) {
     if pages.with_locked(file, |locked| locked.may_be_dirty) == Some(true) && vfs.sole_use(file).is_none() {
-        cache.drop_pages(file, ALL).await;
+        cache.write_back(file).await;
     }
 }

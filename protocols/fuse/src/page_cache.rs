@@ -8,6 +8,7 @@
 use crate::page_state::{ALL, BLOCKED_AFTER, PageState, hull};
 use crate::pages::Pages;
 use crate::translate::Numbers;
+use crate::trusted::TAKEN;
 use crate::wire::Device;
 use std::io;
 use std::sync::{Arc, Weak};
@@ -40,6 +41,14 @@ struct Refresh {
     is_exact: bool,
     /// An open for reading that the table does not have yet.
     open: Option<OpenId>,
+    /// Set if the file may have been truncated: [`PageState::raisings`] before its size was read.
+    raisings: Option<u64>,
+}
+
+impl Refresh {
+    fn whole(attr: &Attr) -> Refresh {
+        Refresh { outdated: Some(ALL), size: attr.size, is_exact: true, ..Refresh::default() }
+    }
 }
 
 /// The byte with which `FUSE_NOTIFY_STORE` raises the size. A store without data would not.
@@ -76,20 +85,19 @@ impl PageCache {
         let Some(mutes) = self.pages.with_state(file, PageState::note_notification) else { return true };
         let cache = self.clone();
         let mut refreshing = env::spawn(async move {
+            let Some(turn) = cache.pages.turn(file).await else { return };
             let ctx = cache.own_ctx();
             let mut refresh = Refresh { outdated: Some(range), size: range.end, ..Refresh::default() };
             if mutes {
                 refresh = Refresh { outdated: Some(ALL), ..Refresh::default() };
             } else if range.end == u64::MAX {
-                let size = cache.getattr(&ctx, file).await.map(|attr| attr.size);
-                refresh = Refresh {
-                    outdated: Some(ALL),
-                    size: size.unwrap_or(0),
-                    is_exact: size.is_ok(),
-                    open: None,
+                let raisings = cache.pages.with_state(file, |state| state.raisings());
+                refresh = match cache.getattr(&ctx, file).await {
+                    Ok(attr) => Refresh { raisings, ..Refresh::whole(&attr) },
+                    Err(_) => Refresh { outdated: Some(ALL), ..Refresh::default() },
                 };
             }
-            cache.refresh(&ctx, file, refresh).await;
+            cache.refresh_in_turn(&ctx, file, refresh, turn).await;
         });
         // Two mounts that write would each wait for the other's write. Pages behind the locked one are dropped late.
         while timeout(BLOCKED_AFTER, &mut refreshing).await.is_err() {
@@ -102,10 +110,9 @@ impl PageCache {
 
     /// Refreshes the whole file if it has changed since the last revalidation.
     pub(crate) async fn revalidate(self: &Arc<Self>, ctx: &Ctx, file: FileId) {
-        let Ok(attr) = self.getattr(ctx, file).await else { return self.drop_pages(file, ALL).await };
+        let Ok(attr) = self.getattr(ctx, file).await else { return self.drop_pages(file).await };
         if self.pages.with_state(file, |state| state.change != Some(attr.change)) == Some(true) {
-            let refresh = Refresh { outdated: Some(ALL), size: attr.size, is_exact: true, open: None };
-            self.refresh(ctx, file, refresh).await;
+            self.refresh(ctx, file, Refresh::whole(&attr)).await;
             self.pages.with_state(file, |state| state.change = Some(attr.change));
         }
     }
@@ -146,7 +153,7 @@ impl PageCache {
     /// Drops all pages before a reply. That costs nothing until the kernel caches a page again.
     pub(crate) async fn drop_before_reply(self: &Arc<Self>, file: FileId) {
         if self.pages.with_state(file, |state| state.has_pages) == Some(true) {
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(file, ALL))).await;
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(file))).await;
         }
     }
 
@@ -169,9 +176,38 @@ impl PageCache {
         }
     }
 
-    /// Writes the dirty pages of `range` back, and drops all its pages.
-    pub(crate) async fn drop_pages(self: &Arc<Self>, file: FileId, range: ByteRange) {
-        self.refresh(&self.own_ctx(), file, Refresh { outdated: Some(range), ..Refresh::default() }).await;
+    /// Call after the reply to a setattr. The kernel applies its size even if a notification has raised the size since
+    /// the request. `calls` is [`PageState::calls`] at the request.
+    pub(crate) fn after_setattr(self: Arc<Self>, attr: &Attr, calls: u64) {
+        let (file, size) = (attr.file, attr.size);
+        env::spawn(async move {
+            tokio::time::sleep(TAKEN).await;
+            let ctx = self.own_ctx();
+            if self.pages.with_state(file, |state| state.calls() != calls) == Some(true)
+                && let Ok(now) = self.getattr(&ctx, file).await
+                && now.size > size
+            {
+                self.pages.with_state(file, |state| state.lower(size));
+                self.refresh(&ctx, file, Refresh { size: now.size, ..Refresh::default() }).await;
+            }
+        });
+    }
+
+    /// Has the kernel write its dirty pages back. Those writes wait for other mounts, whose writes in turn wait for
+    /// refreshes here, so this does not take the file's turn.
+    pub(crate) async fn write_back(self: &Arc<Self>, file: FileId) {
+        let Some(turn) = self.pages.write_back_turn(file).await else { return };
+        self.in_kernel(turn, move |cache| {
+            cache.pages.with_state(file, |state| state.note_write_back(true));
+            let result = cache.numbers.each_node(file, |node| cache.device.invalidate_pages(node, ALL));
+            cache.pages.with_state(file, |state| state.note_write_back(false));
+            result
+        })
+        .await;
+    }
+
+    async fn drop_pages(self: &Arc<Self>, file: FileId) {
+        self.refresh(&self.own_ctx(), file, Refresh { outdated: Some(ALL), ..Refresh::default() }).await;
     }
 
     async fn refresh(self: &Arc<Self>, ctx: &Ctx, file: FileId, refresh: Refresh) {
@@ -193,7 +229,12 @@ impl PageCache {
         let last = self.last_byte(ctx, file, refresh).await;
         if last.is_some() || self.pages.with_state(file, |state| state.has_pages) == Some(true) {
             self.in_kernel(turn, move |cache| {
-                refresh.outdated.map_or(Ok(()), |range| cache.drop_now(file, range))?;
+                if let Some(raisings) = refresh.raisings {
+                    cache.pages.with_state(file, |state| state.begin_truncation(refresh.size, raisings));
+                }
+                let dropped = refresh.outdated.map_or(Ok(()), |range| cache.drop_now(file, range));
+                cache.pages.with_state(file, PageState::end_truncation);
+                dropped?;
                 last.map_or(Ok(()), |last| cache.raise_now(file, last))
             })
             .await;

@@ -34,8 +34,14 @@ pub(crate) struct PageState {
     writes: Vec<ByteRange>,
     /// The range of the notification that the kernel is executing, and its start.
     call: Option<(ByteRange, Instant)>,
+    /// Whether the kernel is writing the pages back for an unlock.
+    is_written_back: bool,
     /// Changes with each notification to the kernel.
     calls: u64,
+    /// Counts the events that may have raised the kernel's size.
+    raisings: u64,
+    /// The size of a file that another client has truncated, while its pages are dropped.
+    truncated_to: Option<u64>,
     /// The short reads that have been failed since the last safe one.
     refused: Vec<ByteRange>,
     has_written: bool,
@@ -75,6 +81,10 @@ impl PageState {
         self.readers.retain(|(reader, _)| *reader != open);
     }
 
+    pub(crate) fn has_readers(&self) -> bool {
+        !self.readers.is_empty()
+    }
+
     pub(crate) fn readers(&self) -> Vec<OpenId> {
         self.readers.iter().map(|(open, _)| *open).collect()
     }
@@ -99,7 +109,7 @@ impl PageState {
         if range.end > self.size_min {
             self.pad(ByteRange { offset: range.offset.max(self.size_min), ..range });
         }
-        ReadMark(self.call.is_none().then_some(self.calls))
+        ReadMark((self.call.is_none() && !self.is_written_back).then_some(self.calls))
     }
 
     /// Records that the data of a read end at `end`. Returns false if the read must fail instead.
@@ -126,6 +136,37 @@ impl PageState {
     pub(crate) fn note_call(&mut self, range: Option<ByteRange>) {
         self.call = range.map(|range| (range, Instant::now()));
         self.calls += 1;
+    }
+
+    /// Call before and after the notification that writes the pages back for an unlock.
+    pub(crate) fn note_write_back(&mut self, is_running: bool) {
+        self.is_written_back = is_running;
+        self.calls += 1;
+    }
+
+    /// Changes with each notification to the kernel.
+    pub(crate) fn calls(&self) -> u64 {
+        self.calls
+    }
+
+    /// Changes whenever a size that was read earlier may have become too small.
+    pub(crate) fn raisings(&self) -> u64 {
+        self.raisings
+    }
+
+    /// Call before the pages of a truncated file are dropped. The kernel writes dirty pages back up to its former size,
+    /// which would undo the truncate. `raisings` is from before `size` was read.
+    pub(crate) fn begin_truncation(&mut self, size: u64, raisings: u64) {
+        self.truncated_to = (raisings == self.raisings).then_some(size);
+    }
+
+    pub(crate) fn end_truncation(&mut self) {
+        self.truncated_to = None;
+    }
+
+    /// How many bytes of a write-back belong to the file.
+    pub(crate) fn surviving_bytes(&self, range: ByteRange) -> u64 {
+        ByteRange { end: range.end.min(self.truncated_to.unwrap_or(u64::MAX)), ..range }.len()
     }
 
     /// Records an invalidation of the attributes alone.
@@ -185,6 +226,7 @@ impl PageState {
 
     /// The kernel has set its size to at least `size`.
     pub(crate) fn raise(&mut self, size: u64) {
+        (self.raisings, self.truncated_to) = (self.raisings + 1, None);
         self.size_min = self.size_min.max(size);
         self.size_max = self.size_max.max(size);
     }
@@ -204,6 +246,7 @@ impl PageState {
 
     /// The kernel sets its size to `size`, and pads the last page.
     pub(crate) fn set_size(&mut self, size: u64) {
+        (self.raisings, self.truncated_to) = (self.raisings + 1, None);
         (self.size_min, self.size_max) = (size, size);
         self.lowerings += 1;
         if self.has_pages {
@@ -213,6 +256,9 @@ impl PageState {
 
     /// Records a reply with this size, which the kernel may apply or discard.
     pub(crate) fn replied(&mut self, size: u64) {
+        if size > self.size_min {
+            (self.raisings, self.truncated_to) = (self.raisings + 1, None);
+        }
         self.lower(size);
         self.size_max = self.size_max.max(size);
     }
@@ -263,6 +309,18 @@ mod tests {
         state.note_invalidation();
         assert!(state.end_read(PAGE, 5000, safe), "the kernel has the right size");
         assert!(!state.end_read(PAGE, 4500, safe));
+    }
+
+    #[test]
+    fn a_write_back_ends_at_a_truncate_unless_this_mount_has_extended_the_file() {
+        let mut state = PageState::new(10_000);
+        let before = state.raisings();
+        state.begin_truncation(5000, before);
+        assert_eq!([PAGE, ByteRange::new(8192, 1)].map(|range| state.surviving_bytes(range)), [904, 0]);
+        state.raise(9000);
+        assert_eq!(state.surviving_bytes(PAGE), 4096);
+        state.begin_truncation(5000, before);
+        assert_eq!(state.surviving_bytes(PAGE), 4096);
     }
 
     #[test]

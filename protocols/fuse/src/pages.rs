@@ -19,6 +19,8 @@ struct OpenInode {
     state: PageState,
     /// Held during a refresh of the kernel's cache.
     turn: Arc<AsyncMutex<()>>,
+    /// Held while the pages are written back for an unlock.
+    write_back_turn: Arc<AsyncMutex<()>>,
     appends: Appends,
     writers: Writers,
     locked: LockedPages,
@@ -157,6 +159,11 @@ impl Pages {
     /// Waits for the file's earlier refreshes. `None` if the file is not open.
     pub(crate) async fn turn(&self, file: FileId) -> Option<OwnedMutexGuard<()>> {
         Some(self.with(file, |inode| inode.turn.clone())?.lock_owned().await)
+    }
+
+    /// Waits for the file's earlier write-backs. `None` if the file is not open.
+    pub(crate) async fn write_back_turn(&self, file: FileId) -> Option<OwnedMutexGuard<()>> {
+        Some(self.with(file, |inode| inode.write_back_turn.clone())?.lock_owned().await)
     }
 
     /// Whether `attr` could raise the kernel's size of an open regular file.

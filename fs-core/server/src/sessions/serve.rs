@@ -320,6 +320,7 @@ impl Handler<Call, Answer> for Service {
             Call::Hello { client, mounted, listens } => {
                 let hello = self.hello(peer, client, mounted);
                 if listens {
+                    self.vfs.page_caches.remove_mount(client);
                     Box::pin(self.vfs.subscribers().reconnected(client, process_of(peer))).await;
                 }
                 (hello, Bytes::new())

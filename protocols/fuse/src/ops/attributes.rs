@@ -90,6 +90,8 @@ pub(crate) fn setattr(
             },
         );
     }
+    let calls = pages.with_state(file, |state| state.has_readers().then(|| state.calls())).flatten();
+    let afterwards = calls.map(|calls| (cache.clone(), calls));
     head.serve(
         request.pid,
         reply,
@@ -108,6 +110,9 @@ pub(crate) fn setattr(
             pages.set(&attr);
             owners.set(&attr);
             reply.attr(&numbers.attr(&attr), Duration::ZERO);
+            if let Some((cache, calls)) = afterwards {
+                cache.after_setattr(&attr, calls);
+            }
         },
     );
 }

@@ -68,7 +68,7 @@ pub(crate) fn write(
     request: &Request,
     (ino, open): (NodeId, OpenId),
     offset: u64,
-    data: Bytes,
+    mut data: Bytes,
     (how, flags): (u32, OFlags),
     reply: Reply,
 ) {
@@ -83,6 +83,15 @@ pub(crate) fn write(
         }
     }
     let length = data.len() as u32;
+    if how & WRITE_CACHE != 0 {
+        let range = ByteRange::new(offset, length.into());
+        data.truncate(
+            head.pages.with_state(file, |state| state.surviving_bytes(range)).unwrap_or(range.len()) as usize,
+        );
+        if data.is_empty() {
+            return reply.size(length);
+        }
+    }
     // The kernel's idea of the end may be old. Pages of a mapping have their place already.
     let appends = flags.contains(OFlags::APPEND) && how & WRITE_CACHE == 0;
     let append = appends.then(|| Append::begin(head.pages.clone(), file, open, offset, length));

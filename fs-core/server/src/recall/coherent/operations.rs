@@ -505,7 +505,7 @@ operations! {
         self.trees.between_batches(request.client, || self.delegating.end_client(request.client)).await;
         self.unsynced.end_client(request.client);
         open_leases::end_client(self, request.client);
-        self.page_caches.end_client(request.client);
+        self.page_caches.remove_mount(request.client);
         self.listeners.forget(request.client);
         self.mount_list.ended(request.client);
         self.inner.end_client(ctx, request).await

@@ -42,14 +42,13 @@ enum State {
 }
 
 impl PageCaches {
-    /// Registers a mount on a new connection. The mount revalidates its open files by itself.
     pub(crate) fn add_mount(&self, client: ClientId) {
-        let mut table = self.0.lock();
-        table.mounts.insert(client);
-        table.states.retain(|(_, holder), _| *holder != client);
+        self.0.lock().mounts.insert(client);
     }
 
-    pub(super) fn end_client(&self, client: ClientId) {
+    /// Call when a mount ends or reconnects. It then registers again, unless it has come through a relay of release
+    /// 0.12, and revalidates its open files by itself.
+    pub(crate) fn remove_mount(&self, client: ClientId) {
         let mut table = self.0.lock();
         if table.mounts.remove(&client) {
             table.states.retain(|(_, holder), _| *holder != client);
