@@ -1,6 +1,7 @@
 //! What a chunk looks like on a drive: one header block that names it and holds the checksums of
-//! its data blocks, then the data. Layout: docs/formats/chunks.md.
+//! its data blocks, then the data, in one run of units or split over several. Layout: docs/formats/chunks.md.
 
+use crate::index::Located;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use serde::{Deserialize, Serialize};
@@ -11,9 +12,14 @@ use types::{ChunkId, GroupId, StripeId};
 pub const CHUNK_BLOCKS_MAX: usize = CHUNK_BYTES_MAX / BLOCK_BYTES;
 const MAGIC: &[u8; 8] = b"PLXCHUNK";
 const VERSION: u16 = 1;
+/// The version of a split chunk, which releases before format 14 refuse.
+const VERSION_SPLIT: u16 = 2;
 pub(crate) const CRC_AT: usize = 96;
 const TABLE_AT: usize = 1024;
-const _: () = assert!(TABLE_AT + 4 * CHUNK_BLOCKS_MAX <= BLOCK_BYTES);
+const RUNS_AT: usize = TABLE_AT + 4 * CHUNK_BLOCKS_MAX;
+/// Bytes of a stored [`UnitRun`].
+pub(crate) const RUN_BYTES: usize = 6;
+const _: () = assert!(RUNS_AT + RUN_BYTES * CHUNK_BLOCKS_MAX <= BLOCK_BYTES && CHUNK_BLOCKS_MAX <= 256);
 
 /// One life of a drive's `chunks` file: what another life left there is nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -72,6 +78,37 @@ pub struct ChunkInfo {
     pub blocks: u16,
 }
 
+/// Consecutive units of the `chunks` file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct UnitRun {
+    pub(crate) start: u64,
+    pub(crate) length: u64,
+}
+
+impl UnitRun {
+    /// Its offset in the file, in bytes.
+    pub(crate) fn offset(self) -> u64 {
+        self.start * BLOCK_BYTES as u64
+    }
+
+    /// Its length in bytes.
+    pub(crate) fn bytes(self) -> usize {
+        self.length as usize * BLOCK_BYTES
+    }
+
+    /// The stored form of a run of data units: the length less one, then five bytes of the start.
+    pub(crate) fn encode(self) -> [u8; RUN_BYTES] {
+        debug_assert!(self.start < (1 << 40) && (1..=256).contains(&self.length));
+        get(&((self.start << 8) | (self.length - 1)).to_le_bytes(), 0)
+    }
+
+    pub(crate) fn decode(stored: [u8; RUN_BYTES]) -> UnitRun {
+        let mut start = [0; 8];
+        start[..RUN_BYTES - 1].copy_from_slice(&stored[1..]);
+        UnitRun { start: u64::from_le_bytes(start), length: u64::from(stored[0]) + 1 }
+    }
+}
+
 /// Why a header block is none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum HeaderError {
@@ -93,6 +130,8 @@ pub(crate) struct ChunkHeader {
     pub(crate) sequence: u64,
     /// Where the header lies: a header elsewhere was misdirected.
     pub(crate) unit: u64,
+    /// See [`Located::later_runs`].
+    pub(crate) later_runs: Vec<UnitRun>,
     pub(crate) incarnation: Incarnation,
     /// CRC of each data block.
     pub(crate) crcs: Vec<u32>,
@@ -156,11 +195,17 @@ impl Shape {
 }
 
 impl ChunkHeader {
+    /// The chunk's entry in the index.
+    pub(crate) fn located(&self) -> Located {
+        Located { info: self.info, unit: self.unit, later_runs: self.later_runs.clone() }
+    }
+
     /// Writes the header over the first block of `out`, which is zero.
     pub(crate) fn encode(&self, out: &mut [u8]) {
         let ChunkInfo { key, shape, blocks } = self.info;
         out[..8].copy_from_slice(MAGIC);
-        out[8..10].copy_from_slice(&VERSION.to_le_bytes());
+        let version = if self.later_runs.is_empty() { VERSION } else { VERSION_SPLIT };
+        out[8..10].copy_from_slice(&version.to_le_bytes());
         out[10] = key.chunk.index;
         out[11] = shape.data;
         out[12] = shape.parity;
@@ -173,9 +218,13 @@ impl ChunkHeader {
         out[48..56].copy_from_slice(&self.sequence.to_le_bytes());
         out[56..64].copy_from_slice(&self.unit.to_le_bytes());
         out[64..66].copy_from_slice(&blocks.to_le_bytes());
+        out[66..68].copy_from_slice(&(self.later_runs.len() as u16).to_le_bytes());
         out[72..88].copy_from_slice(&self.incarnation.0);
         for (slot, crc) in out[TABLE_AT..].chunks_exact_mut(4).zip(&self.crcs) {
             slot.copy_from_slice(&crc.to_le_bytes());
+        }
+        for (slot, run) in out[RUNS_AT..].chunks_exact_mut(RUN_BYTES).zip(&self.later_runs) {
+            slot.copy_from_slice(&run.encode());
         }
         let crc = crc_without(&out[..BLOCK_BYTES], CRC_AT);
         out[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
@@ -191,9 +240,11 @@ impl ChunkHeader {
             return Err(HeaderError::Damaged);
         }
         let version = u16::from_le_bytes(get(block, 8));
-        if version != VERSION {
-            return Err(HeaderError::Version(version));
-        }
+        let run_count = match version {
+            VERSION => 0,
+            VERSION_SPLIT => usize::from(u16::from_le_bytes(get(block, 66))),
+            _ => return Err(HeaderError::Version(version)),
+        };
         let index = block[10];
         let shape = Shape {
             data: block[11],
@@ -210,15 +261,18 @@ impl ChunkHeader {
             chunk: ChunkId { stripe: StripeId(u64::from_le_bytes(get(block, 16))), index },
         };
         let table = block[TABLE_AT..].chunks_exact(4).take(usize::from(blocks));
-        Ok(ChunkHeader {
+        let runs = block[RUNS_AT..].chunks_exact(RUN_BYTES).take(run_count);
+        let header = ChunkHeader {
             info: ChunkInfo { key, shape, blocks },
             writer: u64::from_le_bytes(get(block, 32)),
             epoch: u64::from_le_bytes(get(block, 40)),
             sequence: u64::from_le_bytes(get(block, 48)),
             unit: u64::from_le_bytes(get(block, 56)),
+            later_runs: runs.map(|run| UnitRun::decode(get(run, 0))).collect(),
             incarnation: Incarnation(get(block, 72)),
             crcs: table.map(|c| u32::from_le_bytes(get(c, 0))).collect(),
-        })
+        };
+        if header.located().has_valid_runs() { Ok(header) } else { Err(HeaderError::Damaged) }
     }
 }
 
@@ -239,6 +293,7 @@ mod tests {
             epoch: 9,
             sequence: 77,
             unit: 1234,
+            later_runs: Vec::new(),
             incarnation: Incarnation([6; 16]),
             crcs: (0..u32::from(blocks)).collect(),
         }
@@ -258,10 +313,32 @@ mod tests {
             assert!(ChunkHeader::decode(&block).is_err(), "bit {bit}");
             block[bit / 8] ^= 1 << (bit % 8);
         }
-        block[8] = 2;
+        block[8] = 3;
         let crc = crc_without(&block, CRC_AT);
         block[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(ChunkHeader::decode(&block), Err(HeaderError::Version(2)));
+        assert_eq!(ChunkHeader::decode(&block), Err(HeaderError::Version(3)));
+    }
+
+    #[test]
+    fn a_split_header_has_its_own_version_and_valid_runs() {
+        let encoded = |blocks, runs: &[(u64, u64)]| {
+            let later_runs = runs.iter().map(|&(start, length)| UnitRun { start, length }).collect();
+            let (split, mut block) = (ChunkHeader { later_runs, ..header(blocks) }, vec![0; BLOCK_BYTES]);
+            split.encode(&mut block);
+            (split, block)
+        };
+        let single_units: Vec<(u64, u64)> = (0..256).map(|n| (2 * n, 1)).collect();
+        for runs in [single_units, vec![((1 << 40) - 1, 256)]] {
+            let (split, block) = encoded(256, &runs);
+            assert_eq!(ChunkHeader::decode(&block), Ok(split));
+        }
+        let (_, block) = encoded(9, &[(0x01_0203_0405, 7)]);
+        assert_eq!((block[8], block[66]), (2, 1));
+        assert_eq!(block[2048..2055], [6, 5, 4, 3, 2, 1, 0]);
+        // Too many units, runs that overlap each other, and a run that overlaps the header's.
+        for runs in [vec![(1, 10)], vec![(1, 3), (3, 2)], vec![(1235, 2)]] {
+            assert_eq!(ChunkHeader::decode(&encoded(9, &runs).1), Err(HeaderError::Damaged), "{runs:?}");
+        }
     }
 
     #[test]
@@ -332,7 +409,8 @@ mod tests {
         fn no_bytes_make_decoding_panic(mut block in prop::collection::vec(any::<u8>(), 0..BLOCK_BYTES + 1), seal: bool) {
             if seal && block.len() == BLOCK_BYTES {
                 block[..8].copy_from_slice(MAGIC);
-                block[8..10].copy_from_slice(&VERSION.to_le_bytes());
+                let version = VERSION + u16::from(block[8] % 2);
+                block[8..10].copy_from_slice(&version.to_le_bytes());
                 let crc = crc_without(&block, CRC_AT);
                 block[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
             }

@@ -1,6 +1,6 @@
 //! The decoders of what is on a drive, for a fuzzer. Checksums are put right first, or nothing would get past them.
 
-use crate::chunk::{self, ChunkHeader, ChunkInfo, ChunkKey, Incarnation, Shape, crc_without};
+use crate::chunk::{self, ChunkHeader, ChunkInfo, ChunkKey, Incarnation, Shape, UnitRun, crc_without};
 use crate::directory::DriveIdentity;
 use crate::journal;
 use crate::log::LogRecord;
@@ -44,6 +44,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         epoch: 9,
         sequence: 77,
         unit: 1234,
+        later_runs: vec![UnitRun { start: 99, length: 1 }],
         incarnation,
         crcs: vec![1, 2],
     };

@@ -10,8 +10,8 @@ mod page;
 mod recover;
 mod writer;
 
-use crate::chunk::ChunkKey;
-use crate::index::Located;
+use crate::chunk::{ChunkInfo, ChunkKey, RUN_BYTES};
+use crate::index::{Located, RUNS_PER_RECORD};
 use crate::service::Writer;
 use crate::superblock::Superblock;
 use checkpoint::Checkpoint;
@@ -28,12 +28,33 @@ pub(crate) const BATCH_RECORDS_MAX: usize = 1536;
 /// What an open may have to replay, as [`work`] counts it, at least; as much as it has to read of the checkpoint, too.
 const REPLAYED_MIN: u64 = 16 << 10;
 
-/// One change of the index.
+/// The content of a [`Record::Runs`]. The last record of a chunk is padded with zeros.
+type StoredRuns = [[u8; RUN_BYTES]; RUNS_PER_RECORD];
+
+/// One change of the index, or a part of one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
-    Put(Located),
+    /// A chunk. The records directly before it hold its later runs.
+    Put {
+        info: ChunkInfo,
+        unit: u64,
+        later_runs: u16,
+    },
+    /// It has no effect without its put, which a power loss may have cut off.
+    Runs(StoredRuns),
     Free(ChunkKey),
     Fence(Writer),
+}
+
+impl Record {
+    /// The [`Located::records`] records that put a chunk.
+    pub(crate) fn put(chunk: &Located) -> impl Iterator<Item = Record> {
+        let runs = chunk.later_runs.chunks(RUNS_PER_RECORD).map(|runs| {
+            Record::Runs(std::array::from_fn(|n| runs.get(n).map_or([0; RUN_BYTES], |run| run.encode())))
+        });
+        let later_runs = chunk.later_runs.len() as u16;
+        runs.chain([Record::Put { info: chunk.info, unit: chunk.unit, later_runs }])
+    }
 }
 
 /// The end of the journal, where the next batch goes.
@@ -46,9 +67,10 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Records that may live: a checkpoint of them leaves a quarter of the half for batches.
+    /// Records that may live: a checkpoint of them leaves a third of the half for the changes during the
+    /// checkpoint, and for batches.
     pub(crate) fn capacity(layout: &Superblock) -> usize {
-        usize::try_from(layout.journal_units * 3 / 4).unwrap_or(usize::MAX) * RECORDS_PER_PAGE
+        usize::try_from(layout.journal_units * 2 / 3).unwrap_or(usize::MAX) * RECORDS_PER_PAGE
     }
 
     /// A journal that has nothing yet; [`Journal::turn`] gives it its first generation.
@@ -85,7 +107,7 @@ impl Journal {
             }
             None => {
                 batch.await?;
-                if self.wants_checkpoint(living.count()) {
+                if self.wants_checkpoint(living.records()) {
                     self.checkpoint = Some(Checkpoint::beside(&self.end));
                 }
             }
@@ -123,9 +145,9 @@ impl Journal {
     }
 
     /// Whether an open would have much to replay, or the half has just enough room for the time that a checkpoint takes.
-    fn wants_checkpoint(&self, chunks: usize) -> bool {
-        self.replayed > REPLAYED_MIN.max(pages(chunks))
-            || self.end.next_page + checkpoint::meanwhile(chunks) > self.end.layout.journal_units
+    fn wants_checkpoint(&self, records: usize) -> bool {
+        self.replayed > REPLAYED_MIN.max(pages(records))
+            || self.end.next_page + checkpoint::meanwhile(records) > self.end.layout.journal_units
     }
 }
 
@@ -143,9 +165,10 @@ pub(crate) fn decode_page(incarnation: &crate::Incarnation, block: &mut [u8]) {
 
 /// A page with a record of each kind.
 #[cfg(feature = "fuzz")]
-pub(crate) fn page_of(incarnation: &crate::Incarnation, chunk: crate::ChunkInfo) -> Vec<u8> {
-    let put = Record::Put(Located { info: chunk, unit: 77 });
-    let records = [put, Record::Free(chunk.key), Record::Fence(Writer { id: 8, epoch: 9 })];
+pub(crate) fn page_of(incarnation: &crate::Incarnation, chunk: ChunkInfo) -> Vec<u8> {
+    let put = |later_runs| Record::Put { info: chunk, unit: 77, later_runs };
+    let runs = Record::Runs([[0, 99, 0, 0, 0, 0]; RUNS_PER_RECORD]);
+    let records = [put(0), runs, put(1), Record::Free(chunk.key), Record::Fence(Writer { id: 8, epoch: 9 })];
     let page = page::Page {
         kind: PageKind::Batch,
         ends_batch: true,

@@ -23,4 +23,4 @@ mod superblock;
 pub use chunk::{ChunkInfo, ChunkKey, Incarnation, Shape};
 pub use directory::{Devices, DriveDirectory, DriveIdentity, IdentityError};
 pub use service::{ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, Purpose, WriteChunk, Writer};
-pub use store::ChunkStore;
+pub use store::{ChunkStore, SplitGate};

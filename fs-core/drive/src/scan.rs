@@ -48,24 +48,24 @@ pub(crate) async fn scan(
                     continue;
                 }
             };
-            let located = Located { info: header.info, unit };
             let ours = header.incarnation == layout.incarnation && header.unit == unit;
-            if ours && unit + located.units() <= layout.data_end() {
+            if ours {
                 let newest: &mut u64 = fences.entry(header.writer).or_default();
                 *newest = header.epoch.max(*newest);
-                found.push((header.sequence, located));
+                found.push((header.sequence, header.located()));
             }
         }
         at += count;
     }
-    // The newest chunk of a name or of a place wins.
+    // The newest chunk of a name or of a unit wins. A chunk that loses one unit, or has one outside the data
+    // area, claims none.
     found.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
     let sequence = found.first().map_or(0, |(sequence, _)| sequence + 1);
     let index = PagedIndex::new(paging);
     let mut claimed = FreeSpace::none(layout.data_at()..layout.data_end());
     for (_, located) in found {
-        if index.get(located.info.key)?.is_none() && claimed.give(located.unit, located.units()) {
-            index.insert(located)?;
+        if index.get(located.info.key)?.is_none() && claimed.give_runs(located.runs()) {
+            index.insert(&located)?;
             index.trim();
         }
     }

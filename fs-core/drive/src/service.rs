@@ -162,7 +162,8 @@ pub struct DriveStat {
     pub free: u64,
     /// The part of `total` that only what was promised, cleaning and repair may use.
     pub held_back: u64,
-    /// The longest run of free bytes, as far as a chunk needs it: one run has its header and data.
+    /// The largest chunk, with its header, that fits into `free`. Until the drive may split chunks, the longest
+    /// run of free bytes limits it.
     pub longest: u64,
     /// Chunks.
     pub chunks: u64,
@@ -195,7 +196,7 @@ pub enum DriveError {
     /// The chunk is just being written.
     #[error("the chunk is being written")]
     Busy,
-    /// No run of free units is long enough.
+    /// Too few units are free, or no run is long enough and the drive may not split chunks yet.
     #[error("no space on the drive")]
     NoSpace,
     /// The request makes no sense.

@@ -1,10 +1,10 @@
 //! Which units of a drive are free: runs in regions, and for each length the regions that have such a run.
 
-use crate::chunk::CHUNK_BLOCKS_MAX;
+use crate::chunk::{CHUNK_BLOCKS_MAX, UnitRun};
 use std::ops::Range;
 
 /// Units of the largest chunk.
-const LARGEST: usize = CHUNK_BLOCKS_MAX + 1;
+pub(crate) const LARGEST: usize = CHUNK_BLOCKS_MAX + 1;
 /// Lengths that are told apart; the last one stands for all that are longer than any chunk.
 const LENGTHS: usize = LARGEST + 1;
 /// Units of a region: the largest chunks fill it. Runs end where regions do. Tests look at every unit.
@@ -137,20 +137,45 @@ impl FreeSpace {
         Some(self.units.start + region as u64 * REGION + u64::from(run.at))
     }
 
-    /// Gives units back. False, and nothing changes, when part of them is free already.
-    pub(crate) fn give(&mut self, start: u64, length: u64) -> bool {
-        let Some(parts) = self.parts(start, length) else { return false };
-        let next = |runs: &[Run], part: &Range<u16>| runs.partition_point(|run| run.end() <= part.start);
+    /// Takes `length` units in as few runs as possible: the longest runs, and the best fit for the rest.
+    /// `None`, and nothing changes, if fewer units are free.
+    pub(crate) fn take_runs(&mut self, length: u64) -> Option<Vec<UnitRun>> {
+        if self.free < length {
+            return None;
+        }
+        let (mut runs, mut left) = (Vec::new(), length);
+        while left > 0 {
+            let length = left.min(self.longest());
+            runs.push(UnitRun { start: self.take(length)?, length });
+            left -= length;
+        }
+        Some(runs)
+    }
+
+    /// Gives back runs that do not overlap each other. False, and nothing changes, if a unit is free already
+    /// or is not of this drive.
+    pub(crate) fn give_runs(&mut self, mut runs: impl Iterator<Item = UnitRun> + Clone) -> bool {
+        runs.clone().all(|run| self.is_taken(run.start, run.length))
+            && runs.all(|run| self.give(run.start, run.length))
+    }
+
+    /// Whether the units are of this drive, and none of them is free.
+    fn is_taken(&self, start: u64, length: u64) -> bool {
         let taken = |(region, part): (usize, Range<u16>)| {
             let runs = &self.regions[region];
-            runs.get(next(runs, &part)).is_none_or(|run| run.at >= part.end)
+            runs.get(first_after(runs, part.start)).is_none_or(|run| run.at >= part.end)
         };
-        if !parts.clone().all(taken) {
+        self.parts(start, length).is_some_and(|mut parts| parts.all(taken))
+    }
+
+    /// Gives units back. False, and nothing changes, when part of them is free already.
+    fn give(&mut self, start: u64, length: u64) -> bool {
+        let Some(parts) = self.parts(start, length).filter(|_| self.is_taken(start, length)) else {
             return false;
-        }
+        };
         for (region, part) in parts {
             let runs = &mut self.regions[region];
-            let mut n = next(runs, &part);
+            let mut n = first_after(runs, part.start);
             let mut new = Run { at: part.start, length: part.end - part.start };
             let after = runs.get(n).copied().filter(|run| run.at == part.end);
             let before = n.checked_sub(1).map(|n| runs[n]).filter(|run| run.end() == part.start);
@@ -202,6 +227,11 @@ impl FreeSpace {
             self.lengths[gone.class()].remove(region);
         }
     }
+}
+
+/// The index of the first run that ends after `at`.
+fn first_after(runs: &[Run], at: u16) -> usize {
+    runs.partition_point(|run| run.end() <= at)
 }
 
 /// The runs between others and up to `end`; `None` when those have common units.
@@ -265,6 +295,13 @@ mod tests {
             regions.flat_map(|region| region.split(|free| !free)).map(|run| run.len() as u64)
         }
 
+        /// How many runs it takes to hold so many units; `None` if they do not fit.
+        fn fewest_runs(&self, length: u64) -> Option<usize> {
+            let mut runs: Vec<u64> = self.runs().filter(|run| *run > 0).collect();
+            runs.sort_unstable_by(|a, b| b.cmp(a));
+            (1..=runs.len()).find(|&count| runs[..count].iter().sum::<u64>() >= length)
+        }
+
         /// The length of the free run that begins there.
         fn run_at(&self, start: u64) -> u64 {
             let from = start - UNITS.start;
@@ -302,6 +339,18 @@ mod tests {
                         prop_assert!(!space.give(start, length), "given twice");
                         model.set(start, length, true);
                     }
+                    3 => {
+                        let length = length.min(LARGEST as u64);
+                        let fewest = model.fewest_runs(length);
+                        let runs = space.take_runs(length).unwrap_or_default();
+                        prop_assert_eq!(runs.len(), fewest.unwrap_or(0));
+                        prop_assert!(runs.is_empty() || runs.iter().map(|run| run.length).sum::<u64>() == length);
+                        for run in runs {
+                            prop_assert!(model.is(run.start, run.length, true));
+                            model.set(run.start, run.length, false);
+                            taken.push((run.start, run.length));
+                        }
+                    }
                     _ => {
                         let length = length.min(LARGEST as u64);
                         let best = model.runs().filter(|run| *run >= length).min();
@@ -318,7 +367,29 @@ mod tests {
                 prop_assert_eq!(space.free(), model.0.iter().filter(|free| **free).count() as u64);
                 prop_assert_eq!(space.longest(), model.runs().max().unwrap_or(0).min(LARGEST as u64));
             }
+            // Whatever is left can be taken, down to the last hole.
+            while space.free() > 0 {
+                let length = space.free().min(LARGEST as u64);
+                let fewest = model.fewest_runs(length);
+                let runs = space.take_runs(length).unwrap();
+                prop_assert_eq!(Some(runs.len()), fewest);
+                for run in runs {
+                    prop_assert!(model.is(run.start, run.length, true));
+                    model.set(run.start, run.length, false);
+                }
+            }
+            prop_assert!(!model.0.contains(&true) && space.take_runs(1).is_none());
         }
+    }
+
+    #[test]
+    fn runs_are_given_back_together_or_not_at_all() {
+        let mut space = FreeSpace::none(UNITS);
+        let run = |start| UnitRun { start, length: 3 };
+        assert!(space.give_runs([20, 40].map(run).into_iter()));
+        assert!(!space.give_runs([30, 42].map(run).into_iter()));
+        assert!(!space.give_runs([30, UNITS.end - 1].map(run).into_iter()));
+        assert_eq!((space.take_runs(7), space.free()), (None, 6));
     }
 
     #[test]

@@ -13,15 +13,16 @@ mod write;
 use crate::chunk::{ChunkHeader, ChunkKey, Incarnation};
 use crate::index::{Located, PagedIndex};
 use crate::service::{ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, WriteChunk, Writer};
-use crate::space::FreeSpace;
+use crate::space::{FreeSpace, LARGEST};
 use crate::superblock::Superblock;
 use commit::{Change, Commit};
 use env::block::SharedBlockFile;
 use env::durable::FileLock;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use types::DriveId;
@@ -35,6 +36,28 @@ const HEADERS_CACHED: usize = 2048;
 const WRITERS_MAX: usize = 1024;
 /// Blocks on their way from the device, and as many to it: 64 MiB each.
 const BLOCKS_IN_FLIGHT: usize = 16 * 1024;
+
+/// Whether drives may split a chunk over several runs of units, which releases before cluster version 13
+/// cannot read. Clones share the state. A gate is closed at first, and never closes again.
+#[derive(Clone, Default, Debug)]
+pub struct SplitGate(Arc<AtomicBool>);
+
+impl SplitGate {
+    /// A gate that is open from the start.
+    #[must_use]
+    pub fn opened() -> SplitGate {
+        SplitGate(Arc::new(AtomicBool::new(true)))
+    }
+
+    /// Lets the drives behind this gate split chunks from now on.
+    pub fn open(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn is_open(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// The chunks of one drive. Cheap to share; [`ChunkStore::close`] it to skip checks at the next open.
 pub struct ChunkStore {
@@ -64,6 +87,9 @@ struct State {
     space: FreeSpace,
     /// Chunks whose data are on their way.
     writing: HashSet<ChunkKey>,
+    /// The sum of their [`Located::records`].
+    writing_records: usize,
+    split_gate: SplitGate,
     fences: BTreeMap<u64, Fence>,
     sequence: u64,
     /// Why no more writes are taken.
@@ -89,6 +115,11 @@ impl ChunkStore {
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.shared.layout.incarnation
+    }
+
+    /// Makes the store split chunks once `gate` is open. Without this call it only reads split chunks.
+    pub fn set_split_gate(&self, gate: SplitGate) {
+        self.shared.state.lock().split_gate = gate;
     }
 
     /// Answers any request; the form in which the fabric will carry it.
@@ -166,16 +197,31 @@ impl ChunkStore {
         Some(located.unit * BLOCK_BYTES as u64)
     }
 
+    /// The bytes of the `chunks` file that hold a chunk's data, in order: one range unless the chunk is split.
+    /// May block on the disk.
+    #[must_use]
+    pub fn locate_data(&self, key: ChunkKey) -> Option<Vec<Range<u64>>> {
+        let chunk = self.shared.index.get(key).ok()??;
+        let ranges =
+            chunk.runs_of(1..chunk.units()).map(|run| run.offset()..run.offset() + run.bytes() as u64);
+        Some(ranges.collect())
+    }
+
     /// Space and health.
     #[must_use]
     pub fn stat(&self) -> DriveStat {
         let mut state = self.shared.state.lock();
         let block = BLOCK_BYTES as u64;
+        let longest = if state.split_gate.is_open() {
+            state.space.free().min(LARGEST as u64)
+        } else {
+            state.space.longest()
+        };
         DriveStat {
             total: self.shared.data_units() * block,
             free: state.space.free() * block,
             held_back: self.shared.held_back() * block,
-            longest: state.space.longest() * block,
+            longest: longest * block,
             chunks: self.shared.index.len() as u64,
             corrupt: self.shared.corrupt.load(Ordering::Relaxed),
             errors: self.shared.errors.load(Ordering::Relaxed),
@@ -281,7 +327,7 @@ impl State {
     }
 
     fn release(&mut self, chunk: &Located) {
-        if !self.space.give(chunk.unit, chunk.units()) {
+        if !self.space.give_runs(chunk.runs()) {
             // The same units free twice: the free map is wrong, and writing on could destroy chunks.
             self.failed = Some(format!("units of {:?} were free already", chunk.info.key));
             tracing::error!(chunk = ?chunk.info.key, "the free-space index is inconsistent: the drive refuses further writes");

@@ -6,7 +6,8 @@ use crate::chunk::ChunkKey;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes of a page, at most. Of a larger one more is read for each look-up, of smaller ones there are more.
+/// Bytes of a page, unless a chunk in many runs needs more. Of a larger one more is read for each
+/// look-up, of smaller ones there are more.
 const PAGE_BYTES: usize = 512;
 /// Room for three chunks, more than are written at once.
 const CHANGE_BYTES: usize = 128;
@@ -40,11 +41,12 @@ impl PackedIndex {
     }
 
     pub(super) fn insert(&mut self, chunk: Located) -> Option<Located> {
-        if self.last.is_none_or(|last| last.info.key < chunk.info.key) {
+        let key = chunk.info.key;
+        if self.last.as_ref().is_none_or(|last| last.info.key < key) {
             self.append(chunk);
             return None;
         }
-        self.change(&chunk.info.key, Some(chunk))
+        self.change(&key, Some(chunk))
     }
 
     pub(super) fn remove(&mut self, key: &ChunkKey) -> Option<Located> {
@@ -102,7 +104,7 @@ impl PackedIndex {
                 other => break other,
             }
         };
-        let old = after.filter(|chunk| chunk.info.key == *key);
+        let old = after.take_if(|chunk| chunk.info.key == *key);
         if old.is_some() {
             after = reader.next();
         } else if new.is_none() {
@@ -110,9 +112,9 @@ impl PackedIndex {
         }
         let end = reader.at;
         self.changed.clear();
+        let mut previous = before.as_ref();
         for chunk in new.iter().chain(&after) {
-            write(before.as_ref(), chunk, &mut self.changed);
-            before = Some(*chunk);
+            write(previous.replace(chunk), chunk, &mut self.changed);
         }
         splice(page, begin..end, &self.changed);
         let length = page.len();
@@ -122,7 +124,7 @@ impl PackedIndex {
         } else if new.is_none() && length < PAGE_BYTES / 4 {
             self.join(first);
         }
-        if self.last.is_some_and(|last| last.info.key == *key) {
+        if self.last.as_ref().is_some_and(|last| last.info.key == *key) {
             self.last = new.or_else(|| Reader::new(self.pages.last_key_value()?.1).last());
         }
         old

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 const SEGMENT_CHUNKS: usize = if cfg!(test) { 16 } else { 1024 };
 /// Adjacent segments with fewer chunks than this are joined.
 const SMALL_CHUNKS: usize = SEGMENT_CHUNKS / 4;
-/// The memory that is counted for a chunk in memory, and for any segment.
+/// The memory that is counted for each of [`Located::records`] in memory, and for any segment.
 const CHUNK_BYTES: usize = 24;
 const SEGMENT_BYTES: usize = 128;
 
@@ -71,7 +71,9 @@ struct Segments {
     resident: BTreeMap<ChunkKey, PackedIndex>,
     stored: BTreeMap<ChunkKey, Arc<Stored>>,
     chunks: usize,
-    stored_chunks: usize,
+    /// The sum of [`Located::records`] over all segments, and over the stored segments.
+    records: usize,
+    stored_records: usize,
     /// The segment that was evicted last. They take turns.
     evicted: ChunkKey,
 }
@@ -102,15 +104,17 @@ impl Segments {
     }
 
     /// Inserts `new`, or else removes `key`, and returns the former chunk. `None` if the segment is not in memory.
-    fn change(&mut self, key: ChunkKey, new: Option<Located>) -> Option<Option<Located>> {
+    fn change(&mut self, key: ChunkKey, new: Option<&Located>) -> Option<Option<Located>> {
         let first = self.find(key);
         let segment = self.resident.get_mut(&first)?;
         let old = match new {
-            Some(chunk) => segment.insert(chunk),
+            Some(chunk) => segment.insert(chunk.clone()),
             None => segment.remove(&key),
         };
         let length = segment.len();
         self.chunks = self.chunks + usize::from(new.is_some()) - usize::from(old.is_some());
+        self.records += new.map_or(0, Located::records);
+        self.records -= old.as_ref().map_or(0, Located::records);
         if length > SEGMENT_CHUNKS {
             self.split(first, key);
         } else if new.is_none() && length < SMALL_CHUNKS {
@@ -148,7 +152,7 @@ impl Segments {
     }
 
     fn bytes(&self) -> usize {
-        (self.chunks - self.stored_chunks) * CHUNK_BYTES
+        (self.records - self.stored_records) * CHUNK_BYTES
             + (self.resident.len() + self.stored.len()) * SEGMENT_BYTES
     }
 
@@ -158,6 +162,10 @@ impl Segments {
         self.evicted = *first;
         Some((*first, segment.all().collect()))
     }
+}
+
+fn records_of(chunks: &[Located]) -> usize {
+    chunks.iter().map(Located::records).sum()
 }
 
 fn packed(chunks: Vec<Located>) -> PackedIndex {
@@ -175,7 +183,8 @@ impl PagedIndex {
             resident,
             stored: BTreeMap::new(),
             chunks: 0,
-            stored_chunks: 0,
+            records: 0,
+            stored_records: 0,
             evicted: ChunkKey::FIRST,
         };
         let index = Arc::new(PagedIndex {
@@ -199,6 +208,11 @@ impl PagedIndex {
 
     pub(crate) fn len(&self) -> usize {
         self.segments.lock().chunks
+    }
+
+    /// Records that its chunks take in a checkpoint of the journal.
+    pub(crate) fn records(&self) -> usize {
+        self.segments.lock().records
     }
 
     /// Whether [`PagedIndex::trim`] has work.
@@ -273,16 +287,17 @@ impl PagedIndex {
     pub(crate) fn load(&self, key: ChunkKey) -> Result<(), BlockError> {
         loop {
             let Some((first, stored)) = self.segments.lock().absent(key) else { return Ok(()) };
-            let segment = packed(stored.read()?);
+            let chunks = stored.read()?;
+            let (records, segment) = (records_of(&chunks), packed(chunks));
             let mut segments = self.segments.lock();
             segments.stored.remove(&first);
-            segments.stored_chunks -= stored.chunks;
+            segments.stored_records -= records;
             segments.resident.insert(first, segment);
         }
     }
 
     /// Returns the chunk that had its key.
-    pub(crate) fn insert(&self, chunk: Located) -> Result<Option<Located>, BlockError> {
+    pub(crate) fn insert(&self, chunk: &Located) -> Result<Option<Located>, BlockError> {
         self.change(chunk.info.key, Some(chunk))
     }
 
@@ -290,7 +305,7 @@ impl PagedIndex {
         self.change(key, None)
     }
 
-    fn change(&self, key: ChunkKey, new: Option<Located>) -> Result<Option<Located>, BlockError> {
+    fn change(&self, key: ChunkKey, new: Option<&Located>) -> Result<Option<Located>, BlockError> {
         loop {
             if let Some(old) = self.segments.lock().change(key, new) {
                 return Ok(old);
@@ -316,7 +331,7 @@ impl PagedIndex {
             let mut segments = self.segments.lock();
             segments.resident.remove(&first);
             if !chunks.is_empty() || first == ChunkKey::FIRST {
-                segments.stored_chunks += chunks.len();
+                segments.stored_records += records_of(&chunks);
                 segments.stored.insert(first, Arc::new(stored));
             }
         }

@@ -3,7 +3,7 @@
 //! First a byte of flags, whose lowest three bits are the step to the next stripe where that is small, then what they announce.
 
 use super::Located;
-use crate::chunk::{ChunkInfo, ChunkKey, Shape};
+use crate::chunk::{ChunkInfo, ChunkKey, Shape, UnitRun};
 use types::limits::BLOCK_BYTES;
 use types::{GroupId, StripeId};
 
@@ -17,26 +17,26 @@ const UPPER: u8 = 1 << 4;
 const SCHEME: u8 = 1 << 5;
 /// Another length of the stripe.
 const LENGTH: u8 = 1 << 6;
-/// Not the number of blocks that a chunk of such a stripe has.
+/// Not the number of blocks that a chunk of such a stripe has, or a split chunk. Its later runs come last.
 const BLOCKS: u8 = 1 << 7;
 
 /// Stripes are numbered within slots, whose number is above these bits.
 const LOWER_BITS: u32 = 48;
 
-/// Before the first chunk of a page.
-const NOTHING: Located = Located {
-    info: ChunkInfo {
-        key: ChunkKey::FIRST,
-        shape: Shape { data: 1, parity: 0, cells: 1, stripe_length: 0 },
-        blocks: 0,
-    },
-    unit: 0,
+/// The number after [`BLOCKS`] has the count of later runs above these bits.
+const BLOCKS_BITS: u32 = u16::BITS;
+
+/// Before the first chunk of a page, at unit 0.
+const NOTHING: ChunkInfo = ChunkInfo {
+    key: ChunkKey::FIRST,
+    shape: Shape { data: 1, parity: 0, cells: 1, stripe_length: 0 },
+    blocks: 0,
 };
 
 /// Adds `chunk`, which comes after `before`, or first.
 pub(super) fn write(before: Option<&Located>, chunk: &Located, out: &mut Vec<u8>) {
-    let before = before.unwrap_or(&NOTHING);
-    let (was, is) = (&before.info, &chunk.info);
+    let (was, was_at) = before.map_or((&NOTHING, 0), |before| (&before.info, before.unit));
+    let is = &chunk.info;
     let flags_at = out.len();
     out.push(0);
     let mut flags = 0;
@@ -69,12 +69,17 @@ pub(super) fn write(before: Option<&Located>, chunk: &Located, out: &mut Vec<u8>
         flags |= LENGTH;
         put(out, is.shape.stripe_length.into());
     }
-    if is.blocks != expected(was, &is.shape) {
+    if is.blocks != expected(was, &is.shape) || !chunk.later_runs.is_empty() {
         flags |= BLOCKS;
-        put(out, is.blocks.into());
+        put(out, u64::from(is.blocks) | ((chunk.later_runs.len() as u64) << BLOCKS_BITS));
     }
-    let step = chunk.unit.wrapping_sub(before.unit.wrapping_add(before.units())) as i64;
-    put(out, (step << 1 ^ step >> 63) as u64);
+    put_unit(out, unit_after(was, was_at), chunk.unit);
+    let mut previous = chunk.unit;
+    for run in &chunk.later_runs {
+        put_unit(out, previous, run.start);
+        put(out, run.length);
+        previous = run.start;
+    }
     out[flags_at] = flags;
 }
 
@@ -89,14 +94,14 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     pub(super) fn new(page: &[u8]) -> Reader<'_> {
-        Reader { page, at: 0, last: NOTHING }
+        Reader { page, at: 0, last: Located { info: NOTHING, unit: 0, later_runs: Vec::new() } }
     }
 
     /// The first chunk that is not before `key`.
     pub(super) fn seek(&mut self, key: &ChunkKey) -> Option<Located> {
         while self.step() {
             if self.last.info.key >= *key {
-                return Some(self.last);
+                return Some(self.last.clone());
             }
         }
         None
@@ -109,8 +114,7 @@ impl Reader<'_> {
             return false;
         }
         let flags = self.byte();
-        // Where the chunk lies if it follows the one before it.
-        let next = self.last.unit.wrapping_add(self.last.units());
+        let next = unit_after(&self.last.info, self.last.unit);
         let mut stripe = self.last.info.key.chunk.stripe.0;
         if flags & (GROUP | UPPER) > 0 {
             if flags & GROUP > 0 {
@@ -123,17 +127,20 @@ impl Reader<'_> {
         }
         stripe += if flags & FAR == FAR { self.number() } else { u64::from(flags & FAR) };
         self.last.info.key.chunk.stripe = StripeId(stripe);
-        if flags & (SCHEME | LENGTH | BLOCKS) > 0 {
-            self.shape(flags);
+        let later_runs = if flags & (SCHEME | LENGTH | BLOCKS) > 0 { self.shape(flags) } else { 0 };
+        self.last.unit = self.unit(next);
+        self.last.later_runs.clear();
+        let mut start = self.last.unit;
+        for _ in 0..later_runs {
+            start = self.unit(start);
+            let length = self.number();
+            self.last.later_runs.push(UnitRun { start, length });
         }
-        let step = self.number();
-        let step = (step >> 1) as i64 ^ -((step & 1) as i64);
-        self.last.unit = next.wrapping_add_signed(step);
         true
     }
 
-    /// Reads what differs in shape.
-    fn shape(&mut self, flags: u8) {
+    /// Reads what differs in shape, and returns the count of later runs.
+    fn shape(&mut self, flags: u8) -> u64 {
         let before = self.last.info;
         if flags & SCHEME > 0 {
             self.last.info.key.chunk.index = self.byte();
@@ -144,10 +151,19 @@ impl Reader<'_> {
         if flags & LENGTH > 0 {
             self.last.info.shape.stripe_length = self.number() as u32;
         }
-        self.last.info.blocks = match flags & BLOCKS {
-            0 => expected(&before, &self.last.info.shape),
-            _ => self.number() as u16,
+        let number = match flags & BLOCKS {
+            0 => u64::from(expected(&before, &self.last.info.shape)),
+            _ => self.number(),
         };
+        self.last.info.blocks = number as u16;
+        number >> BLOCKS_BITS
+    }
+
+    /// Reads what [`put_unit`] wrote.
+    #[inline]
+    fn unit(&mut self, base: u64) -> u64 {
+        let step = self.number();
+        base.wrapping_add_signed((step >> 1) as i64 ^ -((step & 1) as i64))
     }
 
     #[inline]
@@ -176,7 +192,7 @@ impl Iterator for Reader<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<Located> {
-        self.step().then_some(self.last)
+        self.step().then(|| self.last.clone())
     }
 }
 
@@ -198,6 +214,17 @@ fn expected(before: &ChunkInfo, shape: &Shape) -> u16 {
         data => shape.stripe_length.div_ceil(data.into()),
     };
     chunk.div_ceil(BLOCK_BYTES as u32) as u16
+}
+
+/// Where a chunk lies if it directly follows this one.
+fn unit_after(chunk: &ChunkInfo, unit: u64) -> u64 {
+    unit.wrapping_add(u64::from(chunk.blocks) + 1)
+}
+
+/// Writes a unit as its signed distance from `base`.
+fn put_unit(out: &mut Vec<u8>, base: u64, unit: u64) {
+    let step = unit.wrapping_sub(base) as i64;
+    put(out, (step << 1 ^ step >> 63) as u64);
 }
 
 /// Seven bits a byte, the lowest first; the highest bit says that more follow.

@@ -22,7 +22,11 @@ pub(super) fn chunk(random: &SeededRandom, spread: u64) -> Located {
     let cut = stripe_length.div_ceil(u32::from(data)).div_ceil(4096) as u16;
     let blocks = if random.below(9) == 0 { 1 + random.below(256) as u16 } else { cut };
     let unit = random.below([100, 1 << 38][random.below(2) as usize]);
-    Located { info: ChunkInfo { key, shape, blocks }, unit }
+    // Some are split, and a few of them take more than a page.
+    let most_runs = [256, 12, 3, 3].get(random.below(40) as usize).copied().unwrap_or(0u64);
+    let later_run = |_| UnitRun { start: random.below(1 << 38), length: 1 + random.below(256) };
+    let later_runs = (0..random.below(most_runs + 1)).map(later_run).collect();
+    Located { info: ChunkInfo { key, shape, blocks }, unit, later_runs }
 }
 
 /// A key that is there, or one close to it.
@@ -55,15 +59,16 @@ proptest! {
             for _ in 0..random.below(1500) {
                 if random.below(6) < removals {
                     let key = near(&model, &random);
-                    prop_assert_eq!(index.get(&key), model.get(&key).copied());
+                    prop_assert_eq!(index.get(&key), model.get(&key).cloned());
                     prop_assert_eq!(index.remove(&key), model.remove(&key));
                 } else {
                     let mut chunk = chunk(&random, spread);
                     if random.below(4) == 0 {
                         chunk.info.key = near(&model, &random);
                     }
-                    prop_assert_eq!(index.insert(chunk), model.insert(chunk.info.key, chunk));
-                    prop_assert_eq!(index.get(&chunk.info.key), Some(chunk));
+                    prop_assert_eq!(index.insert(chunk.clone()), model.insert(chunk.info.key, chunk.clone()));
+                    let found = index.get(&chunk.info.key);
+                    prop_assert_eq!(found, Some(chunk));
                 }
             }
             compare(&index, &model, &random);
@@ -85,7 +90,11 @@ fn a_chunk_takes_few_bytes() {
         let key =
             ChunkKey { group: GroupId(2), chunk: ChunkId { stripe: StripeId((7 << 48) + n * 6), index: 1 } };
         let shape = Shape { data: 4, parity: 2, cells: 0x3f, stripe_length: 4 << 20 };
-        index.insert(Located { info: ChunkInfo { key, shape, blocks: 256 }, unit: n * 257 });
+        index.insert(Located {
+            info: ChunkInfo { key, shape, blocks: 256 },
+            unit: n * 257,
+            later_runs: Vec::new(),
+        });
     }
     assert!(index.bytes() < 3 * 10_000, "{}", index.bytes());
 }

@@ -20,8 +20,8 @@ const BESIDE_A_PAGE: usize = if cfg!(test) { 1 } else { PART };
 pub(crate) trait Living: Send + std::marker::Sync {
     /// Up to `limit` chunks from `from` on, in order.
     fn chunks(&self, from: ChunkKey, limit: usize) -> IoFuture<Vec<Located>>;
-    /// How many there are.
-    fn count(&self) -> usize;
+    /// The sum of their [`Located::records`].
+    fn records(&self) -> usize;
     /// A record of each writer's newest life.
     fn fences(&self) -> Vec<Record>;
     /// Sequence numbers below this have been given to chunks.
@@ -34,7 +34,7 @@ impl Living for () {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
-    fn count(&self) -> usize {
+    fn records(&self) -> usize {
         0
     }
 
@@ -56,9 +56,9 @@ pub(super) struct Checkpoint {
     changed: Vec<Record>,
 }
 
-/// Pages of batches that may come while a checkpoint of so many chunks is made.
-pub(super) fn meanwhile(chunks: usize) -> u64 {
-    pages(chunks) / PACE as u64 + 2 * pages(BATCH_RECORDS_MAX)
+/// Pages of batches that may come while a checkpoint of so many records is made.
+pub(super) fn meanwhile(records: usize) -> u64 {
+    pages(records) / PACE as u64 + 2 * pages(BATCH_RECORDS_MAX)
 }
 
 impl Checkpoint {
@@ -88,7 +88,15 @@ impl Checkpoint {
             let count = records.saturating_sub(part.len()).max(BESIDE_A_PAGE);
             let chunks = living.chunks(from, count).await?;
             self.next = chunks.last().filter(|_| chunks.len() == count).and_then(|last| last.info.key.next());
-            part.extend(chunks.into_iter().map(Record::Put));
+            let end = part.len() + count;
+            for (n, chunk) in chunks.iter().enumerate() {
+                // Split chunks take several records each, so fewer of them fit.
+                if n > 0 && part.len() + chunk.records() > end {
+                    self.next = Some(chunk.info.key);
+                    break;
+                }
+                part.extend(Record::put(chunk));
+            }
         }
         if part.is_empty() {
             return Ok(());
@@ -101,13 +109,17 @@ impl Checkpoint {
     /// Hears of a batch that is durable: what it did to chunks that are copied already has to follow them.
     pub(super) fn hear(&mut self, batch: &[Record]) {
         let copied = |key: &ChunkKey| self.next.is_none_or(|next| *key < next);
-        let follows = |record: &&Record| match record {
-            Record::Put(chunk) => copied(&chunk.info.key),
-            Record::Free(key) => copied(key),
-            // All are written at the end.
-            Record::Fence(_) => false,
-        };
-        self.changed.extend(batch.iter().filter(follows));
+        for change in batch.split_inclusive(|record| !matches!(record, Record::Runs(_))) {
+            let follows = match change.last() {
+                Some(Record::Put { info, .. }) => copied(&info.key),
+                Some(Record::Free(key)) => copied(key),
+                // All fences are written at the end.
+                Some(Record::Fence(_) | Record::Runs(_)) | None => false,
+            };
+            if follows {
+                self.changed.extend_from_slice(change);
+            }
+        }
     }
 
     /// Writes what is left and makes everything durable: the half in which the journal goes on.

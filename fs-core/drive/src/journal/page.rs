@@ -1,8 +1,7 @@
 //! One page of the journal: 64 bytes of header and up to 126 records of 32 bytes.
 
 use super::Record;
-use crate::chunk::{CHUNK_BLOCKS_MAX, ChunkInfo, ChunkKey, Incarnation, Shape, get};
-use crate::index::Located;
+use crate::chunk::{CHUNK_BLOCKS_MAX, ChunkInfo, ChunkKey, Incarnation, RUN_BYTES, Shape, get};
 use crate::service::Writer;
 use crc_fast::{CrcAlgorithm, Digest};
 use types::limits::BLOCK_BYTES;
@@ -10,6 +9,8 @@ use types::{ChunkId, GroupId, StripeId};
 
 const MAGIC: &[u8; 8] = b"PLXINDEX";
 const VERSION: u16 = 1;
+/// The version of a page with a record of a split chunk, which releases before format 14 refuse.
+const VERSION_SPLIT: u16 = 2;
 const HEADER_BYTES: usize = 64;
 const RECORD_BYTES: usize = 32;
 const CRC_AT: usize = 60;
@@ -70,7 +71,10 @@ impl Page {
     /// Fills `block`, which is zero; the page's checksum comes back, for the next page's chain.
     pub(super) fn encode(&self, incarnation: &Incarnation, records: &[Record], block: &mut [u8]) -> u32 {
         block[..8].copy_from_slice(MAGIC);
-        block[8..10].copy_from_slice(&VERSION.to_le_bytes());
+        let is_split =
+            |record: &Record| matches!(record, Record::Runs(_) | Record::Put { later_runs: 1.., .. });
+        let version = if records.iter().any(is_split) { VERSION_SPLIT } else { VERSION };
+        block[8..10].copy_from_slice(&version.to_le_bytes());
         block[10] = self.kind as u8;
         block[11] = u8::from(self.ends_batch);
         block[12..14].copy_from_slice(&(records.len() as u16).to_le_bytes());
@@ -101,7 +105,7 @@ impl Page {
             return Err(PageError::Damaged);
         }
         let version = u16::from_le_bytes(get(block, 8));
-        if version != VERSION {
+        if ![VERSION, VERSION_SPLIT].contains(&version) {
             return Err(PageError::Version(version));
         }
         let kind = match block[10] {
@@ -138,7 +142,7 @@ fn encode_record(record: &Record, out: &mut [u8]) {
         out[8..16].copy_from_slice(&key.chunk.stripe.0.to_le_bytes());
     };
     match record {
-        Record::Put(Located { info, unit }) => {
+        Record::Put { info, unit, later_runs } => {
             out[0] = 1;
             key_into(out, &info.key);
             out[2] = info.shape.data;
@@ -147,6 +151,14 @@ fn encode_record(record: &Record, out: &mut [u8]) {
             out[16..24].copy_from_slice(&unit.to_le_bytes());
             out[24..28].copy_from_slice(&info.shape.cells.to_le_bytes());
             out[28..32].copy_from_slice(&info.shape.stripe_length.to_le_bytes());
+            if *later_runs > 0 {
+                out[0] = 4;
+                out[22..24].copy_from_slice(&later_runs.to_le_bytes());
+            }
+        }
+        Record::Runs(runs) => {
+            out[0] = 5;
+            out[2..].copy_from_slice(runs.as_flattened());
         }
         Record::Free(key) => {
             out[0] = 2;
@@ -166,7 +178,7 @@ fn decode_record(bytes: &[u8]) -> Option<Record> {
         chunk: ChunkId { stripe: StripeId(u64::from_le_bytes(get(bytes, 8))), index: bytes[1] },
     };
     match bytes[0] {
-        1 => {
+        kind @ (1 | 4) => {
             let shape = Shape {
                 data: bytes[2],
                 parity: bytes[3],
@@ -177,8 +189,11 @@ fn decode_record(bytes: &[u8]) -> Option<Record> {
             let sane =
                 shape.is_sane(key.chunk.index) && (1..=CHUNK_BLOCKS_MAX).contains(&usize::from(blocks));
             let unit = u64::from_le_bytes(get(bytes, 16));
-            sane.then_some(Record::Put(Located { info: ChunkInfo { key, shape, blocks }, unit }))
+            let (unit, later_runs) =
+                if kind == 1 { (unit, 0) } else { (unit & ((1 << 48) - 1), (unit >> 48) as u16) };
+            sane.then_some(Record::Put { info: ChunkInfo { key, shape, blocks }, unit, later_runs })
         }
+        5 => Some(Record::Runs(std::array::from_fn(|n| get(bytes, 2 + n * RUN_BYTES)))),
         2 => Some(Record::Free(key)),
         3 => Some(Record::Fence(Writer {
             id: u64::from_le_bytes(get(bytes, 8)),
@@ -198,9 +213,11 @@ mod tests {
         let shape = Shape { data: 4, parity: 2, cells: 0x3f, stripe_length: 99 };
         let info = ChunkInfo { key, shape, blocks: 256 };
         vec![
-            Record::Put(Located { info, unit: 0x12_3456_789a }),
+            Record::Put { info, unit: 0x12_3456_789a, later_runs: 0 },
             Record::Free(key),
             Record::Fence(Writer { id: 8, epoch: 9 }),
+            Record::Runs([[1, 2, 3, 4, 5, 6]; 5]),
+            Record::Put { info, unit: 0x12_3456_789a, later_runs: 256 },
         ]
     }
 
@@ -232,6 +249,16 @@ mod tests {
         let mut block = vec![0; BLOCK_BYTES];
         page().encode(&Incarnation([1; 16]), &full, &mut block);
         assert_eq!(Page::decode(&Incarnation([1; 16]), &block).map(|d| d.1), Ok(full));
+    }
+
+    #[test]
+    fn only_a_page_with_a_record_of_a_split_chunk_has_version_2() {
+        let versions = records().into_iter().map(|record| {
+            let mut block = vec![0; BLOCK_BYTES];
+            page().encode(&Incarnation([1; 16]), &[record], &mut block);
+            (block[8], block[HEADER_BYTES])
+        });
+        assert_eq!(versions.collect::<Vec<_>>(), [(1, 1), (1, 2), (1, 3), (2, 5), (2, 4)]);
     }
 
     proptest! {

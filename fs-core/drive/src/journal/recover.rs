@@ -3,9 +3,9 @@
 
 use super::page::{Page, PageError, PageKind, RECORDS_PER_PAGE};
 use super::writer::HalfWriter;
-use super::{BATCH_RECORDS_MAX, Journal, Record, work};
-use crate::chunk::ChunkKey;
-use crate::index::{PagedIndex, Paging};
+use super::{BATCH_RECORDS_MAX, Journal, Record, StoredRuns, work};
+use crate::chunk::{ChunkInfo, ChunkKey, UnitRun};
+use crate::index::{Located, PagedIndex, Paging, RUNS_PER_RECORD};
 use crate::superblock::Superblock;
 use env::BlockError;
 use env::block::SharedBlockFile;
@@ -48,6 +48,10 @@ struct Half {
     superseded: bool,
     /// A page of a batch after the next one was found behind the end: pages before it were durable.
     gap: bool,
+    /// A put lacked its runs, or had invalid runs.
+    has_bad_runs: bool,
+    /// The records of runs since the last put.
+    runs: Vec<StoredRuns>,
     /// As [`Journal`] counts it.
     replayed: u64,
     index: Arc<PagedIndex>,
@@ -82,7 +86,9 @@ pub(crate) async fn recover(
             break;
         }
     }
-    let Some(chosen) = chosen.filter(|half| !half.superseded && !half.gap) else { return Err(damaged) };
+    let Some(chosen) = chosen.filter(|half| !half.superseded && !half.gap && !half.has_bad_runs) else {
+        return Err(damaged);
+    };
     let end = HalfWriter {
         file: file.clone(),
         layout: *layout,
@@ -177,11 +183,21 @@ impl Half {
             complete: false,
             superseded: false,
             gap: false,
+            has_bad_runs: false,
+            runs: Vec::new(),
             replayed: 0,
             index: PagedIndex::new(paging),
             fences: BTreeMap::new(),
             tail: Vec::new(),
         }
+    }
+
+    /// Joins a put with the runs directly before it. Earlier runs are from a batch that was cut off.
+    fn locate(&mut self, info: ChunkInfo, unit: u64, count: usize) -> Option<Located> {
+        let stored = std::mem::take(&mut self.runs);
+        let own = &stored[stored.len().checked_sub(count.div_ceil(RUNS_PER_RECORD))?..];
+        let later_runs = own.iter().flatten().take(count).copied().map(UnitRun::decode).collect();
+        Some(Located { info, unit, later_runs }).filter(Located::has_valid_runs)
     }
 
     fn take(&mut self, page: Page, records: Vec<Record>, crc: u32) -> Result<(), BlockError> {
@@ -193,8 +209,13 @@ impl Half {
         }
         for record in records {
             match record {
-                Record::Put(chunk) => {
-                    self.index.insert(chunk)?;
+                Record::Runs(runs) => self.runs.push(runs),
+                Record::Put { info, unit, later_runs } => {
+                    let Some(chunk) = self.locate(info, unit, later_runs.into()) else {
+                        self.has_bad_runs = true;
+                        continue;
+                    };
+                    self.index.insert(&chunk)?;
                     if page.kind == PageKind::Batch {
                         self.tail.push(chunk.info.key);
                     }

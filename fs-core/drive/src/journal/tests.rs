@@ -1,7 +1,7 @@
 //! The journal alone: long batches, many turns of the halves, cuts and rot anywhere.
 
 use super::*;
-use crate::chunk::{ChunkInfo, Incarnation, Shape};
+use crate::chunk::{Incarnation, Shape, UnitRun};
 use crate::index::PagedIndex;
 use env::block::IoFuture;
 use env::sim::SimDisk;
@@ -15,12 +15,12 @@ type Model = BTreeMap<ChunkKey, Located>;
 
 impl Living for Model {
     fn chunks(&self, from: ChunkKey, limit: usize) -> IoFuture<Vec<Located>> {
-        let chunks: Vec<Located> = self.range(from..).take(limit).map(|(_, chunk)| *chunk).collect();
+        let chunks: Vec<Located> = self.range(from..).take(limit).map(|(_, chunk)| chunk.clone()).collect();
         Box::pin(std::future::ready(Ok(chunks)))
     }
 
-    fn count(&self) -> usize {
-        self.len()
+    fn records(&self) -> usize {
+        self.values().map(Located::records).sum()
     }
 
     fn fences(&self) -> Vec<Record> {
@@ -36,28 +36,44 @@ fn layout() -> Superblock {
     Superblock::plan(DriveId(0), Incarnation([4; 16]), BYTES)
 }
 
-fn records(random: &SeededRandom, count: u64) -> Vec<Record> {
-    let one = |_| {
-        let stripe = StripeId(random.below(1500));
+/// A put, or else a free.
+type Change = (ChunkKey, Option<Located>);
+
+/// Changes of about `count` records.
+fn changes(random: &SeededRandom, count: u64) -> Vec<Change> {
+    let (mut changes, mut records) = (Vec::new(), 0);
+    while records < count as usize {
+        let stripe = StripeId(random.below(1000));
         let key = ChunkKey { group: GroupId(0), chunk: ChunkId { stripe, index: 0 } };
         let shape = Shape { data: 1, parity: 0, cells: 1, stripe_length: 1 };
-        let info = ChunkInfo { key, shape, blocks: 1 };
-        if random.below(3) == 0 {
-            Record::Free(key)
-        } else {
-            Record::Put(Located { info, unit: random.next() })
-        }
-    };
-    (0..count).map(one).collect()
+        let info = ChunkInfo { key, shape, blocks: 20 };
+        let unit = random.below(1 << 38);
+        let runs = if random.below(4) == 0 { random.below(21) } else { 0 };
+        let later_runs = (1..=runs).map(|n| UnitRun { start: unit + 30 * n, length: 1 }).collect();
+        let chunk = (random.below(3) > 0).then_some(Located { info, unit, later_runs });
+        records += chunk.as_ref().map_or(1, Located::records);
+        changes.push((key, chunk));
+    }
+    changes
 }
 
-fn apply(model: &mut Model, records: &[Record]) {
-    for record in records {
-        match record {
-            Record::Put(chunk) => drop(model.insert(chunk.info.key, *chunk)),
-            Record::Free(key) => drop(model.remove(key)),
-            Record::Fence(_) => {}
+fn records(changes: &[Change]) -> Vec<Record> {
+    let mut records = Vec::new();
+    for (key, chunk) in changes {
+        match chunk {
+            Some(chunk) => records.extend(Record::put(chunk)),
+            None => records.push(Record::Free(*key)),
         }
+    }
+    records
+}
+
+fn apply(model: &mut Model, changes: &[Change]) {
+    for (key, chunk) in changes {
+        match chunk {
+            Some(chunk) => model.insert(*key, chunk.clone()),
+            None => model.remove(key),
+        };
     }
 }
 
@@ -76,11 +92,11 @@ async fn history(
     model: &mut Model,
     random: &SeededRandom,
     batches: u64,
-) -> Vec<Record> {
+) -> Vec<Change> {
     for _ in 0..batches {
         let count = if random.below(3) == 0 { random.below(600) } else { random.below(5) };
-        let batch = records(random, count);
-        if journal.append(&batch, model).await.is_err() {
+        let batch = changes(random, count);
+        if journal.append(&records(&batch), model).await.is_err() {
             return batch;
         }
         apply(model, &batch);
@@ -109,7 +125,14 @@ async fn cuts_leave_all_batches_and_at_most_the_begin_of_one_more() {
             disk.power_on();
             let recovered = recover(&disk.file(), &layout(), session, None).await.unwrap();
             let found = found(&recovered.index);
-            let matches = (0..=cut_off.len()).step_by(RECORDS_PER_PAGE).chain([cut_off.len()]).find(|&n| {
+            // The changes that end within the first pages. A page may end among the runs of a chunk.
+            let ends = cut_off.iter().scan(0, |end, (_, chunk)| {
+                *end += chunk.as_ref().map_or(1, Located::records);
+                Some(*end)
+            });
+            let ends: Vec<usize> = ends.collect();
+            let within = |count: u64| ends.partition_point(|end| *end <= count as usize * RECORDS_PER_PAGE);
+            let matches = (0..=pages(records(&cut_off).len())).map(within).find(|&n| {
                 let mut possible = model.clone();
                 apply(&mut possible, &cut_off[..n]);
                 possible == found

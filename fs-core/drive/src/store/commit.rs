@@ -11,7 +11,7 @@ use env::block::IoFuture;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Changes taken into one batch; with [`FREE_MAX`] it keeps a batch within [`BATCH_RECORDS_MAX`].
+/// Changes taken into one batch, as long as their records stay within [`BATCH_RECORDS_MAX`].
 const BATCH_CHANGES_MAX: usize = 256;
 const _: () = assert!(3 * BATCH_CHANGES_MAX + FREE_MAX <= BATCH_RECORDS_MAX);
 
@@ -104,7 +104,7 @@ fn fail(shared: &Shared, state: &mut State, error: &BlockError) {
 
 fn weight(change: &Change) -> usize {
     match change {
-        Change::Put { .. } => 2,
+        Change::Put { header, .. } => header.located().records() + 1,
         Change::Free { keys, .. } => keys.len() + 1,
         Change::Fence(_) => 1,
     }
@@ -116,8 +116,8 @@ impl Living for Shared {
         Box::pin(async move { index.run(move |index| index.list(from, limit)).await })
     }
 
-    fn count(&self) -> usize {
-        self.index.len()
+    fn records(&self) -> usize {
+        self.index.records()
     }
 
     fn fences(&self) -> Vec<Record> {
@@ -187,7 +187,7 @@ fn prepare(
             if *fence {
                 records.push(Record::Fence(writer));
             }
-            records.push(Record::Put(located(header)));
+            records.extend(Record::put(&header.located()));
         }
         Change::Free { keys, fence } => {
             if keys.iter().any(|key| state.writing.contains(key)) {
@@ -224,8 +224,9 @@ fn apply(shared: &Shared, state: &mut State, change: Change) -> Result<(), Block
             if fence {
                 state.fence_is_durable(Writer { id: header.writer, epoch: header.epoch });
             }
-            state.writing.remove(&header.info.key);
-            if let Some(old) = shared.index.insert(located(&header))? {
+            let chunk = header.located();
+            state.end_write(&chunk);
+            if let Some(old) = shared.index.insert(&chunk)? {
                 state.release(&old);
             }
             shared.headers.lock().insert(header);
@@ -246,16 +247,18 @@ fn apply(shared: &Shared, state: &mut State, change: Change) -> Result<(), Block
     Ok(())
 }
 
-pub(super) fn located(header: &ChunkHeader) -> Located {
-    Located { info: header.info, unit: header.unit }
-}
-
 impl State {
+    fn end_write(&mut self, chunk: &Located) {
+        self.writing.remove(&chunk.info.key);
+        self.writing_records -= chunk.records();
+    }
+
     /// Takes back what a change that will not happen has taken.
     pub(super) fn undo(&mut self, change: &Change) {
         if let Change::Put { header, .. } = change {
-            self.writing.remove(&header.info.key);
-            self.release(&located(header));
+            let chunk = header.located();
+            self.end_write(&chunk);
+            self.release(&chunk);
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Making and opening a chunk store; recovery after a stop of any kind.
 
-use super::{BLOCKS_IN_FLIGHT, COMMIT_QUEUE, ChunkStore, Fence, HeaderCache, Shared, State, commit, read};
+use super::{
+    BLOCKS_IN_FLIGHT, COMMIT_QUEUE, ChunkStore, Fence, HeaderCache, Shared, SplitGate, State, commit, read,
+};
 use crate::chunk::{ChunkKey, Incarnation};
 use crate::index::{Located, PagedIndex, Paging};
 use crate::journal::{Journal, Record, RecoverError, recover};
@@ -133,6 +135,8 @@ impl ChunkStore {
         let state = State {
             space,
             writing: HashSet::new(),
+            writing_records: 0,
+            split_gate: SplitGate::default(),
             fences: fences.into_iter().map(|(id, epoch)| (id, Fence { epoch, durable: true })).collect(),
             sequence: sequence + SEQUENCE_SKIP,
             failed: None,
@@ -232,7 +236,7 @@ fn free_space(layout: &Superblock, index: &PagedIndex) -> Result<Option<FreeSpac
     let pages = std::iter::successors(page(ChunkKey::FIRST), |last: &Vec<Located>| {
         page(last.last()?.info.key.next()?)
     });
-    let taken = pages.flatten().map(|chunk| (chunk.unit, chunk.units()));
+    let taken = pages.flatten().flat_map(Located::into_runs).map(|run| (run.start, run.length));
     let space = FreeSpace::beside(layout.data_at()..layout.data_end(), taken);
     failure.take().map_or(Ok(space), Err)
 }

@@ -5,7 +5,10 @@ use crate::chunk::{ChunkHeader, ChunkKey, verify};
 use crate::index::Located;
 use crate::service::{ChunkData, DriveError};
 use bytes::Bytes;
-use env::AlignedBuf;
+use env::block::SharedBlockFile;
+use env::{AlignedBuf, BlockError};
+use futures_util::future::join_all;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use types::limits::BLOCK_BYTES;
@@ -59,20 +62,18 @@ async fn read_once(shared: &Shared, key: ChunkKey, first: u16, count: u16) -> Re
 async fn fetch(shared: &Shared, chunk: &Located, first: u16, end: u16) -> Result<ChunkData, DriveError> {
     let cached = shared.headers.lock().get(&chunk.info.key, chunk.unit);
     let file = shared.file()?;
-    let blocks = |from: u64, to: u64| {
-        let offset = (chunk.unit + from) * BLOCK_BYTES as u64;
-        file.read_at(offset, (to - from) as usize * BLOCK_BYTES)
-    };
+    let units = |from: u64, to: u64| read_units(&file, chunk, from..to);
+    let failed = |error| shared.device(error);
     let (begin, stop) = (u64::from(first) + 1, u64::from(end) + 1);
     let (header, data) = match cached {
-        Some(header) => (header, freeze(shared, blocks(begin, stop).await)?),
+        Some(header) => (header, units(begin, stop).await.map_err(failed)?),
         None if first < NEAR_HEADER => {
-            let all = freeze(shared, blocks(0, stop).await)?;
+            let all = units(0, stop).await.map_err(failed)?;
             (check_header(shared, chunk, &all)?, all.slice(begin as usize * BLOCK_BYTES..))
         }
         None => {
-            let (header, data) = tokio::join!(blocks(0, 1), blocks(begin, stop));
-            (check_header(shared, chunk, &freeze(shared, header)?)?, freeze(shared, data)?)
+            let (header, data) = tokio::join!(units(0, 1), units(begin, stop));
+            (check_header(shared, chunk, &header.map_err(failed)?)?, data.map_err(failed)?)
         }
     };
     let crcs = header.crcs[usize::from(first)..usize::from(end)].to_vec();
@@ -82,14 +83,22 @@ async fn fetch(shared: &Shared, chunk: &Located, first: u16, end: u16) -> Result
     Ok(ChunkData { info: chunk.info, data, crcs, verified: true })
 }
 
-fn freeze(shared: &Shared, read: Result<AlignedBuf, env::BlockError>) -> Result<Bytes, DriveError> {
-    read.map(AlignedBuf::freeze).map_err(|error| shared.device(error))
+/// Reads a part of a chunk, whose unit 0 is the header. A part within one run is not copied.
+async fn read_units(file: &SharedBlockFile, chunk: &Located, part: Range<u64>) -> Result<Bytes, BlockError> {
+    let mut reads: Vec<_> = chunk.runs_of(part).map(|run| file.read_at(run.offset(), run.bytes())).collect();
+    if reads.len() == 1 {
+        let read = reads.remove(0);
+        return Ok(read.await?.freeze());
+    }
+    let parts: Vec<AlignedBuf> = join_all(reads).await.into_iter().collect::<Result<_, _>>()?;
+    Ok(env::aligned::copy_of(&parts))
 }
 
 fn check_header(shared: &Shared, chunk: &Located, block: &[u8]) -> Result<Arc<ChunkHeader>, DriveError> {
     let header = ChunkHeader::decode(block).map_err(|error| DriveError::Corrupt(error.to_string()))?;
     let right = header.info == chunk.info
         && header.unit == chunk.unit
+        && header.later_runs == chunk.later_runs
         && header.incarnation == shared.layout.incarnation;
     if !right {
         return Err(DriveError::Corrupt("the header is another chunk's".into()));

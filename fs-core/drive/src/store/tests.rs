@@ -2,6 +2,7 @@
 
 mod crash;
 mod points;
+mod split;
 
 use super::*;
 use crate::chunk::{Shape, block_crcs};
@@ -41,12 +42,17 @@ pub(super) fn request(key: ChunkKey, data: Bytes) -> WriteChunk {
 pub(super) async fn formatted(disk: &SimDisk) -> ChunkStore {
     let random = SeededRandom::new(5);
     ChunkStore::format(&disk.file(), DriveId(7), Incarnation([3; 16]), &random).await.unwrap();
-    ChunkStore::open(disk.file(), &random).await.unwrap()
+    splitting(ChunkStore::open(disk.file(), &random).await.unwrap())
+}
+
+fn splitting(store: ChunkStore) -> ChunkStore {
+    store.set_split_gate(SplitGate::opened());
+    store
 }
 
 /// Every opening is another session, as in life.
 pub(super) async fn reopened(disk: &SimDisk) -> ChunkStore {
-    ChunkStore::open(disk.file(), &SeededRandom::new(disk.operations())).await.unwrap()
+    splitting(ChunkStore::open(disk.file(), &SeededRandom::new(disk.operations())).await.unwrap())
 }
 
 #[tokio::test(start_paused = true)]

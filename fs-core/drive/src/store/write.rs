@@ -1,11 +1,14 @@
 //! Writing and freeing chunks.
 
-use super::commit::{Change, Commit, located};
-use super::{Shared, WRITERS_MAX, send};
+use super::commit::{Change, Commit};
+use super::{Shared, State, WRITERS_MAX, send};
 use crate::chunk::{CHUNK_BLOCKS_MAX, ChunkHeader, ChunkInfo, ChunkKey, verify};
+use crate::index::Located;
 use crate::journal::Journal;
 use crate::service::{DriveError, FREE_MAX, Purpose, WriteChunk, Writer};
 use env::AlignedBuf;
+use env::block::{IoFuture, SharedBlockFile};
+use futures_util::future::join_all;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use types::limits::BLOCK_BYTES;
@@ -26,17 +29,13 @@ pub(super) async fn write(
     let shared = shared.clone();
     // A task of its own: what has begun ends, also when the asker gives up.
     let task = env::spawn(async move {
-        let mut buffer = AlignedBuf::copied(BLOCK_BYTES, &write.data, 0);
-        header.encode(&mut buffer);
-        let change = Change::Put { header: header.clone(), replace: write.replace, fence };
-        let at = header.unit * BLOCK_BYTES as u64;
-        let written = match write.purpose {
-            Purpose::Promised => file.write_at(at, buffer),
-            Purpose::Ordinary | Purpose::Essential => file.write_aside(at, buffer),
-        };
+        let writes = writes_of(&file, &header, &write);
+        let change = Change::Put { header, replace: write.replace, fence };
         // The file must not outlive `shared`, which has the lock.
         drop(file);
-        if let Err(error) = written.await {
+        // All writes must have ended before their units may be released.
+        let results = join_all(writes).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
             shared.state.lock().undo(&change);
             return Err(shared.device(error));
         }
@@ -44,6 +43,25 @@ pub(super) async fn write(
         send(&commits, change).await
     });
     task.await.map_err(|_| DriveError::Closed)?
+}
+
+/// One write for each run of the chunk.
+fn writes_of(file: &SharedBlockFile, header: &ChunkHeader, write: &WriteChunk) -> Vec<IoFuture<()>> {
+    let (mut writes, mut rest) = (Vec::new(), &write.data[..]);
+    for run in header.located().into_runs() {
+        let header_bytes = if writes.is_empty() { BLOCK_BYTES } else { 0 };
+        let (data, later) = rest.split_at(run.bytes() - header_bytes);
+        rest = later;
+        let mut buffer = AlignedBuf::copied(header_bytes, data, 0);
+        if header_bytes > 0 {
+            header.encode(&mut buffer);
+        }
+        writes.push(match write.purpose {
+            Purpose::Promised => file.write_at(run.offset(), buffer),
+            Purpose::Ordinary | Purpose::Essential => file.write_aside(run.offset(), buffer),
+        });
+    }
+    writes
 }
 
 pub(super) async fn free(
@@ -98,6 +116,22 @@ async fn same(shared: &Shared, existing: &ChunkInfo, write: &WriteChunk) -> Resu
     if stored.crcs == write.crcs { Ok(()) } else { Err(DriveError::Conflict) }
 }
 
+/// Takes one run for the chunk, or several if no run is long enough and the drive may split chunks.
+fn allocate(state: &mut State, info: ChunkInfo) -> Option<Located> {
+    let units = u64::from(info.blocks) + 1;
+    if let Some(unit) = state.space.take(units) {
+        return Some(Located { info, unit, later_runs: Vec::new() });
+    }
+    if !state.split_gate.is_open() {
+        return None;
+    }
+    let mut later_runs = state.space.take_runs(units)?;
+    let unit = later_runs.remove(0).start;
+    // In ascending order the device seeks least, and the index stores the shortest distances.
+    later_runs.sort_unstable();
+    Some(Located { info, unit, later_runs })
+}
+
 /// Takes units and a sequence number.
 fn place(shared: &Shared, write: &WriteChunk) -> Result<(Arc<ChunkHeader>, bool), DriveError> {
     let info = info(write);
@@ -117,11 +151,16 @@ fn place(shared: &Shared, write: &WriteChunk) -> Result<(Arc<ChunkHeader>, bool)
         Purpose::Essential => 0,
     };
     let least = units + held_back;
-    let live = shared.index.len() + state.writing.len() + WRITERS_MAX;
-    if state.space.free() < least || live > Journal::capacity(&shared.layout) {
+    if state.space.free() < least {
         return Err(DriveError::NoSpace);
     }
-    let unit = state.space.take(units).ok_or(DriveError::NoSpace)?;
+    let chunk = allocate(&mut state, info).ok_or(DriveError::NoSpace)?;
+    let records = shared.index.records() + state.writing_records + chunk.records() + WRITERS_MAX;
+    if records > Journal::capacity(&shared.layout) {
+        state.release(&chunk);
+        return Err(DriveError::NoSpace);
+    }
+    state.writing_records += chunk.records();
     state.writing.insert(write.key);
     let sequence = state.sequence;
     state.sequence += 1;
@@ -130,10 +169,10 @@ fn place(shared: &Shared, write: &WriteChunk) -> Result<(Arc<ChunkHeader>, bool)
         writer: write.writer.id,
         epoch: write.writer.epoch,
         sequence,
-        unit,
+        unit: chunk.unit,
+        later_runs: chunk.later_runs,
         incarnation: shared.layout.incarnation,
         crcs: write.crcs.clone(),
     };
-    debug_assert_eq!(located(&header).units(), units);
     Ok((Arc::new(header), !known))
 }

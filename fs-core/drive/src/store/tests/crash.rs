@@ -58,7 +58,7 @@ impl Model {
                 Step::Reopen => {
                     store.close().await;
                     match ChunkStore::open(disk.file(), &SeededRandom::new(disk.operations())).await {
-                        Ok(opened) => store = opened,
+                        Ok(opened) => store = splitting(opened),
                         Err(_) => return,
                     }
                     true
@@ -89,8 +89,9 @@ impl Model {
                 let read = store.read(chunk.key, first, part).await;
                 assert_eq!(read.map(|r| r.data), Ok(part_of_it), "{stripe}");
             }
-            let unit = store.locate(chunk.key).unwrap() / 4096;
-            assert!((unit..=unit + u64::from(chunk.blocks)).all(|u| units.insert(u)), "overlap");
+            for run in store.shared.index.get(chunk.key).unwrap().unwrap().into_runs() {
+                assert!((run.start..run.start + run.length).all(|unit| units.insert(unit)), "overlap");
+            }
         }
         let found: BTreeSet<u64> = listed.iter().map(|c| c.key.chunk.stripe.0).collect();
         for stripe in self.there.keys() {
@@ -112,7 +113,9 @@ async fn random_long_histories_with_many_cuts() {
         let random = SeededRandom::new(seed);
         let disk = SimDisk::new(seed, DISK_BYTES);
         let mut store = formatted(&disk).await;
-        let mut model = Model::default();
+        // On these drives most chunks are split.
+        let there = if seed % 12 == 0 { super::split::perforate(&store, 250).await } else { BTreeMap::new() };
+        let mut model = Model { there, ..Model::default() };
         let mut next = 0;
         for _ in 0..8 {
             let steps: Vec<Step> = (0..random.below(60))

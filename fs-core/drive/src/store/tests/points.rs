@@ -49,6 +49,8 @@ enum Start {
     Torn,
     /// Ordinary writes find no space.
     Full,
+    /// No free run has more than two units, so most chunks are split.
+    Perforated,
     /// After the next batch a checkpoint begins.
     Filling,
     /// One chunk of two is copied into the journal's other half.
@@ -57,12 +59,13 @@ enum Start {
     Turning,
 }
 
-const STARTS: [Start; 8] = [
+const STARTS: [Start; 9] = [
     Start::Empty,
     Start::Holding,
     Start::Closed,
     Start::Torn,
     Start::Full,
+    Start::Perforated,
     Start::Filling,
     Start::Copying,
     Start::Turning,
@@ -257,7 +260,7 @@ impl Start {
         let disk = SimDisk::new(1, DISK_BYTES);
         let mut store = formatted(&disk).await;
         let mut history = History::default();
-        if self != Start::Empty {
+        if !matches!(self, Start::Empty | Start::Perforated) {
             for op in [OPS[0], OPS[0], OPS[0], Op::Free(1), Op::Replace(1), Op::Fence] {
                 store = history.step(&disk, store, op).await;
             }
@@ -279,6 +282,15 @@ impl Start {
             Start::Full => {
                 for blocks in [256, 16, 1] {
                     while history.write(&disk, &store, blocks, Purpose::Ordinary).await {}
+                }
+            }
+            Start::Perforated => {
+                for (stripe, blocks) in super::split::perforate(&store, 60).await {
+                    let event = history.begin(&disk, Effect::Put(stripe, blocks));
+                    history.done(&disk, event);
+                }
+                for _ in 0..3 {
+                    store = history.step(&disk, store, OPS[0]).await;
                 }
             }
             Start::Filling | Start::Copying | Start::Turning => {
@@ -382,9 +394,20 @@ every_short_history! {
     every_point_of_short_histories_after_a_power_cut: Start::Torn,
     #[ignore = "run by the long run slow"]
     every_point_of_short_histories_of_a_full_drive: Start::Full,
+    #[ignore = "run by the long run slow"]
+    every_point_of_short_histories_of_a_perforated_drive: Start::Perforated,
     every_point_of_short_histories_before_a_checkpoint: Start::Filling,
     every_point_of_short_histories_during_a_checkpoint: Start::Copying,
     every_point_of_short_histories_while_the_journal_turns_over: Start::Turning,
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_point_of_writing_replacing_and_freeing_a_split_chunk() {
+    let (made, mut tried) = (Start::Perforated.make().await, Tried::default());
+    // The chunk that these numbers pick has five blocks, and the new one has two.
+    let ops = [OPS[0], Op::Replace(2), Op::Free(2)];
+    cut_everywhere(&made, &ops, 0, |image| image.fates(8, 2), &mut tried).await;
+    assert!(tried.points >= 10, "{tried:?}");
 }
 
 #[tokio::test(start_paused = true)]
