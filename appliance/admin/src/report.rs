@@ -306,7 +306,7 @@ pub struct ChunkPlace {
     pub file: String,
     /// Where in that file, in bytes.
     pub offset: u64,
-    /// How many bytes.
+    /// How many bytes. Of a chunk that is split over several places, only the first is reported.
     pub length: u64,
 }
 

@@ -21,7 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The chunks in one request. Its reply fits a message even with the longest paths.
 const BATCH: usize = 200;
 
-/// The file that holds a chunk, and the offset of its header; `None` if the drive is closed or lacks the chunk.
+/// The file that holds a chunk, and the offset of the block before its data; `None` if the drive is closed or lacks
+/// the chunk.
 type Location = Option<(String, u64)>;
 
 /// A chunk, with the drive that should hold it.
@@ -32,14 +33,14 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    pub(crate) fn at(&self, location: Location) -> Option<ChunkPlace> {
+    fn at(&self, location: Location, run_length: Option<u64>) -> Option<ChunkPlace> {
         location.map(|(file, header)| ChunkPlace {
             stripe: self.key.chunk.stripe.0,
             index: self.key.chunk.index,
             drive: drive_number(self.drive),
             file,
             offset: header + BLOCK_BYTES as u64,
-            length: self.length,
+            length: run_length.unwrap_or(self.length),
         })
     }
 }
@@ -79,8 +80,10 @@ pub(crate) async fn locate(node: &ClusterNode, chunks: &[Chunk]) -> Result<Chunk
         for batch in positions.chunks(BATCH) {
             let request = Locate(batch.iter().map(|&at| (chunks[at].drive, chunks[at].key)).collect());
             let reply = link.call(request, Bytes::new(), Some(TIMEOUT)).await;
-            for (&at, location) in batch.iter().zip(reply.map_err(|error| unanswered(id, &error))?.0) {
-                places[at] = chunks[at].at(location);
+            let (locations, lengths) = reply.map_err(|error| unanswered(id, &error))?;
+            let mut lengths = lengths.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes);
+            for (&at, location) in batch.iter().zip(locations) {
+                places[at] = chunks[at].at(location, lengths.next());
             }
         }
     }
@@ -97,7 +100,8 @@ fn unanswered(node: u32, error: &FabricError) -> ControlError {
     ControlError::new(ErrorKind::Conflict, format!("node {node} does not report where its chunks are: {why}"))
 }
 
-/// Asks a node for the [`Location`] of each chunk.
+/// Asks a node for the [`Location`] of each chunk. The reply's payload has the length of each chunk's first run
+/// of data, in eight bytes. Release 0.12, which splits no chunks, neither sends nor reads the payload.
 #[derive(Serialize, Deserialize)]
 struct Locate(Vec<(DriveId, ChunkKey)>);
 
@@ -112,7 +116,12 @@ struct Service(Arc<ClusterNode>);
 
 impl Handler<Locate, Vec<Location>> for Service {
     async fn handle(&self, _: &Peer, Locate(chunks): Locate, _: Bytes) -> (Vec<Location>, Bytes) {
-        let found = chunks.into_iter().take(BATCH).map(|(drive, key)| self.0.locate_chunk(drive, key));
-        (found.collect(), Bytes::new())
+        let (mut locations, mut lengths) = (Vec::new(), Vec::<u8>::new());
+        for (drive, key) in chunks.into_iter().take(BATCH) {
+            let found = self.0.locate_chunk(drive, key);
+            lengths.extend(found.as_ref().map_or(0, |(_, run)| run.end - run.start).to_le_bytes());
+            locations.push(found.map(|(file, run)| (file, run.start - BLOCK_BYTES as u64)));
+        }
+        (locations, lengths.into())
     }
 }

@@ -17,11 +17,12 @@ use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
 use drive::log::DriveLog;
 use drive::map::{DriveMap, StoreDamage};
-use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError};
+use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError, SplitGate};
 use env::{Random, durable};
 use metadata::{Home, MapSeat};
 use parking_lot::Mutex;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,10 +125,10 @@ impl Bay {
         self.open.as_ref().is_ok_and(|open| open.has_log() && open.has_store()) && self.serves()
     }
 
-    /// The file that holds a chunk on this drive, and the offset of the chunk's header in it.
-    pub fn locate(&self, key: drive::ChunkKey) -> Option<(String, u64)> {
-        let offset = self.open.as_ref().ok()?.chunks.locate(key)?;
-        Some((self.path.join("chunks").display().to_string(), offset))
+    /// The file that holds a chunk on this drive, and the bytes of the first run of the chunk's data in it.
+    pub fn locate(&self, key: drive::ChunkKey) -> Option<(String, Range<u64>)> {
+        let run = self.open.as_ref().ok()?.chunks.locate_data(key)?.into_iter().next()?;
+        Some((self.path.join("chunks").display().to_string(), run))
     }
 
     /// Whether the drive accepts reads and writes, as far as is known.
@@ -210,6 +211,8 @@ pub struct DriveSettings {
     pub random: Arc<dyn Random>,
     /// The machine.
     pub platform: Arc<dyn Platform>,
+    /// Open from cluster version 13.
+    pub split_gate: SplitGate,
 }
 
 /// Why a drive cannot be opened or created.
@@ -336,6 +339,7 @@ impl DriveSettings {
     async fn serve(&self, stores: Stores, chunks: ChunkStore) -> Result<OpenDrive, String> {
         let opened = self.platform.workers().blocking(move || stores.repaired()).await;
         let (log, map) = opened.unwrap_or_else(|error| Err(error.to_string()))?;
+        chunks.set_split_gate(self.split_gate.clone());
         let chunks = Arc::new(chunks);
         Ok(OpenDrive {
             peer: Arc::new(peer::DrivePeer::new(&chunks)),
@@ -448,7 +452,15 @@ mod tests {
         let (data_dir, random) = (data_dir.to_owned(), Arc::new(SeededRandom::new(u64::from(cluster))));
         let cluster = [cluster; 16];
         let platform = Arc::new(crate::platform::SystemPlatform);
-        DriveSettings { data_dir, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random, platform }
+        DriveSettings {
+            data_dir,
+            cluster,
+            bytes: 8 << 20,
+            cache_bytes: 1 << 20,
+            random,
+            platform,
+            split_gate: SplitGate::default(),
+        }
     }
 
     #[test]
@@ -492,6 +504,29 @@ mod tests {
         for shard in found.shards() {
             assert_eq!(found.newest(shard).unwrap().unwrap().mark().unwrap().unwrap(), "new");
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_open_drive_follows_the_split_gate_of_its_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let ours = settings(dir.path(), 1);
+        let open = ours.create(0, DriveId(0)).await.unwrap().open.unwrap();
+        let writer = drive::Writer { id: 1, epoch: 1 };
+        let chunk = |stripe, blocks: u32| {
+            let chunk = types::ChunkId { stripe: types::StripeId(stripe), index: 0 };
+            let shape = drive::Shape { data: 1, parity: 0, cells: 1, stripe_length: blocks * 4096 };
+            let key = drive::ChunkKey { group: types::GroupId(0), chunk };
+            drive::WriteChunk::new(key, shape, writer, vec![7u8; blocks as usize * 4096].into())
+        };
+        // Nine chunks fill the drive, and leave no run for a largest chunk when every other one is freed.
+        for stripe in 0..9 {
+            open.chunks.write(chunk(stripe, 199)).await.unwrap();
+        }
+        open.chunks.free([1, 3, 5, 7].map(|stripe| chunk(stripe, 1).key).to_vec(), writer).await.unwrap();
+        assert_eq!(open.chunks.write(chunk(9, 256)).await, Err(drive::DriveError::NoSpace));
+        ours.split_gate.open();
+        open.chunks.write(chunk(9, 256)).await.unwrap();
+        open.close().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -175,7 +175,8 @@ impl ClusterNode {
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();
         roles.check(&topology, state.node)?;
         let (data_dir, cluster, bytes) = (path.into(), state.cluster, record.drive_bytes);
-        let settings = DriveSettings { data_dir, cluster, bytes, cache_bytes, random, platform };
+        let split_gate = drive::SplitGate::default();
+        let settings = DriveSettings { data_dir, cluster, bytes, cache_bytes, random, platform, split_gate };
         let node = ClusterNode::new(directory, state, settings, roles, None)?;
         let listener = node.locator.open(&node, record.address, listen).await?;
         if let Some(bytes) = drive_bytes {
@@ -238,6 +239,7 @@ impl ClusterNode {
             tasks: Mutex::default(),
         });
         key_rotation::guard_connections(&node);
+        upgrade::inform_drives(&node, node.cluster_version());
         Ok(node)
     }
 

@@ -92,6 +92,7 @@ impl ClusterNode {
             Ok(topology) => topology,
             Err(error) => return tracing::error!(%error, "ignoring the cluster's newest configuration"),
         };
+        super::upgrade::inform_drives(self, snapshot.cluster_version());
         *own = Arc::new(snapshot);
         if let Some(topology) = topology.filter(|new| *self.topology() != *new) {
             self.topology.send_replace(Arc::new(topology));

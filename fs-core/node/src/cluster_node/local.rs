@@ -184,7 +184,7 @@ impl ClusterNode {
     }
 
     /// [`Bay::locate`] on one of this node's drives.
-    pub fn locate_chunk(&self, id: DriveId, key: drive::ChunkKey) -> Option<(String, u64)> {
+    pub fn locate_chunk(&self, id: DriveId, key: drive::ChunkKey) -> Option<(String, std::ops::Range<u64>)> {
         if let Some(manager) = &*self.local.manager.read() {
             return manager.current().bay(id)?.locate(key);
         }

@@ -83,6 +83,7 @@ impl Standalone {
             cache_bytes: options.cache_bytes / u64::from(layout.bays().max(1)),
             random,
             platform,
+            split_gate: drive::SplitGate::default(),
         };
         let (within, roles) =
             (NodeDirectory::within(&directory), StorageRoles { compute: true, drive: true });

@@ -107,6 +107,13 @@ impl Ownership {
     }
 }
 
+/// Lets the node's drives, also those that it opens later, store what this cluster version allows.
+pub(super) fn inform_drives(node: &ClusterNode, cluster_version: u32) {
+    if cluster_version >= namespace::VERSION_13 {
+        node.settings.split_gate.open();
+    }
+}
+
 /// Raises a group's shards after a switch during its tenure. [`Ownership::finish_upgrade`] raises only those of group 0.
 pub(super) async fn follow_switch(node: Arc<ClusterNode>, shards: Shards) {
     while shards.cluster_version() < NEWEST_VERSION {

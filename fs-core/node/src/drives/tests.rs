@@ -28,6 +28,7 @@ async fn start(drives: u16, parity: u8) -> (TempDir, DriveManager) {
         cache_bytes: 4 << 20,
         random: Arc::new(SystemRandom),
         platform: Arc::new(SystemPlatform),
+        split_gate: drive::SplitGate::opened(),
     };
     let layout = cluster_map::load_or_plan(&directory, settings.bytes).unwrap();
     let set = DriveSet::open(layout, &settings, false).await.unwrap();

@@ -83,7 +83,9 @@ impl Drive {
             ChunkStore::format(&self.chunks.file(), self.id, self.incarnation, random).await.unwrap();
             self.formatted = true;
         }
-        ChunkStore::open(self.chunks.file(), random).await
+        let store = ChunkStore::open(self.chunks.file(), random).await?;
+        store.set_split_gate(drive::SplitGate::opened());
+        Ok(store)
     }
 
     /// Carries out its fate; goes on for ever.
