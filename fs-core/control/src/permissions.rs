@@ -93,6 +93,9 @@ pub fn tighten_drive(path: &Path) {
     for name in DRIVE_ENTRIES {
         tighten_tree(&path.join(name));
     }
+    for (_, file) in env::block::files::list(&path.join("chunks")).unwrap_or_default() {
+        remove_permissions(&file, NOT_OWNER);
+    }
 }
 
 /// Follows a symbolic link at `path`, but none below it.

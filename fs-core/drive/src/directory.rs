@@ -7,7 +7,7 @@ use crate::index::Paging;
 use crate::log::{DriveLog, LogError, LogOptions};
 use crate::map::{DriveMap, MapOpenError, MapOptions};
 use crate::store::ChunkStore;
-use env::block::SharedBlockFile;
+use env::block::{SharedBlockFile, files};
 use env::durable::{self, FileLock};
 use env::{BlockError, Engine, OpenBlockFile, Random};
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ use types::DriveId;
 use types::limits::BLOCK_BYTES;
 
 const VERSION: u32 = 1;
+/// The version of a drive whose chunks are in several files. Releases up to 0.12 refuse it.
+const VERSION_SPLIT: u32 = 2;
 const IDENTITY_BYTES_MAX: u64 = 64 * 1024;
 const _: () = assert!(CHUNK_BLOCKS_MAX * BLOCK_BYTES <= crate::superblock::FILE_BYTES_MIN as usize);
 
@@ -25,7 +27,7 @@ const _: () = assert!(CHUNK_BLOCKS_MAX * BLOCK_BYTES <= crate::superblock::FILE_
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DriveIdentity {
-    /// Format version, 1.
+    /// Format version: 1, or 2 if the chunks are in several files.
     pub version: u32,
     /// The cluster, 32 hexadecimal digits.
     pub cluster: String,
@@ -33,7 +35,7 @@ pub struct DriveIdentity {
     pub drive: u32,
     /// This life of the drive, 32 hexadecimal digits; a replaced drive gets another.
     pub incarnation: String,
-    /// Bytes of the file `chunks`.
+    /// Bytes of `chunks` and the files that continue it.
     pub size: u64,
 }
 
@@ -103,7 +105,7 @@ pub enum IdentityError {
         why: String,
     },
     /// Written by a newer release.
-    #[error("{path}: format version {found}; this release knows {VERSION}")]
+    #[error("{path}: format version {found}; this release knows {VERSION} and {VERSION_SPLIT}")]
     Version {
         /// Where.
         path: PathBuf,
@@ -190,14 +192,13 @@ impl DriveDirectory {
             return Err(IdentityError::Exists { path: path.into() });
         }
         let chunks = path.join("chunks");
-        match std::fs::remove_file(&chunks) {
-            Ok(()) => tracing::warn!(path = %path.display(), "recreating a partially created drive"),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(io(error)),
+        if chunks.exists() {
+            tracing::warn!(path = %path.display(), "recreating a partially created drive");
         }
+        files::remove(&chunks).map_err(io)?;
         let mut incarnation = [0; 16];
         random.fill(&mut incarnation);
-        let identity = DriveIdentity {
+        let mut identity = DriveIdentity {
             version: VERSION,
             cluster: hex(cluster),
             drive: drive.0,
@@ -205,7 +206,10 @@ impl DriveDirectory {
             size: size / BLOCK_BYTES as u64 * BLOCK_BYTES as u64,
         };
         let failed = |error| IdentityError::Chunks { path: path.into(), error };
-        let file = devices.open(chunks, Some(identity.size)).map_err(|e| failed(e.into()))?;
+        let file = devices.open(chunks.clone(), Some(identity.size)).map_err(|e| failed(e.into()))?;
+        if files::list(&chunks).map_err(io)?.len() > 1 {
+            identity.version = VERSION_SPLIT;
+        }
         ChunkStore::format(&file, drive, Incarnation(incarnation), random).await.map_err(failed)?;
         let store =
             ChunkStore::open_paged(file, random, Some(&Paging::of_drive(path))).await.map_err(failed)?;
@@ -255,7 +259,8 @@ impl DriveDirectory {
     }
 
     /// Grows the drive in `path`, which is not open, to `size` bytes. A crash leaves it usable at either size, and
-    /// the call can be repeated. Releases of cluster version 1 cannot open the drive afterwards. Blocks and syncs.
+    /// the call can be repeated. Releases of cluster version 1 cannot open the drive afterwards, and releases
+    /// up to 0.12 cannot if it needs several files. Blocks and syncs.
     ///
     /// # Errors
     /// `InUse`, `Io` (no space), `Chunks` (too small a step); those of [`DriveIdentity::read`].
@@ -266,9 +271,21 @@ impl DriveDirectory {
         engine: Engine,
         random: &dyn Random,
     ) -> Result<(), IdentityError> {
+        let file_bytes_max = files::file_bytes_max(&path.join("chunks"), size)
+            .map_err(|error| IdentityError::Io { path: path.into(), error })?;
+        DriveDirectory::grow_in_files(path, size, file_bytes_max, engine, random).await
+    }
+
+    async fn grow_in_files(
+        path: &Path,
+        size: u64,
+        file_bytes_max: u64,
+        engine: Engine,
+        random: &dyn Random,
+    ) -> Result<(), IdentityError> {
         let io = |error| IdentityError::Io { path: path.into(), error };
         let failed = |error| IdentityError::Chunks { path: path.into(), error };
-        let identity = DriveIdentity::read(path)?;
+        let mut identity = DriveIdentity::read(path)?;
         let (_lock, chunks) = (take_lock(path)?, path.join("chunks"));
         let open = || {
             OpenBlockFile { path: chunks.clone(), create: None, engine }.open().map_err(|e| failed(e.into()))
@@ -276,13 +293,21 @@ impl DriveDirectory {
         let mut recorded = ChunkStore::recorded_bytes(&open()?).await.map_err(failed)?;
         let (size, mut result) = (size / BLOCK_BYTES as u64 * BLOCK_BYTES as u64, Ok(()));
         if recorded < size {
+            if size > file_bytes_max {
+                // Older releases must refuse the drive before it has a second file.
+                identity.version = VERSION_SPLIT;
+                durable::replace(&path.join("identity"), identity.encode().as_bytes()).map_err(io)?;
+            }
+            let resize = |length: u64| files::resize(&chunks, length, file_bytes_max).map_err(io);
             // Drops what an interrupted attempt has written.
-            env::space::hold(&chunks, recorded).map_err(io)?;
-            env::space::hold(&chunks, size).map_err(io)?;
-            std::fs::File::open(&chunks).and_then(|file| file.sync_all()).map_err(io)?;
+            resize(recorded)?;
+            if let Err(error) = resize(size) {
+                resize(recorded)?;
+                return Err(error);
+            }
             result = ChunkStore::grow(open()?, random, Some(&Paging::of_drive(path))).await.map_err(failed);
             if matches!(result, Err(IdentityError::Chunks { error: DriveError::Invalid(_), .. })) {
-                env::space::hold(&chunks, recorded).map_err(io)?;
+                resize(recorded)?;
             }
             recorded = size;
         }
@@ -368,7 +393,8 @@ impl DriveIdentity {
     #[expect(clippy::expect_used, reason = "strings and numbers always become JSON")]
     fn encode(&self) -> String {
         let body = serde_json::to_string_pretty(self).expect("plain data");
-        format!("plexus-drive {VERSION} crc32c {:08x}\n{body}\n", crc_fast::crc32_iscsi(body.as_bytes()))
+        let crc = crc_fast::crc32_iscsi(body.as_bytes());
+        format!("plexus-drive {} crc32c {crc:08x}\n{body}\n", self.version)
     }
 
     pub(crate) fn decode(path: &Path, text: &[u8]) -> Result<DriveIdentity, IdentityError> {
@@ -380,14 +406,17 @@ impl DriveIdentity {
         let &["plexus-drive", version, "crc32c", crc] = words.as_slice() else {
             return Err(damaged("not an identity of a Plexus drive"));
         };
-        let version = version.parse().map_err(|_| damaged("no version"))?;
-        if version != VERSION {
+        let version: u32 = version.parse().map_err(|_| damaged("no version"))?;
+        if ![VERSION, VERSION_SPLIT].contains(&version) {
             return Err(IdentityError::Version { path: path.into(), found: version });
         }
         if u32::from_str_radix(crc, 16) != Ok(crc_fast::crc32_iscsi(body.as_bytes())) {
             return Err(damaged("its checksum is wrong"));
         }
         let identity: DriveIdentity = serde_json::from_str(body).map_err(|e| damaged(&e.to_string()))?;
+        if identity.version != version {
+            return Err(damaged("it names two versions"));
+        }
         if unhex(&identity.cluster).is_none() || unhex(&identity.incarnation).is_none() {
             return Err(damaged("cluster or incarnation is not a number"));
         }

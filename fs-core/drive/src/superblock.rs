@@ -101,7 +101,7 @@ impl Superblock {
         if found.journal_units == planned.journal_units && (FILE_BYTES_MIN..=length).contains(&recorded) {
             Ok(found)
         } else {
-            Err(format!("the file has {length} bytes, the superblock records {} units", found.units))
+            Err(format!("a file of chunks is short or missing: found {length} of {recorded} bytes"))
         }
     }
 }

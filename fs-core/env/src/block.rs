@@ -1,8 +1,11 @@
 //! Block files: a drive's large file, read and written in whole aligned blocks.
 //!
 //! Three engines stand behind one trait: io_uring on a thread of its own, a thread pool where
-//! io_uring is refused, and the simulated device of [`crate::sim`].
+//! io_uring is refused, and the simulated device of [`crate::sim`]. A block file that is too long for its
+//! file system consists of several [`files`].
 
+pub mod files;
+mod joined;
 mod pool;
 mod real;
 mod uring;

@@ -18,6 +18,7 @@ use drive::headroom::{self, Headroom};
 use drive::log::DriveLog;
 use drive::map::{DriveMap, StoreDamage};
 use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError, SplitGate};
+use env::block::files;
 use env::{Random, durable};
 use metadata::{Home, MapSeat};
 use parking_lot::Mutex;
@@ -128,7 +129,8 @@ impl Bay {
     /// The file that holds a chunk on this drive, and the bytes of the first run of the chunk's data in it.
     pub fn locate(&self, key: drive::ChunkKey) -> Option<(String, Range<u64>)> {
         let run = self.open.as_ref().ok()?.chunks.locate_data(key)?.into_iter().next()?;
-        Some((self.path.join("chunks").display().to_string(), run))
+        let (file, run) = files::locate(&self.path.join("chunks"), run);
+        Some((file.display().to_string(), run))
     }
 
     /// Whether the drive accepts reads and writes, as far as is known.
@@ -409,7 +411,7 @@ pub fn discard_unused(data_dir: &Path, cluster: [u8; 16], bays: u16) -> Result<(
             Ok(found) if found.cluster == drive::directory::hex(&cluster) => wipe(&path),
             // A drive whose creation failed.
             Err(IdentityError::Missing { .. }) if path.join("chunks").exists() => {
-                std::fs::remove_file(path.join("chunks"))
+                files::remove(&path.join("chunks"))
             }
             _ => Ok(()),
         };
@@ -427,7 +429,7 @@ fn wipe(path: &Path) -> io::Result<()> {
     let identity = path.join("identity");
     ignore_not_found(std::fs::remove_file(&identity))?;
     durable::sync_parent(&identity)?;
-    ignore_not_found(std::fs::remove_file(path.join("chunks")))?;
+    files::remove(&path.join("chunks"))?;
     ignore_not_found(std::fs::remove_file(path.join(control::node_directory::FILE)))?;
     // A crash may have left the staged file of a replacement.
     for suffix in ["", ".new"] {

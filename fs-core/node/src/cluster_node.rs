@@ -180,8 +180,8 @@ impl ClusterNode {
         let node = ClusterNode::new(directory, state, settings, roles, None)?;
         let listener = node.locator.open(&node, record.address, listen).await?;
         if let Some(bytes) = drive_bytes {
-            let is_upgraded = node.cluster_version() >= namespace::VERSION_2;
-            crate::bays::grow_drives(path, &cluster, bytes, is_upgraded, &*node.settings.random).await;
+            let version = node.cluster_version();
+            crate::bays::grow_drives(path, &cluster, bytes, version, &*node.settings.random).await;
         }
         node.converge_working_drives().await?;
         if record.drives.is_empty() {

@@ -92,10 +92,10 @@ fn a_damaged_identity_is_refused_with_the_reason() {
         bytes[at] ^= 1;
         assert!(DriveIdentity::decode(path, &bytes).is_err(), "byte {at}");
     }
-    let newer = text.replacen("plexus-drive 1", "plexus-drive 2", 1);
+    let newer = text.replacen("plexus-drive 1", "plexus-drive 3", 1);
     assert!(matches!(
         DriveIdentity::decode(path, newer.as_bytes()),
-        Err(IdentityError::Version { found: 2, .. })
+        Err(IdentityError::Version { found: 3, .. })
     ));
     for bad in ["", "\n", "plexus-drive", "plexus-drive x crc32c 0\n{}", "\u{fffd}"] {
         assert!(matches!(DriveIdentity::decode(path, bad.as_bytes()), Err(IdentityError::Damaged { .. })));
@@ -139,5 +139,46 @@ async fn a_grown_drive_keeps_its_chunks_and_its_fence() {
             assert!(store.read(key(n), 0, 256).await.unwrap().data == chunk(n, 2).data);
         }
         store.close().await;
+    }
+}
+
+#[tokio::test]
+async fn a_drive_grows_into_several_files_and_needs_all_of_them() {
+    use crate::{ChunkKey, Shape, WriteChunk, Writer};
+    const FILE_BYTES: u64 = 18 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let (path, chunks) = (dir.path(), dir.path().join("chunks"));
+    let key =
+        |n| ChunkKey { chunk: types::ChunkId { stripe: types::StripeId(n), index: 0 }, ..ChunkKey::FIRST };
+    let chunk = |n: u64| {
+        let shape = Shape { data: 1, parity: 0, cells: 1, stripe_length: 1 << 20 };
+        WriteChunk::new(key(n), shape, Writer { id: 1, epoch: 1 }, vec![n as u8; 1 << 20].into())
+    };
+    let grow = |size: u64| DriveDirectory::grow_in_files(path, size, FILE_BYTES, Engine::Auto, &SystemRandom);
+    make_and_close(path, 0).await;
+    assert_eq!(DriveIdentity::read(path).unwrap().version, VERSION);
+    // As after a crash in the middle of growing.
+    files::resize(&chunks, 60 << 20, FILE_BYTES).unwrap();
+    let mut count = 0;
+    for size in [SIZE, 40 << 20] {
+        grow(size).await.unwrap();
+        let (_directory, store) = reopen(path, CLUSTER, 0).await.unwrap();
+        while store.write(chunk(count)).await.is_ok() {
+            count += 1;
+        }
+        store.close().await;
+    }
+    assert!(count > 24, "{count} chunks");
+    assert_eq!(files::list(&chunks).unwrap().len(), 3);
+    assert!(std::fs::read(path.join("identity")).unwrap().starts_with(b"plexus-drive 2 "));
+
+    let second = files::name(&chunks, FILE_BYTES);
+    std::fs::rename(&second, path.join("away")).unwrap();
+    assert!(matches!(reopen(path, CLUSTER, 0).await, Err(IdentityError::Chunks { .. })));
+    assert!(grow(80 << 20).await.is_err());
+    std::fs::rename(path.join("away"), &second).unwrap();
+    let (_directory, store) = reopen(path, CLUSTER, 0).await.unwrap();
+    for n in 0..count {
+        assert!(store.read(key(n), 0, 256).await.unwrap().data == chunk(n).data);
     }
 }

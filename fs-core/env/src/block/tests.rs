@@ -14,7 +14,13 @@ fn engines(dir: &std::path::Path) -> Vec<(&'static str, SharedBlockFile)> {
     let open = |name: &str, engine| {
         OpenBlockFile { path: dir.join(name), create: Some(BLOCKS * 4096), engine }.open().unwrap()
     };
+    let split = |name: &str, engine| {
+        files::resize(&dir.join(name), BLOCKS * 4096, 20 * 4096).unwrap();
+        OpenBlockFile { path: dir.join(name), create: None, engine }.open().unwrap()
+    };
     vec![
+        ("several on uring", split("several-uring", Engine::Uring)),
+        ("several on the pool", split("several-pool", Engine::Pool)),
         ("uring", open("uring", Engine::Uring)),
         ("auto", open("auto", Engine::Auto)),
         ("pool", open("pool", Engine::Pool)),
@@ -113,4 +119,49 @@ fn a_file_is_created_once_and_keeps_its_length() {
     open.create = Some(1 << 60);
     assert!(open.open().is_err());
     assert!(!open.path.exists(), "half a file stays");
+}
+
+#[test]
+fn a_sync_of_several_files_covers_each_written_file_and_no_other() {
+    runtime().block_on(async {
+        for seed in 0..20 {
+            let disks = [0, 1, 2, 3].map(|n| SimDisk::new(4 * seed + n, 4 * 4096));
+            let file = joined::JoinedFile::new(disks.iter().map(SimDisk::file).collect());
+            file.sync().await.unwrap();
+            let untouched = disks[3].operations();
+            file.write_at(3 * 4096, filled(7, 2)).await.unwrap();
+            file.write_synced(8 * 4096, filled(7, 1)).await.unwrap();
+            assert_eq!(disks[3].operations(), untouched);
+            for (disk, offset) in disks.iter().zip([3 * 4096, 0, 0]) {
+                disk.cut_power();
+                assert!(disk.peek(offset, 4096) == [7; 4096], "seed {seed}");
+            }
+        }
+    });
+}
+
+#[test]
+fn several_files_grow_and_shrink_and_end_at_a_short_or_missing_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f");
+    let resize = |blocks: u64, most: u64| files::resize(&path, blocks * 4096, most * 4096).unwrap();
+    let starts = || files::list(&path).unwrap().iter().map(|it| it.0 / 4096).collect::<Vec<_>>();
+    let open = OpenBlockFile { path: path.clone(), create: None, engine: Engine::Pool };
+    let blocks = || open.open().unwrap().len() / 4096;
+    std::fs::write(dir.path().join("f.1"), b"not a part").unwrap();
+    resize(6, 6);
+    resize(15, 4);
+    assert_eq!((starts(), blocks()), (vec![0, 6, 10, 14], 15), "a longer first file keeps its length");
+    assert_eq!(files::locate(&path, 11 * 4096..15 * 4096), (dir.path().join("f.40960"), 4096..4 * 4096));
+    resize(11, 4);
+    resize(20, 8);
+    assert_eq!((starts(), blocks()), (vec![0, 6, 10, 18], 20), "only the last file grows");
+    for (left, total) in [(3, 9), (0, 6)] {
+        crate::space::hold(&files::name(&path, 6 * 4096), left * 4096).unwrap();
+        assert_eq!(blocks(), total);
+    }
+    std::fs::remove_file(files::name(&path, 6 * 4096)).unwrap();
+    assert_eq!(blocks(), 6);
+    files::remove(&path).unwrap();
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }

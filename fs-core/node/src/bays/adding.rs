@@ -5,6 +5,7 @@
 use super::{Bay, BayError, DriveSettings};
 use drive::headroom::Headroom;
 use drive::{DriveDirectory, DriveIdentity};
+use env::block::files;
 use env::{Engine, Random, durable};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -64,8 +65,11 @@ impl DriveSettings {
         if is_linked || is_in_place {
             self.clear_if(number, drive).await?;
         }
-        let is_partial =
-            |name: &str| is_linked && !is_bay(&target) && ["chunks", "log", "map"].contains(&name);
+        let chunks = files::list(&target.join("chunks")).map_err(|error| unsuitable(&error.to_string()))?;
+        let is_of_drive = |name: &str| {
+            ["log", "map"].contains(&name) || chunks.iter().any(|(_, file)| file.ends_with(name))
+        };
+        let is_partial = |name: &str| is_linked && !is_bay(&target) && is_of_drive(name);
         for entry in std::fs::read_dir(&target).map_err(|error| unsuitable(&error.to_string()))? {
             let name = entry.map_err(io)?.file_name();
             if !name.to_str().is_some_and(|name| HARMLESS.contains(&name) || is_partial(name)) {
@@ -151,13 +155,13 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Grows the smaller drives that `cluster` was created with to `bytes`, before they are opened. A drive that cannot
-/// grow is logged and keeps its size. Without `is_upgraded`, older releases must be able to open the drives.
+/// grow is logged and keeps its size. The release of `cluster_version` must still be able to open the drives.
 #[env::boxed]
 pub async fn grow_drives(
     data_dir: &Path,
     cluster: &[u8; 16],
     bytes: u64,
-    is_upgraded: bool,
+    cluster_version: u32,
     random: &dyn Random,
 ) {
     for entry in std::fs::read_dir(data_dir).into_iter().flatten().flatten() {
@@ -177,8 +181,13 @@ pub async fn grow_drives(
         }
         let refusal = if new < old {
             Some("a drive cannot shrink".to_owned())
-        } else if !is_upgraded {
+        } else if cluster_version < namespace::VERSION_2 {
             Some("run `plexus upgrade finish` first, then restart".to_owned())
+        } else if cluster_version < namespace::VERSION_13
+            && !files::file_bytes_max(&path.join("chunks"), bytes).is_ok_and(|most| bytes <= most)
+        {
+            let remedy = "finish the upgrade and restart; a single node must start with `upgrade.automatic`";
+            Some(format!("this size needs cluster version 13: {remedy}"))
         } else if env::space::free(&path)
             .is_ok_and(|free| free < bytes - found.size + Headroom::of(&path, bytes).whole)
         {

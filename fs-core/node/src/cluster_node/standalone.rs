@@ -109,8 +109,7 @@ impl Standalone {
         }
         if let Some(bytes) = drive_bytes.filter(|_| !node.is_first_start()) {
             let DriveSettings { data_dir, cluster, random, .. } = &node.settings;
-            let is_upgraded = node.cluster_version() >= namespace::VERSION_2;
-            crate::bays::grow_drives(data_dir, cluster, bytes, is_upgraded, &**random).await;
+            crate::bays::grow_drives(data_dir, cluster, bytes, node.cluster_version(), &**random).await;
         }
         super::local::standalone::open(node, self.layout.clone()).await?;
         super::start_own_tasks(node);
