@@ -19,6 +19,8 @@ pub mod service;
 mod space;
 mod store;
 mod superblock;
+#[doc(hidden)]
+pub mod synthetic;
 
 pub use chunk::{ChunkInfo, ChunkKey, Incarnation, Shape};
 pub use directory::{Devices, DriveDirectory, DriveIdentity, IdentityError};
