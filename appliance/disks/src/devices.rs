@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -15,10 +16,17 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 const END_BYTES: u64 = 1 << 20;
 const LABEL_PREFIX: &str = "plexus-";
 
-/// A whole block device.
+/// A whole disk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Device {
+    /// The device file to use.
     pub(crate) path: String,
+    /// The device files of further paths to the same disk.
+    #[serde(default)]
+    pub(crate) other_paths: Vec<String>,
+    /// The NVMe device that it is a namespace of.
+    #[serde(default)]
+    pub(crate) subsystem: Option<String>,
     pub(crate) model: Option<String>,
     pub(crate) serial: Option<String>,
     pub(crate) bytes: u64,
@@ -30,6 +38,54 @@ pub struct Device {
     pub(crate) contents: Option<String>,
     /// Set if Plexus formatted it.
     pub(crate) volume: Option<Volume>,
+}
+
+impl Device {
+    /// The device files of all paths to it.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.path).chain(&self.other_paths)
+    }
+}
+
+/// One path to a disk, as if there were no other.
+struct DiskPath {
+    device: Device,
+    identity: Option<String>,
+    /// What uses it, apart from Plexus.
+    user: Option<String>,
+    is_mounted: bool,
+    is_readable: bool,
+}
+
+impl DiskPath {
+    /// Virtual disks can have equal identities, so different contents prove that there are two disks.
+    fn is_same_disk(&self, other: &DiskPath) -> bool {
+        let (a, b) = (&self.device, &other.device);
+        let differs =
+            self.is_readable && other.is_readable && (&a.contents, &a.volume) != (&b.contents, &b.volume);
+        self.identity.is_some() && self.identity == other.identity && a.bytes == b.bytes && !differs
+    }
+}
+
+/// Makes one disk of the paths that lead to it. The path to use is one that works: the mounted one, or else the first.
+fn merge(paths: Vec<DiskPath>) -> Vec<Device> {
+    let mut disks: Vec<Vec<DiskPath>> = Vec::new();
+    for path in paths {
+        match disks.iter().position(|disk| disk.iter().all(|known| known.is_same_disk(&path))) {
+            Some(index) => disks[index].push(path),
+            None => disks.push(vec![path]),
+        }
+    }
+    let device = |mut paths: Vec<DiskPath>| {
+        paths.sort_by_key(|path| (!path.is_readable, !path.is_mounted));
+        let mut device = paths.remove(0).device;
+        for other in paths {
+            device.busy = device.busy.or(other.user);
+            device.other_paths.push(other.device.path);
+        }
+        device
+    };
+    disks.into_iter().map(device).collect()
 }
 
 /// A file system that Plexus made.
@@ -74,12 +130,15 @@ impl Entry {
         }
     }
 
-    fn unprobed(&self) -> Device {
+    fn unprobed(&self) -> DiskPath {
         let text = |text: &Option<String>| {
             text.as_deref().map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned)
         };
-        Device {
+        let sysfs = Path::new("/sys/block").join(self.path.trim_start_matches("/dev/").replace('/', "!"));
+        let device = Device {
             path: self.path.clone(),
+            other_paths: Vec::new(),
+            subsystem: env::device::nvme_subsystem(&sysfs),
             model: text(&self.model),
             serial: text(&self.serial),
             bytes: self.size.unwrap_or(0),
@@ -88,22 +147,28 @@ impl Entry {
             busy: Some("does not answer".to_owned()),
             contents: None,
             volume: None,
-        }
+        };
+        let (identity, is_mounted) = (env::device::identity(&sysfs), self.mountpoint.is_some());
+        DiskPath { device, identity, user: self.user(), is_mounted, is_readable: false }
     }
 
-    fn probe(&self, smart: bool) -> Device {
-        let mut device = self.unprobed();
+    fn probe(&self, smart: bool) -> DiskPath {
+        let mut path = self.unprobed();
+        let device = &mut path.device;
         device.busy = self.user().or_else(|| (self.ro == Some(true)).then(|| "read-only".to_owned()));
         match contents(&self.path, device.bytes) {
-            Ok(found) => (device.contents, device.volume) = found,
-            Err(why) => device.busy = device.busy.or(Some(why)),
+            Ok(found) => {
+                (device.contents, device.volume) = found;
+                path.is_readable = true;
+            }
+            Err(why) => device.busy = device.busy.take().or(Some(why)),
         }
         if smart && self.kind == "disk" {
             // The exit status is a bit mask that also reports a failing disk.
             let output = output("smartctl", &["--json", "--health", "--nocheck=standby", &self.path]);
             device.smart = output.map_or(SmartState::Unknown, |output| smart_state(&output.stdout));
         }
-        device
+        path
     }
 }
 
@@ -118,7 +183,7 @@ pub(crate) fn is_uuid(text: &str) -> bool {
     text.len() == 36 && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
 
-/// All disks and attached loop devices. A device that hangs delays the others by at most [`PROBE_TIMEOUT`].
+/// All disks and attached loop devices, each once. A device that hangs delays the others by at most [`PROBE_TIMEOUT`].
 pub(crate) fn list(smart: bool) -> Result<Vec<Device>, String> {
     let columns = "PATH,TYPE,MODEL,SERIAL,SIZE,ROTA,RO,MOUNTPOINT";
     let json = run("lsblk", &["--json", "--bytes", "--tree", "--output", columns])?;
@@ -130,7 +195,7 @@ pub(crate) fn list(smart: bool) -> Result<Vec<Device>, String> {
             && !entry.path.starts_with("/dev/zram")
     };
     let entries: Vec<Entry> = listing.blockdevices.into_iter().filter(is_disk).collect();
-    let mut devices: Vec<Device> = entries.iter().map(Entry::unprobed).collect();
+    let mut paths: Vec<DiskPath> = entries.iter().map(Entry::unprobed).collect();
     let (sender, probed) = mpsc::sync_channel(entries.len());
     for (index, entry) in entries.into_iter().enumerate() {
         let sender = sender.clone();
@@ -139,10 +204,15 @@ pub(crate) fn list(smart: bool) -> Result<Vec<Device>, String> {
     }
     drop(sender);
     let deadline = Instant::now() + PROBE_TIMEOUT;
-    while let Ok((index, device)) = probed.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-        devices[index] = device;
+    while let Ok((index, path)) = probed.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        paths[index] = path;
     }
-    Ok(devices)
+    Ok(merge(paths))
+}
+
+/// The disks that hold the volume `uuid`.
+pub(crate) fn with_uuid<'a>(devices: &'a [Device], uuid: &str) -> Vec<&'a Device> {
+    devices.iter().filter(|device| device.volume.as_ref().is_some_and(|volume| volume.uuid == uuid)).collect()
 }
 
 /// Reads the device itself, because udev's database lags behind.
@@ -213,6 +283,32 @@ mod tests {
         assert_eq!(smart_state(br#"{"smart_status":{"passed":false}}"#), SmartState::Failing);
         assert_eq!(smart_state(br#"{"smartctl":{"exit_status":2}}"#), SmartState::Unknown);
         assert_eq!(smart_state(b"usage"), SmartState::Unknown);
+    }
+
+    fn disk_path(name: &str, identity: Option<&str>, uuid: Option<&str>) -> DiskPath {
+        let json = format!(r#"{{"path":"{name}","type":"disk"}}"#);
+        let mut device = serde_json::from_str::<Entry>(&json).unwrap().unprobed().device;
+        device.volume = uuid.map(|uuid| Volume { uuid: uuid.to_owned(), set: String::new() });
+        device.busy = None;
+        let identity = identity.map(str::to_owned);
+        DiskPath { device, identity, user: None, is_mounted: false, is_readable: true }
+    }
+
+    #[test]
+    fn the_paths_to_a_disk_are_one_disk_and_its_copies_are_not() {
+        let a = || disk_path("a", Some("1"), Some("u"));
+        let b = || disk_path("b", Some("1"), Some("u"));
+        let names = |paths: Vec<DiskPath>| -> Vec<String> {
+            merge(paths).iter().map(|disk| disk.paths().cloned().collect::<String>()).collect()
+        };
+        assert_eq!(names(vec![a(), disk_path("c", Some("2"), Some("u")), b()]), ["ab", "c"]);
+        assert_eq!(names(vec![disk_path("a", None, None), disk_path("b", None, None)]), ["a", "b"]);
+        assert_eq!(names(vec![a(), disk_path("b", Some("1"), None)]), ["a", "b"], "other contents");
+        assert_eq!(names(vec![a(), DiskPath { is_mounted: true, ..b() }]), ["ba"]);
+        let dead = DiskPath { is_readable: false, is_mounted: true, ..disk_path("a", Some("1"), None) };
+        assert_eq!(names(vec![dead, b()]), ["ba"]);
+        let used = merge(vec![a(), DiskPath { user: Some("swap".to_owned()), ..b() }]);
+        assert_eq!(used[0].busy.as_deref(), Some("swap"));
     }
 
     #[test]

@@ -174,8 +174,8 @@ impl Inventory {
     fn find(&self, name: &str) -> Result<&Device, ControlError> {
         let path = Path::new("/dev").join(name);
         let path = path.canonicalize().unwrap_or(path);
-        let mut devices = self.devices.iter();
-        devices.find(|device| self.id(device) == name || Path::new(&device.path) == path).ok_or_else(|| {
+        let is_at_path = |device: &Device| device.paths().any(|own| Path::new(own) == path);
+        self.devices.iter().find(|device| self.id(device) == name || is_at_path(device)).ok_or_else(|| {
             let message = format!("there is no whole disk {name:?}; `plexus disk list` shows the disks");
             ControlError::new(ErrorKind::NotFound, message)
         })
@@ -202,8 +202,23 @@ impl Inventory {
                 .as_ref()
                 .map(|volume| format!("a Plexus drive of set {}", volume.set))
                 .or(contents.clone());
+            let drives =
+                self.devices.iter().filter(|it| self.number(it).is_some_and(|n| Some(n) != replaced));
+            let mut others = drives.chain(chosen[..index].iter().copied());
+            let shares_device = |other: &&Device| {
+                other.path != *path && other.subsystem.is_some() && other.subsystem == device.subsystem
+            };
+            if let Some(other) = others.find(shares_device) {
+                return Err(refusal(format!(
+                    "{path} and {} are namespaces of one NVMe device, and would fail together; use only one",
+                    other.path
+                )));
+            }
             return Err(refusal(match (busy, contents) {
-                _ if chosen[..index].contains(device) => format!("{path} is named twice"),
+                _ if chosen[..index].contains(device) => {
+                    let paths: Vec<&str> = device.paths().map(String::as_str).collect();
+                    format!("the disk {} is named twice", paths.join(" = "))
+                }
                 _ if self.number(device).is_some_and(|number| Some(number) != replaced) => {
                     format!("{path} is a drive of this node")
                 }
@@ -245,7 +260,18 @@ impl Inventory {
             let drive_bytes = drive_bytes(env::space::left(&directory).map_err(failed)?.bytes);
             Ok(Formatted { uuid, directory, drive_bytes })
         };
-        results.into_iter().map(prepare).collect()
+        let formatted = results.into_iter().map(prepare).collect::<Result<Vec<_>, ControlError>>()?;
+        // Two paths to a disk without an identity show only now, and the next start could not choose between them.
+        let devices = Inventory::take(None, false).await?.devices;
+        for disk in &formatted {
+            if let [first, second, ..] = devices::with_uuid(&devices, &disk.uuid)[..] {
+                return Err(refusal(format!(
+                    "{} and {} are paths to one disk that has no WWN; disconnect one of them",
+                    first.path, second.path
+                )));
+            }
+        }
+        Ok(formatted)
     }
 
     /// Mounts the disks of a set, and returns their volumes.
@@ -266,4 +292,37 @@ impl Inventory {
 pub fn drive_bytes(free: u64) -> u64 {
     let metadata = (free / 10 + (1 << 30)).min(free / 2);
     (free - metadata).min(256 << 40) >> 20 << 20
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_namespace_of_a_device_becomes_a_drive() {
+        let device = |name: &str, subsystem: &str| Device {
+            path: format!("/dev/{name}"),
+            other_paths: Vec::new(),
+            subsystem: Some(subsystem.to_owned()),
+            model: None,
+            serial: None,
+            bytes: 1 << 30,
+            rotational: false,
+            smart: admin::SmartState::Unknown,
+            busy: None,
+            contents: None,
+            volume: Some(devices::Volume { uuid: name.to_owned(), set: String::new() }),
+        };
+        let devices = vec![device("a1", "a"), device("a2", "a"), device("b1", "b"), device("b2", "b")];
+        let inventory = Inventory { devices, links: BTreeMap::from([(0, "b1".to_owned())]) };
+        let refused = |names: &[&str], replaced: Option<u16>| {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            inventory.choose(&names, &names, replaced).err().map(|error| error.message)
+        };
+        assert_eq!(refused(&["a1"], None), None);
+        assert!(refused(&["a1", "a2"], None).unwrap().contains("one NVMe device"));
+        assert!(refused(&["b2"], None).unwrap().contains("one NVMe device"));
+        assert_eq!(refused(&["b2"], Some(0)), None);
+    }
 }

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Formatting discards the whole device first.
+/// Formatting writes to the whole length of a disk, which may be slow.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(1800);
 const TIMEOUT: Duration = Duration::from_secs(120);
 

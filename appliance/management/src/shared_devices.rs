@@ -1,7 +1,8 @@
 //! Finds drives of different failure domains that are on one device.
 //!
 //! Partitions, logical volumes, loop devices, Btrfs subvolumes and ZFS datasets count as the disk or pool below
-//! them. Nodes that run on one kernel are compared too. What a hypervisor or a RAID controller hides is not seen.
+//! them, and so do the paths to one disk and the namespaces of one NVMe device. Nodes that run on one kernel are
+//! compared too. What a hypervisor or a RAID controller hides is not seen.
 
 use super::peers::Question;
 use super::{Front, State};
@@ -129,7 +130,11 @@ fn below_device(link: PathBuf, layers: u32) -> Vec<String> {
             below.extend(below_file(Path::new(file.trim_end()), layers));
         }
     }
-    if below.is_empty() { vec![disk.display().to_string()] } else { below }
+    if below.is_empty() {
+        let identity = env::device::nvme_subsystem(&disk).or_else(|| env::device::identity(&disk));
+        below.push(identity.unwrap_or_else(|| disk.display().to_string()));
+    }
+    below
 }
 
 #[cfg(test)]
@@ -148,6 +153,18 @@ mod tests {
             ["dm-0", "sda/sda1", "sdb"].map(|it| below_device(at(it), LAYERS_MAX));
         assert_eq!(volume, partition);
         assert_ne!(volume, other);
+    }
+
+    #[test]
+    fn two_paths_count_as_one_disk() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let [first, second] = ["sda", "sdb"].map(|name| {
+            let disk = sysfs.path().join(name);
+            fs::create_dir_all(disk.join("device")).unwrap();
+            fs::write(disk.join("device/wwid"), "naa.5000c5001\n").unwrap();
+            below_device(disk, LAYERS_MAX)
+        });
+        assert_eq!(first, second);
     }
 
     #[test]

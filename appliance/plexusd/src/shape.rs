@@ -130,7 +130,7 @@ pub(crate) fn warn_of_shared_disks(config: &Config) {
     }
 }
 
-/// Identifies the device under a directory. Partitions count as their disk.
+/// Identifies the device under a directory. Partitions, paths and NVMe namespaces count as their disk.
 fn disk_of(dir: &Path) -> Option<PathBuf> {
     let device = std::fs::metadata(dir).ok()?.dev();
     let link =
@@ -139,5 +139,6 @@ fn disk_of(dir: &Path) -> Option<PathBuf> {
     if disk.join("partition").exists() {
         disk.pop();
     }
-    Some(disk)
+    let identity = env::device::nvme_subsystem(&disk).or_else(|| env::device::identity(&disk));
+    Some(identity.map_or(disk, PathBuf::from))
 }

@@ -6,6 +6,7 @@ pub mod aligned;
 pub mod awake;
 pub mod block;
 pub mod clock;
+pub mod device;
 pub mod durable;
 pub mod local;
 mod memory;
