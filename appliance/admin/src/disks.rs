@@ -92,6 +92,9 @@ pub struct ReplaceDisk {
 pub struct SetupState {
     /// False while the daemon waits for `POST /v1/setup`.
     pub configured: bool,
+    /// Why the daemon could not start on the drives of the last setup, and waits again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// The drives of a new node. Give one of `disks`, `size` and `recover`.

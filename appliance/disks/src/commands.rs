@@ -120,7 +120,7 @@ pub fn already_configured() -> ControlError {
 #[env::boxed]
 impl DiskHandler for DiskAdmin {
     async fn setup_state(&self) -> Result<SetupState, ControlError> {
-        Ok(SetupState { configured: true })
+        Ok(SetupState { configured: true, failure: None })
     }
 
     async fn setup(&self, _: Setup) -> Result<SetupReport, ControlError> {

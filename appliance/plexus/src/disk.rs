@@ -97,14 +97,21 @@ pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Outp
     let request =
         Setup { disks: resolve(disks), erase: resolve(erase), protection, size, recover, recovery_secret };
     let report = client.setup(&request).await?;
-    let started = async {
-        while !client.setup_state().await.is_ok_and(|state| state.configured) {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+    let ended = async {
+        loop {
+            match client.setup_state().await {
+                Ok(state) if state.configured || state.failure.is_some() => return state.failure,
+                _ => tokio::time::sleep(Duration::from_millis(200)).await,
+            }
         }
     };
-    if tokio::time::timeout(START_TIMEOUT, started).await.is_err() {
-        let message = "the drives are set up, but the daemon has not started on them; see its log";
-        return Err(std::io::Error::other(message).into());
+    let late = "the drives are set up, but the daemon has not started on them; see its log";
+    match tokio::time::timeout(START_TIMEOUT, ended).await {
+        Ok(None) => {}
+        Ok(Some(reason)) => {
+            return Err(std::io::Error::other(format!("the setup has failed: {reason}")).into());
+        }
+        Err(_) => return Err(std::io::Error::other(late).into()),
     }
     Ok(out.report(&report, |report| match report {
         SetupReport { drives, drive_bytes: Some(size), protection: Some(protection) } => {

@@ -143,11 +143,12 @@ async fn run(
     signals: &mut Option<Signals>,
 ) -> Result<Ending, Box<dyn std::error::Error>> {
     disks::mount_linked(&config.data).await;
+    let failure = setup::undo_failed(&config, &options)?;
     master_keys::load(&config).await?;
     if disks::copies::recover(&config.data).await? {
         disks::mount_linked(&config.data).await;
     }
-    if !Box::pin(setup::complete(&mut config, &options)).await? {
+    if !Box::pin(setup::complete(&mut config, &options, failure)).await? {
         return Ok(Ending::Exit);
     }
     load_steady_time(&config.data)?;
@@ -157,7 +158,14 @@ async fn run(
     let copies =
         env::spawn(disks::copies::keep(config.data.clone(), Box::pin(async move { stopped.fired().await })));
     let registered = signals.take().map_or_else(Signals::register, Ok)?;
-    let ending = Box::pin(cluster_mode::run(config, options, signals.insert(registered))).await?;
+    let run = cluster_mode::run(config.clone(), options.clone(), signals.insert(registered));
+    let ending = match Box::pin(run).await {
+        // A new process undoes the setup, because this one may still hold drives and ports.
+        Err(error) if setup::record_failure(&config, &options, &error.to_string()) => {
+            return Ok(Ending::Restart);
+        }
+        ending => ending?,
+    };
     env::steady::save().await;
     stop.fire();
     copies.await?;

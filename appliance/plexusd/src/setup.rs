@@ -7,7 +7,7 @@ use admin::{
     Routed, Setup, SetupReport, SetupState,
 };
 use config::{Config, Protection, Size};
-use control::data_directory::{DataDirectory, DataDirectoryError};
+use control::data_directory::{self, DataDirectory, DataDirectoryError};
 use control::node_directory::NodeDirectory;
 use disks::commands::{already_configured, to_the_end};
 use disks::{Inventory, copies, refusal};
@@ -23,6 +23,8 @@ use tokio::sync::{Mutex, Notify};
 
 /// Holds the choice, which takes the place of the options of the same names. Format: docs/formats/disks.md.
 const FILE: &str = "setup";
+/// Holds the reason why the first start after a setup has failed, until the next process has undone the setup.
+const FAILURE_FILE: &str = "setup-failure";
 const SHAPE_OPTIONS: [&str; 3] = ["drives", "drive_size", "protection"];
 const DRIVES_MAX: usize = 256;
 const DRIVE_BYTES_MIN: u64 = 64 << 20;
@@ -36,15 +38,72 @@ struct Choice {
     protection: String,
 }
 
+/// Whether the setup chooses the drives, and nothing has been served from them yet.
+fn is_undoable(config: &Config, options: &Options) -> bool {
+    let given = config::given_options(options.config.as_deref(), &options.overrides());
+    let file = config.data.join("cluster");
+    let state = std::fs::read_to_string(&file).ok().and_then(|text| data_directory::parse(&file, &text).ok());
+    config.wait_for_setup
+        && !SHAPE_OPTIONS.iter().any(|key| given.contains(key))
+        && !NodeDirectory::is_at(&config.data)
+        && state.is_some_and(|state| !state.complete)
+}
+
+/// Records why the first start after a setup has failed. False for any other run, which ends with its error.
+pub(crate) fn record_failure(config: &Config, options: &Options, reason: &str) -> bool {
+    let is_recorded = config.data.join(FILE).exists()
+        && is_undoable(config, options)
+        && durable::replace(&config.data.join(FAILURE_FILE), reason.as_bytes()).is_ok();
+    if is_recorded {
+        tracing::error!("the setup has failed: {reason}");
+    }
+    is_recorded
+}
+
+/// Makes the daemon unconfigured again after [`record_failure`], and returns the reason. A crash repeats it.
+pub(crate) fn undo_failed(config: &Config, options: &Options) -> Result<Option<String>, DataDirectoryError> {
+    let data = &config.data;
+    let Ok(reason) = std::fs::read_to_string(data.join(FAILURE_FILE)) else { return Ok(None) };
+    let io = |error| DataDirectoryError::Io { path: data.clone(), error };
+    let remove = |name: &str| match std::fs::remove_file(data.join(name)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),
+        _ => durable::sync_parent(&data.join(name)).map_err(io),
+    };
+    if is_undoable(config, options) {
+        let directory = DataDirectory::open(data, (1, 1, 0), &SystemRandom, |_| Ok(()))?;
+        // Checked again under the lock, since another daemon may have completed its start meanwhile.
+        if !directory.state.complete {
+            // A broken disk must not keep the administrator from choosing others.
+            if let Err(error) = node::bays::discard_unused(data, directory.cluster(), directory.state.drives)
+            {
+                tracing::warn!(%error, "cannot erase a drive of the failed setup");
+            }
+            disks::unlink_all(data).map_err(io)?;
+            // The drive of a setup without disks. Only empty directories are removed.
+            let drive = data.join("drive-0");
+            let _ = std::fs::remove_file(drive.join("lock"));
+            let _ = [drive.join("log"), drive.join("map"), drive].map(std::fs::remove_dir);
+            [FILE, "cluster-map", "cluster"].into_iter().try_for_each(remove)?;
+        }
+    }
+    remove(FAILURE_FILE)?;
+    Ok(Some(reason))
+}
+
 /// Waits for the setup if the daemon is unconfigured, and puts its choice into `config`. False if a signal stops it.
-pub(crate) async fn complete(config: &mut Config, options: &Options) -> Result<bool, Box<dyn Error>> {
+/// `failure` is the reason why the last setup has failed.
+pub(crate) async fn complete(
+    config: &mut Config,
+    options: &Options,
+    failure: Option<String>,
+) -> Result<bool, Box<dyn Error>> {
     let given = config::given_options(options.config.as_deref(), &options.overrides());
     let (data, file) = (config.data.clone(), config.data.join(FILE));
     let configured = SHAPE_OPTIONS.iter().any(|key| given.contains(key))
         || file.exists()
         || data.join("cluster").exists()
         || NodeDirectory::is_at(&data);
-    if config.wait_for_setup && !configured && !wait(config, options).await? {
+    if config.wait_for_setup && !configured && !wait(config, options, failure).await? {
         return Ok(false);
     }
     let text = match std::fs::read_to_string(&file) {
@@ -67,7 +126,7 @@ pub(crate) async fn complete(config: &mut Config, options: &Options) -> Result<b
     Ok(true)
 }
 
-async fn wait(config: &Config, options: &Options) -> Result<bool, Box<dyn Error>> {
+async fn wait(config: &Config, options: &Options, failure: Option<String>) -> Result<bool, Box<dyn Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let _hangup = signal(SignalKind::hangup())?;
@@ -80,7 +139,8 @@ async fn wait(config: &Config, options: &Options) -> Result<bool, Box<dyn Error>
     let listeners = listeners.with_routes(Access::Public, web_console::routes());
     let management =
         Management::open(config, None, options.with_settings(&mut config.clone(), None)?).await?;
-    let state = Arc::new(State { data: data.clone(), outcome: Mutex::default(), done: Notify::new() });
+    let state =
+        Arc::new(State { data: data.clone(), failure, outcome: Mutex::default(), done: Notify::new() });
     println!("plexus is waiting for its disks: choose them in the console, or with `plexus setup`");
     crate::console::announce(config);
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
@@ -110,6 +170,8 @@ enum Outcome {
 
 struct State {
     data: PathBuf,
+    /// Why the last setup has failed.
+    failure: Option<String>,
     /// Locked through each request.
     outcome: Mutex<Option<Outcome>>,
     done: Notify,
@@ -216,7 +278,9 @@ async fn unlock(uuids: &[String], recovery_key: Option<admin::Password>) -> Resu
 #[env::boxed]
 impl DiskHandler for Unconfigured {
     async fn setup_state(&self) -> Result<SetupState, ControlError> {
-        Ok(SetupState { configured: false })
+        // The failure is out of date once another setup is running or has been accepted.
+        let is_waiting = self.0.outcome.try_lock().is_ok_and(|outcome| outcome.is_none());
+        Ok(SetupState { configured: false, failure: self.0.failure.clone().filter(|_| is_waiting) })
     }
 
     async fn disks(&self) -> Result<Disks, ControlError> {

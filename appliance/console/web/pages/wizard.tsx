@@ -83,6 +83,8 @@ function protections(disks: Disk[]): [string, string][] {
 
 function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: () => void }) {
   const query = useGet("/v1/disks", { seconds: 10 });
+  // The page polls this route already.
+  const failure = useGet("/v1/setup", { enabled: false }).data?.failure;
   const [ids, setIds] = useState<string[]>([]);
   const [systemDisk, setSystemDisk] = useState(false);
   const disks = query.data?.disks ?? [];
@@ -90,7 +92,12 @@ function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: ()
   const erase = chosen.filter(holdsData).map((disk) => disk.id);
   const sets = [...new Set(disks.flatMap((disk) => (disk.state === "plexus" && disk.set ? [disk.set] : [])))];
   async function started() {
-    await waitFor(() => get("/v1/nodes").then(() => true));
+    await waitFor(async () => {
+      const state = await get("/v1/setup");
+      return state.configured ? get("/v1/nodes").then(() => true) : !!state.failure;
+    }, 600);
+    const state = await get("/v1/setup");
+    if (state.failure) throw new Error(`The setup has failed: ${state.failure}`);
     navigate("setup");
     cache.setQueryData(["/v1/setup"], { configured: true });
   }
@@ -131,6 +138,7 @@ function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: ()
       <Heading title="Choose the disks">
         Each is formatted and used as a whole. Disks of the same size waste no space.
       </Heading>
+      {failure && <Notice tone="critical">The last setup has failed: {failure}</Notice>}
       {sets.map((set) => (
         <Notice key={set}>
           <p>
