@@ -167,3 +167,67 @@ fn disks_are_found_under_other_names_replaced_added_and_recovered() {
     until_healthy(&daemon);
     must(&daemon, &["fsck"]);
 }
+
+#[test]
+fn a_failed_setup_reports_its_reason_and_can_be_repeated() {
+    let folder = tempfile::tempdir().unwrap();
+    let daemon = Daemon::unconfigured(folder.path()).unwrap();
+    // The cluster map cannot be written.
+    let obstacle = daemon.data().join("cluster-map.new");
+    std::fs::create_dir(&obstacle).unwrap();
+    refused(&daemon, &["setup", "--size", "64M"], "the setup has failed: ");
+    assert!(must(&daemon, &["--json", "setup", "--status"]).contains("cluster-map"));
+    std::fs::remove_dir(&obstacle).unwrap();
+    must(&daemon, &["setup", "--size", "64M"]);
+    write(&daemon, 0..1);
+    must_read(&daemon, 0..1);
+}
+
+#[test]
+fn a_disk_has_two_paths_and_returns_under_a_third_name() {
+    require_root();
+    let folder = tempfile::tempdir().unwrap();
+    let (image, moved) = (folder.path().join("disk"), folder.path().join("moved"));
+    let (first, second) = (Loop::create(&image), Loop::attach(&image));
+    let mut daemon = Daemon::unconfigured(folder.path()).unwrap();
+    refused(&daemon, &["setup", &first.0, &second.0], "named twice");
+    must(&daemon, &["setup", &second.0]);
+    write(&daemon, 0..2);
+    daemon.stop().unwrap();
+
+    // Both paths lose their medium, and the mount stays.
+    system("sync", &["--file-system", daemon.data().join("drive-0").to_str().unwrap()]);
+    system("cp", &["--sparse=always", image.to_str().unwrap(), moved.to_str().unwrap()]);
+    std::fs::File::create(&image).unwrap();
+    for path in [&first, &second] {
+        system("losetup", &["--set-capacity", &path.0]);
+    }
+    let _returned = [Loop::attach(&moved), Loop::attach(&moved)];
+    let daemon = Daemon::unconfigured(folder.path()).unwrap();
+    must_read(&daemon, 0..2);
+}
+
+#[test]
+#[ignore = "run by the long run large-disk"]
+fn a_disk_of_100_tb_is_set_up_written_and_read_after_a_restart() {
+    require_root();
+    // A file of ext4 cannot be as long as the image.
+    let (folder, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let images = [memory.path().join("disk")];
+    std::fs::File::create(&images[0]).unwrap().set_len(100_000_000_000_000).unwrap();
+    let disk = Loop::attach(&images[0]);
+    let mut daemon = Daemon::unconfigured(folder.path()).unwrap();
+    let begun = std::time::Instant::now();
+    let said = must(&daemon, &["setup", &disk.0]);
+    println!("{} in {:?}", said.trim(), begun.elapsed());
+    assert_eq!(env::block::files::list(&daemon.data().join("drive-0/chunks")).unwrap().len(), 6);
+    write(&daemon, 0..5);
+    daemon.stop().unwrap();
+    drop(disk);
+    until_detached(&images);
+    let _disk = Loop::attach(&images[0]);
+    let daemon = Daemon::unconfigured(folder.path()).unwrap();
+    must_read(&daemon, 0..5);
+    until_healthy(&daemon);
+    must(&daemon, &["fsck"]);
+}
