@@ -36,7 +36,7 @@ impl Chunks {
         let shape = Shape { data: 1, parity: 0, cells: 1, stripe_length };
         let place = (u128::from(number) * SCATTER % u128::from(self.places)) as u64;
         let unit = self.first_unit + place * (u64::from(self.blocks) + 1);
-        Located { info: ChunkInfo { key, shape, blocks: self.blocks }, unit }
+        Located { info: ChunkInfo { key, shape, blocks: self.blocks }, unit, later_runs: Vec::new() }
     }
 }
 
@@ -55,7 +55,7 @@ impl Living for Chunks {
         Box::pin(std::future::ready(Ok(chunks)))
     }
 
-    fn count(&self) -> usize {
+    fn records(&self) -> usize {
         self.count as usize
     }
 
