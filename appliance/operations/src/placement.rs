@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BATCH: usize = 200;
 
 /// The file that holds a chunk, and the offset of the block before its data; `None` if the drive is closed or lacks
-/// the chunk.
+/// the chunk. The offset wraps around if the data begin a file.
 type Location = Option<(String, u64)>;
 
 /// A chunk, with the drive that should hold it.
@@ -39,7 +39,7 @@ impl Chunk {
             index: self.key.chunk.index,
             drive: drive_number(self.drive),
             file,
-            offset: header + BLOCK_BYTES as u64,
+            offset: header.wrapping_add(BLOCK_BYTES as u64),
             length: run_length.unwrap_or(self.length),
         })
     }
@@ -120,7 +120,7 @@ impl Handler<Locate, Vec<Location>> for Service {
         for (drive, key) in chunks.into_iter().take(BATCH) {
             let found = self.0.locate_chunk(drive, key);
             lengths.extend(found.as_ref().map_or(0, |(_, run)| run.end - run.start).to_le_bytes());
-            locations.push(found.map(|(file, run)| (file, run.start - BLOCK_BYTES as u64)));
+            locations.push(found.map(|(file, run)| (file, run.start.wrapping_sub(BLOCK_BYTES as u64))));
         }
         (locations, lengths.into())
     }
