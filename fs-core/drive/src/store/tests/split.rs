@@ -228,3 +228,13 @@ async fn a_stale_header_loses_when_a_later_run_was_reused() {
     destroy_journal(&disk, store.shared.layout).await;
     check(&reopened(&disk).await, &chunks).await;
 }
+
+#[test]
+fn contiguous_chunks_never_reach_the_capacity_of_the_journal() {
+    // The reserve for fences weighs most on the smallest drives.
+    for units in (2048..20_000u64).chain([1 << 36]) {
+        let layout = Superblock::plan(DriveId(0), Incarnation([3; 16]), units * BLOCK_BYTES as u64);
+        let smallest_chunks = (layout.data_end() - layout.data_at()) as usize / 2;
+        assert!(smallest_chunks + WRITERS_MAX <= crate::journal::Journal::capacity(&layout), "{units} units");
+    }
+}
