@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 const VERSION: u32 = 1;
 /// Its version from the switch to cluster version 2 on, which older releases refuse. 2 marks a cluster node.
 const VERSION_UPGRADED: u32 = 3;
+/// Its version once the shards have cluster version 13, which a start needs to know before it opens the drives.
+const VERSION_AT_13: u32 = 4;
 
 /// The copy of a single node's state on each of its drives. Format: docs/formats/disks.md.
 pub const COPY_FILE: &str = "state";
@@ -151,17 +153,30 @@ impl DataDirectory {
 
     /// Whether the directory has been switched to cluster version 2, or was created with it.
     pub fn is_upgraded(&self) -> bool {
-        self.state.version == VERSION_UPGRADED
+        self.state.version >= VERSION_UPGRADED
+    }
+
+    /// Whether the shards are known to have cluster version 13.
+    pub fn has_version_13(&self) -> bool {
+        self.state.version >= VERSION_AT_13
     }
 
     /// Makes older releases refuse the directory. Call it before the shards are raised.
     pub fn mark_upgraded(&mut self) -> Result<(), DataDirectoryError> {
-        let before = std::mem::replace(&mut self.state.version, VERSION_UPGRADED);
-        if before == VERSION_UPGRADED {
-            Ok(())
-        } else {
-            self.save().inspect_err(|_| self.state.version = before)
+        self.raise_version(VERSION_UPGRADED)
+    }
+
+    /// Records durably that the shards have cluster version 13. Call it after they have been raised.
+    pub fn mark_version_13(&mut self) -> Result<(), DataDirectoryError> {
+        self.raise_version(VERSION_AT_13)
+    }
+
+    fn raise_version(&mut self, version: u32) -> Result<(), DataDirectoryError> {
+        if version > self.state.version {
+            save(&self.path, &ClusterState { version, ..self.state.clone() })?;
+            self.state.version = version;
         }
+        Ok(())
     }
 
     fn save(&self) -> Result<(), DataDirectoryError> {
@@ -194,7 +209,7 @@ pub fn parse(file: &Path, text: &str) -> Result<ClusterState, DataDirectoryError
         return Err(damaged("its checksum is wrong".into()));
     }
     let state: ClusterState = toml::from_str(text).map_err(|e| damaged(e.message().to_owned()))?;
-    if ![VERSION, VERSION_UPGRADED].contains(&state.version) {
+    if ![VERSION, VERSION_UPGRADED, VERSION_AT_13].contains(&state.version) {
         return Err(damaged(format!("version {}", state.version)));
     }
     if state.cluster.len() != 32 || !state.cluster.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -213,6 +228,19 @@ fn checksum_line(rest: &str) -> String {
 mod tests {
     use super::*;
     use env::SeededRandom;
+
+    #[test]
+    fn cluster_version_13_is_known_at_the_next_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DataDirectory::open(dir.path(), (3, 2, 1), &SeededRandom::new(1), |_| Ok(())).unwrap();
+        let mut directory = open();
+        assert!(!directory.has_version_13());
+        directory.mark_version_13().unwrap();
+        directory.mark_upgraded().unwrap();
+        drop(directory);
+        let directory = open();
+        assert!(directory.is_upgraded() && directory.has_version_13());
+    }
 
     #[test]
     fn every_flipped_bit_is_refused_and_a_file_without_a_checksum_opens() {

@@ -186,8 +186,7 @@ pub async fn grow_drives(
         } else if cluster_version < namespace::VERSION_13
             && !files::file_bytes_max(&path.join("chunks"), bytes).is_ok_and(|most| bytes <= most)
         {
-            let remedy = "finish the upgrade and restart; a single node must start with `upgrade.automatic`";
-            Some(format!("this size needs cluster version 13: {remedy}"))
+            Some("this size needs several files; run `plexus upgrade finish` first, then restart".to_owned())
         } else if env::space::free(&path)
             .is_ok_and(|free| free < bytes - found.size + Headroom::of(&path, bytes).whole)
         {

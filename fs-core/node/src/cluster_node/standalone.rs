@@ -239,6 +239,7 @@ fn first_state(
     // A lower bound: the first tenure finds the version of the shards.
     let version: u32 = match () {
         () if upgrades || !directory.state.complete => namespace::NEWEST_VERSION,
+        () if directory.has_version_13() => namespace::VERSION_13,
         () if directory.is_upgraded() => namespace::VERSION_2,
         () => 1,
     };

@@ -6,6 +6,7 @@
 use super::{ClusterNode, NodeError, Ownership, wire};
 use crate::shards::Shards;
 use bytes::Bytes;
+use control::data_directory::DataDirectory;
 use control::snapshot::{self, VERSION_DOCUMENT};
 use fabric::{Access, Client, Handler, Query, Registration};
 use futures_util::future::join_all;
@@ -124,10 +125,19 @@ pub(super) async fn follow_switch(node: Arc<ClusterNode>, shards: Shards) {
     }
 }
 
-/// On a standalone node, only the shards store the version, and the document follows them.
+/// On a standalone node, the shards store the version. The document and the file `cluster` follow them.
 pub(super) fn follow_shards(node: &ClusterNode, shards: &Shards) {
-    if let Some(files) = node.files.as_ref().filter(|files| files.is_in_use()) {
-        files.lock().publish(node, VERSION_DOCUMENT, Some(snapshot::encode(&shards.cluster_version())));
+    let Some(files) = &node.files else { return };
+    let (mut stored, version) = (files.lock(), shards.cluster_version());
+    // Checked under the lock, because `cluster create` replaces the file.
+    if !files.is_in_use() {
+        return;
+    }
+    stored.publish(node, VERSION_DOCUMENT, Some(snapshot::encode(&version)));
+    if version >= namespace::VERSION_13
+        && let Err(error) = stored.directory().and_then(DataDirectory::mark_version_13)
+    {
+        tracing::warn!(%error, "cannot record the cluster version; the next start tries again");
     }
 }
 
