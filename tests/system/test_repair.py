@@ -240,9 +240,13 @@ class Stuck(Repair):
         self.put(daemon, 64, 2 * MIB)
         daemon.plexus("drive", "fail", 3)
         until(daemon, "the rebuild to stop", lambda now: "no space on drive" in waiting(now))
+        wait_for("the alert", lambda: "rebuild_waiting" in daemon.alerts())
+        daemon.request("PUT", "/v1/files/content?path=default/after", "x" * MIB).json()
         self.assertIn("last copy", daemon.plexus("drive", "remove", 3, status=1))
+        self.assertIn("reserve for clients", daemon.plexus("drive", "fail", 3, status=1))
         daemon.plexus("drive", "add", self.scratch / "new")
         settled(daemon)
+        wait_for("the end of the alert", lambda: "rebuild_waiting" not in daemon.alerts())
         self.check()
 
     def test_dead_drives_are_replaced_once_the_lost_files_are_deleted(self):
@@ -300,7 +304,7 @@ class Outages(Repair):
         self.delete("file-000")
         until(first, "the end of the loss", lambda now: now["health"] == "healthy")
 
-    def test_a_node_is_replaced_only_outside_maintenance_and_if_its_bytes_fit(self):
+    def test_a_node_is_replaced_only_outside_maintenance(self):
         nodes = self.form(4, "cluster.replace_after = 5", size="64M")
         first = nodes[0]
         self.put(first, 62, 2 * MIB)
@@ -308,8 +312,9 @@ class Outages(Repair):
         self.assertEqual((impact["can_be_spared"], impact["unreadable_bytes"]), (True, 0))
         self.assertIn("would fill drive", impact["rebuild_obstacle"])
         self.assertIn("no node or failure domain", first.plexus("explain", "failure", "attic", status=1))
+        first.plexus("node", "maintenance", 4, "--for", "1h")
         nodes[3].kill()
-        until(first, "the refusal", lambda now: "is not replaced: its chunks would fill" in conditions(now, 4))
+        until(first, "the outage", lambda now: "does not answer" in conditions(now, 4))
         self.assertRegex(first.plexus("explain", "failure", 3), "(?s)^node 3 cannot be spared.* unreadable")
 
         self.assertIn("there is no node 9", first.plexus("node", "maintenance", 9, "--for", "4h", status=1))

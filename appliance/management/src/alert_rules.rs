@@ -51,6 +51,7 @@ pub(super) const KINDS: &[&str] = &[
     "object_store_failing",
     "path_missing",
     "quota",
+    "rebuild_waiting",
     "replication_diverged",
     "replication_id_clash",
     "replication_incomplete",

@@ -127,6 +127,14 @@ impl ClusterMap {
         is_valid
     }
 
+    /// The drives that may take the cell at position `at` of a row of the current table that has `cells`.
+    #[must_use]
+    pub fn takers(&self, cells: &[Cell], at: usize) -> Vec<DriveId> {
+        let barred = Rules::new(self, self.scheme, false).barred_for_move(cells, at);
+        let allowed = crate::map::up(&self.drives).filter(|drive| !barred.has(self.location(drive)));
+        allowed.map(|drive| drive.id).collect()
+    }
+
     fn parts_wanted(&self, has_pages: bool) -> u16 {
         let table = self.table();
         let weights = || crate::map::up(&self.drives).map(|drive| u128::from(drive.weight));

@@ -1,13 +1,9 @@
 //! Planned changes of a cluster map: draining drives, and changing the protection.
 
 use crate::table::{TABLES_MAX, Table};
-use crate::{CellState, ClusterMap, DriveState, MapError, Rebalance, Scheme, planner};
+use crate::{CellState, ClusterMap, DriveSpace, DriveState, MapError, Rebalance, Scheme, planner};
 use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
-
-/// The part of a drive that a planned change may fill. The rest is its journal, the space that it holds back, and
-/// a margin for uneven rows.
-const FILL_PERCENT: u128 = 90;
 
 impl ClusterMap {
     /// The number of failure domains with a drive that takes cells.
@@ -167,8 +163,8 @@ impl ClusterMap {
     pub(crate) fn room(&self, shares: &BTreeMap<DriveId, u64>) -> u128 {
         let cells = u128::from(shares.values().sum::<u64>());
         let room = |(id, share): (&DriveId, &u64)| {
-            let bytes = u128::from(self.drive(*id).map_or(0, |drive| drive.weight)) << 20;
-            bytes * FILL_PERCENT / 100 * cells / u128::from(*share)
+            let bytes = u64::from(self.drive(*id).map_or(0, |drive| drive.weight)) << 20;
+            u128::from(DriveSpace::empty(bytes).room()) * cells / u128::from(*share)
         };
         shares.iter().map(room).min().unwrap_or(0)
     }
@@ -187,7 +183,7 @@ impl ClusterMap {
             return Ok(());
         }
         Err(MapError::Refused(format!(
-            "the data would not fit: they need {} MiB with parity, and the drives would hold {} MiB; delete files or add drives first",
+            "the data would not fit: they need {} MiB with parity, and the drives would hold {} MiB besides the reserve for clients; delete files or add drives first",
             stored.div_ceil(1 << 20),
             room >> 20
         )))

@@ -244,7 +244,14 @@ impl Topology {
         if self.layout.is_none() {
             let domains: BTreeSet<DomainId> = self.members().map(|node| self.domain(node.id)).collect();
             let missing = usize::from(self.founding_nodes).saturating_sub(self.members().count());
-            self.scheme.check_domains(domains.len() + missing)?;
+            let (scheme, possible) = (self.scheme, domains.len() + missing);
+            // The protection cannot be changed while the cluster forms, so no other is offered.
+            if possible < scheme.domains_needed() {
+                return Err(TopologyError::Invalid(format!(
+                    "protection {scheme} needs {} failure domains, and with this node in the rack of another there would be {possible}; join with another --domain",
+                    scheme.domains_needed()
+                )));
+            }
             if missing == 0 {
                 self.layout = Some(self.plan()?);
             }

@@ -23,6 +23,6 @@ pub use store::{
     StripeCursor, StripeListing, StripeStore, StripeStoreConfig,
 };
 pub use store::{
-    Dispatcher, NodeWork, Outcome, SiblingCall, SiblingFuture, Siblings, Task, WorkerDrive, WorkerFuture,
-    Workers,
+    Dispatcher, MOVE_ENDED, NodeWork, Outcome, SiblingCall, SiblingFuture, Siblings, Task, WorkerDrive,
+    WorkerFuture, Workers,
 };

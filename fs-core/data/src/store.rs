@@ -21,7 +21,7 @@ use crate::peer::ChunkPeer;
 use crate::place::stored_of_run;
 use crate::{DataError, StripePlace};
 use bytes::Bytes;
-use cluster::{Cell, CellState, ClusterMap};
+use cluster::{Cell, CellState, ClusterMap, RebuildLimits};
 use drive::{ChunkKey, DriveError, DriveReply, DriveRequest, Purpose, Writer};
 use env::Random;
 use parking_lot::{Mutex, RwLock};
@@ -41,7 +41,7 @@ pub use dispatch::{Dispatcher, NodeWork, WorkerFuture, Workers};
 pub use list::{ListedStripe, StripeCursor, StripeListing};
 pub use moves::CellCopies;
 pub use repair::RepairReport;
-pub use siblings::{SiblingCall, SiblingFuture, Siblings};
+pub use siblings::{MOVE_ENDED, SiblingCall, SiblingFuture, Siblings};
 pub use sweep::{DriveContents, Strays};
 pub use tasks::{Outcome, Task, WorkerDrive};
 
@@ -107,6 +107,7 @@ struct View {
     sources: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
     /// See [`ClusterMap::shares`].
     shares: BTreeMap<DriveId, u64>,
+    limits: RebuildLimits,
 }
 
 struct Drive {
@@ -429,7 +430,7 @@ impl View {
             };
             drives.insert(id, drive);
         }
-        Ok(View { shares: map.shares(), map, drives, sources })
+        Ok(View { shares: map.shares(), limits: RebuildLimits::new(&map), map, drives, sources })
     }
 
     /// The drive of a cell, unless the cell is lost or the drive has no peer.

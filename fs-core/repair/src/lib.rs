@@ -48,6 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use stripes::{StripeWalk, cells_of};
+use telemetry::alerts::{Held, Severity};
 use tokio::sync::Notify;
 use types::DriveId;
 
@@ -88,6 +89,8 @@ struct Worker {
     losses_resolved: Notify,
     /// The epoch of a map whose former tables had no stripes but these lost ones.
     reencoded: Mutex<Option<(u64, LostStripes)>>,
+    /// Raised while the rebuild waits for space.
+    space_alert: Mutex<Held>,
 }
 
 /// Works whenever there is something to do. It never ends, and may be dropped at any moment.
@@ -109,6 +112,7 @@ pub async fn run(
         has_resumed,
         losses_resolved: Notify::new(),
         reencoded: Mutex::default(),
+        space_alert: Mutex::default(),
     };
     tokio::join!(
         worker.work(),
@@ -213,6 +217,10 @@ impl Worker {
                 match self.rebalance(map, plan).await {
                     // Re-encoding may free the space that it lacks.
                     Err(_) if self.awaits_reencoding(map) && store.epoch() == map.epoch => {}
+                    Err(error) if error.to_string().ends_with(data::MOVE_ENDED) => {
+                        let why = "a shard group has a new owner, so the move starts again";
+                        return Ok(Next::Wait(WorkKind::Rebalance, why.to_owned()));
+                    }
                     Err(error) => {
                         // Copies for an earlier plan may be in the way.
                         if matches!(error.downcast_ref(), Some(data::DataError::NoSpace)) {
@@ -243,6 +251,16 @@ impl Worker {
             }
             _ => Next::Idle,
         })
+    }
+
+    /// Raises the alert for a rebuild that waits for space, or clears it if there is no `reason`.
+    fn set_space_alert(&self, reason: Option<&str>) {
+        let mut next = Held::default();
+        if let Some(reason) = reason {
+            let message = format!("the rebuild waits: {reason}");
+            next.raise("rebuild_waiting", "storage".to_owned(), Severity::Warning, message);
+        }
+        self.space_alert.lock().replace(next);
     }
 
     /// Why no data may move now. Planned moves wait until all drives are there and known to be complete.

@@ -1,7 +1,7 @@
 //! Carries out a plan of moves, a few cells at a time.
 
 use super::{Failure, Worker};
-use crate::WorkKind;
+use crate::{WorkKind, does_not_answer, in_service, targets};
 use cluster::{CellMove, ClusterMap, Rebalance};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,16 @@ impl Worker {
         }
         let cells = map.shares().values().sum::<u64>().max(1);
         let cell_bytes = self.files.stripe_totals().await?.stored / cells;
-        let rows: Vec<&[CellMove]> = plan.moves.chunk_by(|a, b| a.row == b.row).collect();
+        let drives = self.list_drives(map, &self.keeper.serving()).await;
+        if let Some(drive) = in_service(map).find(|drive| !drives.contains_key(drive)) {
+            return Err(does_not_answer(drive).into());
+        }
+        let fitting = targets::fit_moves(map, &plan.moves, drives);
+        if fitting.is_empty() && !plan.moves.is_empty() {
+            self.progress.begin(WorkKind::Rebalance, plan.moves.len() as u64 * cell_bytes);
+            return Err(data::DataError::NoSpace.into());
+        }
+        let rows: Vec<&[CellMove]> = fitting.chunk_by(|a, b| a.row == b.row).collect();
         let batch_rows = BATCH_ROWS_MIN.max(2 * self.dispatcher.nodes());
         let batches: Vec<Vec<CellMove>> = rows.chunks(batch_rows).map(<[_]>::concat).collect();
         let mut left = plan.moves.len() as u64;

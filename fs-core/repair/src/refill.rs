@@ -3,7 +3,7 @@
 use super::stripes::{Repaired, chunk_bytes, failures_left, repair_with};
 use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
 use crate::shares::Selection;
-use crate::targets::{self, Targets};
+use crate::targets::{self, Drives, Targets};
 use crate::{LostStripes, WorkKind, in_service, losses};
 use cluster::{CellState, ClusterMap};
 use control::topology::drive_number;
@@ -144,7 +144,10 @@ pub(super) fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize),
 impl Worker {
     /// One pass over all stripes; `None` if no cell is filling. `has_returns`: a drive may have returned with chunks.
     pub(super) async fn refill(&self, map: &ClusterMap, has_returns: bool) -> Result<Option<Next>, Failure> {
-        let Some((_, first)) = filling(map).next() else { return Ok(None) };
+        let Some((_, first)) = filling(map).next() else {
+            self.set_space_alert(None);
+            return Ok(None);
+        };
         let mut pass = Pass::new(self.new_pass_id(), map.clone(), self.keeper.serving());
         if pass.cells.is_empty() && !has_returns {
             return Ok(Some(Next::Wait(WorkKind::Rebuild, does_not_answer(first))));
@@ -153,7 +156,12 @@ impl Worker {
         self.keeper.store().await_siblings().await?;
         self.files.write_back().stripes_landed().await?;
         let tally = self.tally(&pass).await?;
-        let Targets { redirected, too_large } = self.targets(&pass, &tally).await;
+        let drives = self.list_drives(map, &pass.serving).await;
+        let may_redirect = self.files.cluster_version() >= namespace::VERSION_2;
+        let Targets { redirected, too_large } = targets::choose(map, &tally.sizes, drives, may_redirect);
+        if too_large.is_empty() {
+            self.set_space_alert(None);
+        }
         if !redirected.is_empty() {
             self.progress.has_copies.store(true, Ordering::Relaxed);
             tracing::info!(
@@ -224,9 +232,9 @@ impl Worker {
         Ok(walk.tally)
     }
 
-    /// Compares the sizes of the filling cells with the contents of the drives.
-    async fn targets(&self, pass: &Pass, tally: &Tally) -> Targets {
-        let mut unlisted = Vec::from_iter(in_service(&pass.map).filter(|drive| pass.serving.contains(drive)));
+    /// Lists the drives in service that are `serving`.
+    pub(super) async fn list_drives(&self, map: &ClusterMap, serving: &BTreeSet<DriveId>) -> Drives {
+        let mut unlisted = Vec::from_iter(in_service(map).filter(|drive| serving.contains(drive)));
         let (mut drives, mut listings) = (BTreeMap::new(), JoinSet::new());
         loop {
             while listings.len() < LISTINGS_MAX
@@ -238,7 +246,7 @@ impl Worker {
             let Some(listed) = listings.join_next().await else { break };
             drives.extend(listed.ok().flatten());
         }
-        targets::choose(&pass.map, &tally.sizes, drives, self.files.cluster_version() >= namespace::VERSION_2)
+        drives
     }
 
     /// Does what may free space for `cells`, which fit no drive.
@@ -257,7 +265,11 @@ impl Worker {
             }
         }
         let numbers: Vec<String> = full.iter().map(|drive| drive_number(*drive).to_string()).collect();
-        let why = format!("no space on drive {}; delete files or add drives", numbers.join(", "));
+        let why = format!(
+            "no space on drive {} besides the reserve for clients; delete files or add drives",
+            numbers.join(", ")
+        );
+        self.set_space_alert(Some(&why));
         self.progress.stall(Some(WorkKind::Rebuild), why.clone());
         Err(why.into())
     }

@@ -29,7 +29,11 @@ impl Siblings for OtherOwners {
             };
             let replies = replies.map_err(|error| format!("another owner does not answer: {error}"));
             let replies = replies.and_then(|all| all.into_iter().collect::<Result<Vec<_>, _>>());
-            Ok(replies.map_err(DataError::Unavailable)?.concat())
+            // The reply has the whole text of the other owner's error.
+            let unavailable = |why: String| {
+                DataError::Unavailable(why.trim_start_matches("drives unreachable: ").to_owned())
+            };
+            Ok(replies.map_err(unavailable)?.concat())
         })
     }
 }

@@ -111,10 +111,10 @@ fn the_row_of_a_stripe_is_frozen() {
 fn what_would_not_fit_is_refused() {
     let refusal = |result: Result<(), MapError>| result.unwrap_err().to_string();
     let (four, mib) = (|| map(Scheme::new(2, 1).unwrap(), 4, 1), 1 << 20);
-    four().drain(&[DriveId(0)], 2700 * mib).unwrap();
-    assert!(refusal(four().drain(&[DriveId(0)], 2701 * mib)).contains("would not fit"));
+    four().drain(&[DriveId(0)], 2578 * mib).unwrap();
+    assert!(refusal(four().drain(&[DriveId(0)], 2579 * mib)).contains("would not fit"));
     assert!(refusal(four().drain(&[DriveId(0), DriveId(100)], 0)).contains("needs 3 failure domains"));
     assert!(refusal(four().change_scheme(Scheme::MIRROR, 0)).contains("2 data chunks"));
     assert!(refusal(four().change_scheme(Scheme::new(4, 2).unwrap(), 0)).contains("needs 6"));
-    assert!(refusal(four().change_scheme(Scheme::new(3, 1).unwrap(), 3601 * mib)).contains("would not fit"));
+    assert!(refusal(four().change_scheme(Scheme::new(3, 1).unwrap(), 3438 * mib)).contains("would not fit"));
 }

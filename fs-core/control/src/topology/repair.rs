@@ -11,12 +11,25 @@ use super::groups::ObservedGroups;
 use super::{
     GENERATION_STEP, Layout, Topology, TopologyError, Voter, drive_number, node_of_drive, node_of_voter,
 };
-use cluster::{CellState, ClusterMap, DriveState};
+use cluster::{CellState, ClusterMap, DriveSpace, DriveState, FILL_PERCENT, RebuildLimits};
 use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
 
-/// The part of a drive that the replacement of a node may fill.
-const FILL_PERCENT: u64 = 90;
+/// Whether failure domains with drives of these `sizes` hold `stored` bytes of stripes of `width` chunks, besides the
+/// reserve for clients. A domain takes one chunk of each stripe at most.
+pub fn can_hold(sizes: impl IntoIterator<Item = Vec<u64>>, stored: u64, width: u64) -> bool {
+    let share = stored.div_ceil(width.max(1));
+    let room = |domain: Vec<u64>| domain.into_iter().map(|size| DriveSpace::empty(size).room()).sum::<u64>();
+    sizes.into_iter().map(|domain| room(domain).min(share)).sum::<u64>() >= stored
+}
+
+/// How much of a node's data the other drives must have space for, if the node is to be replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fit {
+    All,
+    /// At least one cell. Otherwise the node is waited for, which costs less if it returns.
+    Part,
+}
 
 /// What the owner knows of the nodes at one moment.
 #[derive(Clone, Debug, Default)]
@@ -56,8 +69,8 @@ impl Observed {
         map.scheme.parity().saturating_add_signed(-margin)
     }
 
-    /// A drive that gains cells from `before` to `after`, and would be too full then.
-    fn overfilled(&self, before: &ClusterMap, after: &ClusterMap) -> Option<DriveId> {
+    /// A drive that gains cells from `before` to `after` and lacks the space for them, unless enough of them `fit`.
+    fn overfilled(&self, before: &ClusterMap, after: &ClusterMap, fit: Fit) -> Option<DriveId> {
         let count = |map: &ClusterMap, counts: fn(CellState) -> bool| {
             let mut cells = BTreeMap::<DriveId, u64>::new();
             for cell in map.groups.iter().flat_map(|row| &row.cells).filter(|cell| counts(cell.state)) {
@@ -72,11 +85,18 @@ impl Observed {
         per_cell.sort_unstable();
         let cell_bytes = *per_cell.get(per_cell.len() / 2)?;
         let [had, has] = [before, after].map(|map| count(map, |state| state != CellState::Lost));
-        let is_overfilled = |(drive, cells): &(DriveId, u64)| {
-            let limit = self.sizes.get(drive).map_or(0, |size| size / 100 * FILL_PERCENT);
-            had.get(drive) < Some(cells) && cells.saturating_mul(cell_bytes) > limit
+        let limits = RebuildLimits::new(after);
+        let holds = |drive: DriveId, cells: u64| {
+            let space = DriveSpace::empty(self.sizes.get(&drive).copied().unwrap_or(0));
+            cells.saturating_mul(cell_bytes) <= limits.room(drive, space, 0)
         };
-        has.into_iter().find(is_overfilled).map(|(drive, _)| drive)
+        let earlier = |drive: DriveId| had.get(&drive).copied().unwrap_or(0);
+        let gaining: Vec<(DriveId, u64)> =
+            has.into_iter().filter(|&(drive, cells)| earlier(drive) < cells).collect();
+        if fit == Fit::Part && gaining.iter().any(|&(drive, _)| holds(drive, earlier(drive) + 1)) {
+            return None;
+        }
+        gaining.into_iter().find(|&(drive, cells)| !holds(drive, cells)).map(|(drive, _)| drive)
     }
 
     /// How many more voters may fail; `None` if too few are current.
@@ -87,12 +107,12 @@ impl Observed {
 }
 
 impl Topology {
-    /// Replaces overdue nodes where others can take all their chunks, gives lost cells to working drives, and
+    /// Replaces overdue nodes where others can take their chunks, gives lost cells to working drives, and
     /// moves voters that cannot run.
     pub fn repair(&mut self, observed: &Observed) {
         self.follow_labels();
         for &id in &observed.overdue {
-            if let Ok(replaced) = self.without_nodes(&[id], observed) {
+            if let Ok(replaced) = self.replace_nodes(&[id], observed, Fit::Part) {
                 *self = replaced;
             }
         }
@@ -104,8 +124,12 @@ impl Topology {
         }
     }
 
-    /// The topology in which other drives have all cells of `nodes`, or the reason why they cannot.
+    /// The topology in which other drives have all cells of `nodes`, or the reason why they cannot rebuild them all.
     pub fn without_nodes(&self, nodes: &[u32], observed: &Observed) -> Result<Topology, TopologyError> {
+        self.replace_nodes(nodes, observed, Fit::All)
+    }
+
+    fn replace_nodes(&self, nodes: &[u32], observed: &Observed, fit: Fit) -> Result<Topology, TopologyError> {
         let drives = self.members().filter(|node| nodes.contains(&node.id)).flat_map(|node| &node.drives);
         let in_use: Vec<DriveId> = drives.copied().filter(|drive| self.is_in_use(*drive)).collect();
         let mut next = self.clone();
@@ -117,9 +141,9 @@ impl Topology {
             return Err(TopologyError::Conflict("no other failure domain can take its chunks".to_owned()));
         }
         if let (Some(before), Some(after)) = (&self.layout, &mut next.layout) {
-            if let Some(drive) = observed.overfilled(&before.map, &after.map) {
+            if let Some(drive) = observed.overfilled(&before.map, &after.map, fit) {
                 return Err(TopologyError::Conflict(format!(
-                    "its chunks would fill drive {} to over {FILL_PERCENT} %; delete files or add drives",
+                    "its chunks would fill drive {} to over {FILL_PERCENT} %, and the rest is reserved for clients; delete files or add drives",
                     drive_number(drive)
                 )));
             }

@@ -64,7 +64,8 @@ fn a_shape_that_does_not_fit_is_refused_with_one_that_does() {
     topology.admit(&applicant(1, Some("rack-a"))).unwrap();
     assert!(matches!(topology.clone().admit(&applicant(1, None)), Err(TopologyError::Conflict(_))));
     assert!(matches!(topology.clone().admit(&applicant(2, Some("a b"))), Err(TopologyError::Invalid(_))));
-    assert!(matches!(topology.admit(&applicant(2, Some("rack-a"))), Err(TopologyError::Scheme(_))));
+    let error = topology.admit(&applicant(2, Some("rack-a"))).unwrap_err().to_string();
+    assert!(error.contains("another --domain") && !error.contains("what fits"), "{error}");
 }
 
 #[test]
@@ -130,14 +131,25 @@ fn a_voter_that_its_node_has_erased_never_runs_again() {
 }
 
 #[test]
-fn an_overdue_node_is_replaced_only_if_its_bytes_fit() {
-    for (percent, is_replaced) in [(50, true), (80, false)] {
+fn an_overdue_node_is_replaced_if_some_of_its_bytes_fit() {
+    for (percent, fits, is_replaced) in [(50, true, true), (66, false, true), (85, false, false)] {
         let mut topology = formed(4, 0);
         let mut observed = observe(&topology, &[4]);
         observed.used = observed.sizes.iter().map(|(drive, size)| (*drive, size / 100 * percent)).collect();
+        assert_eq!(topology.without_nodes(&[4], &observed).is_ok(), fits, "{percent} %");
         topology.repair(&observed);
         assert_eq!(topology != formed(4, 0), is_replaced, "{percent} %");
     }
+}
+
+#[test]
+fn a_failure_domain_holds_one_chunk_of_each_stripe() {
+    let can_hold = |domains: [usize; 3], gib: u64| {
+        super::repair::can_hold(domains.map(|drives| vec![10u64 << 30; drives]), gib << 30, 3)
+    };
+    assert!(can_hold([2, 2, 2], 51) && !can_hold([2, 2, 2], 52));
+    assert!(can_hold([2, 2, 1], 25) && !can_hold([2, 2, 1], 26));
+    assert!(!can_hold([2, 2, 0], 1));
 }
 
 #[test]

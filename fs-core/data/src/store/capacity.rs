@@ -3,7 +3,8 @@
 use super::write::{cells_of, narrowest};
 use super::{DEADLINE, Inner};
 use crate::place::stored_bytes;
-use drive::{DriveReply, DriveRequest, Purpose};
+use cluster::DriveSpace;
+use drive::{DriveReply, DriveRequest, DriveStat, Purpose};
 use env::SpawnIn;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +55,14 @@ impl Space {
     /// Whether less than a quarter is free.
     pub(super) fn is_short(&self) -> bool {
         self.free < self.total / 4
+    }
+}
+
+pub(super) fn space_of(stat: &DriveStat) -> DriveSpace {
+    DriveSpace {
+        usable: stat.total.saturating_sub(stat.held_back),
+        held_back: stat.held_back,
+        used: stat.total.saturating_sub(stat.free),
     }
 }
 

@@ -1,9 +1,10 @@
 //! Writing anew what is damaged or missing.
 
+use super::capacity::space_of;
 use super::gather::{Gather, Window};
-use super::{DEADLINE, Inner, WRITE_DEADLINE, count};
+use super::{DEADLINE, Inner, View, WRITE_DEADLINE, count};
 use crate::{DataError, StripePlace};
-use cluster::CellState;
+use cluster::{Cell, CellState};
 use drive::{DriveError, DriveReply, DriveRequest, Purpose, WriteChunk};
 use env::SpawnIn;
 use std::sync::Arc;
@@ -98,6 +99,16 @@ pub(super) async fn repair(inner: &Arc<Inner>, place: &StripePlace) -> Result<Re
     Ok(report)
 }
 
+/// Whether a chunk of `bytes` in a filling cell would take the reserve for clients. A rebuild plans to stay out of
+/// the reserve, but clients write meanwhile, and reads and scrubs repair the cells that it has left out.
+async fn takes_reserve(view: &View, cell: &Cell, bytes: u64) -> bool {
+    let Some(drive) = view.drive_of(cell).filter(|_| cell.state == CellState::Filling) else { return false };
+    let Ok(DriveReply::Stat(stat)) = drive.call(DriveRequest::Stat, WRITE_DEADLINE).await else {
+        return false;
+    };
+    bytes > view.limits.room(cell.drive, space_of(&stat), 0)
+}
+
 /// Computes one chunk from those that are not bad and puts it in its place. Says whether its drive has taken it.
 async fn rewrite(
     inner: &Arc<Inner>,
@@ -109,6 +120,11 @@ async fn rewrite(
     change.touches(&[*place]);
     let view = inner.view();
     let cells = place.cells(&view.map)?;
+    let bytes = place.stored_bytes() / place.scheme.width() as u64;
+    // With more bad chunks than parity, the caller must learn whether the stripe is lost.
+    if bad.len() <= place.scheme.parity() && takes_reserve(&view, &cells[index], bytes).await {
+        return Ok(false);
+    }
     let window = Window { first: 0, end: (place.chunk_length() as usize / BLOCK_BYTES) as u16 };
     let others = Gather::new(inner, place, cells.clone(), vec![(index, window)]).without(bad).run().await?;
     let (_, data) = others

@@ -57,6 +57,9 @@ pub trait Siblings: Send + Sync + 'static {
     fn call(&self, call: SiblingCall) -> SiblingFuture;
 }
 
+/// The reply of a sibling that does not follow a move, as a new owner does not. Its text is part of the protocol.
+pub const MOVE_ENDED: &str = "the move has ended";
+
 /// The state of the store that moves cells.
 #[derive(Default)]
 pub(super) struct Leading {
@@ -166,7 +169,7 @@ impl StripeStore {
     pub async fn serve_sibling(&self, SiblingCall(step): SiblingCall) -> Result<Vec<StripePlace>, DataError> {
         let inner = &self.inner;
         let check = |is_current: bool| {
-            is_current.then_some(()).ok_or_else(|| DataError::Unavailable("the move has ended".into()))
+            is_current.then_some(()).ok_or_else(|| DataError::Unavailable(MOVE_ENDED.into()))
         };
         match step {
             Step::Reach { epoch } => {

@@ -4,13 +4,14 @@
 use super::list::place;
 use super::{DEADLINE, Drive, Inner, StripeStore};
 use crate::{DataError, StripePlace};
-use cluster::{CellState, Table};
+use cluster::{CellState, DriveSpace, Table};
 use drive::service::{FREE_MAX, LIST_MAX};
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
 use types::{DriveId, GroupId};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,8 +32,10 @@ pub enum Strays {
 /// What a drive holds, in bytes of chunks with their headers.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DriveContents {
-    /// Its free space.
-    pub free: u64,
+    /// Its space.
+    pub space: DriveSpace,
+    /// It refuses large chunks although it has the bytes, as an aged drive does before cluster version 13.
+    pub is_fragmented: bool,
     /// By row and position, whether or not the cell is the drive's own.
     pub cells: BTreeMap<(usize, usize), u64>,
 }
@@ -127,7 +130,8 @@ impl StripeStore {
                 }
             }
         }
-        Ok(DriveContents { free: stat.free, cells })
+        let is_fragmented = stat.longest < stat.free.min((CHUNK_BYTES_MAX + BLOCK_BYTES) as u64);
+        Ok(DriveContents { space: super::capacity::space_of(&stat), is_fragmented, cells })
     }
 
     /// Whether a drive that is out of service can still be read, and has any chunk.
