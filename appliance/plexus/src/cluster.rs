@@ -180,6 +180,7 @@ pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output
             ))?;
         }
         NodeCommand::Remove { id } => {
+            crate::layout::warn_of_partial_rebuild(client, |drive| drive.node == Some(id)).await;
             client.node_remove(id).await?;
             out.done(&format!("removed node {id}"))?;
         }

@@ -4,11 +4,20 @@ use crate::arguments::with_home;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::text::{bytes, table};
-use admin::{AddDrive, Client, LayoutStatus, LayoutWork, SetProtection, UpgradeStatus, WorkKind};
+use admin::{
+    AddDrive, Client, Drive, DriveState, LayoutStatus, LayoutWork, NodeReport, SetProtection, UpgradeStatus,
+    WorkKind,
+};
 use clap::Subcommand;
+use control::topology::domains::zone_of;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a command waits for the figures of a warning. It goes on without them.
+const FORECAST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ResizeCommand {
@@ -35,7 +44,7 @@ pub(crate) enum ProtectionCommand {
         /// Data and parity chunks per stripe, such as 4+2; D cannot be lowered later
         #[arg(value_name = "D+P")]
         protection: String,
-        /// Confirm a change to less parity
+        /// Confirm a change to less parity, or one after which no zone may fail
         #[arg(long)]
         yes: bool,
     },
@@ -93,21 +102,91 @@ pub(crate) async fn unmounted_hint(client: &Client, id: u32) -> Option<String> {
     })
 }
 
+/// The drives that take chunks, by zone and by failure domain. `nodes` is empty on a single node.
+fn by_domain<'a>(
+    drives: impl Iterator<Item = &'a Drive>,
+    nodes: &'a [NodeReport],
+) -> BTreeMap<(Option<&'a str>, String), Vec<u64>> {
+    let mut sizes = BTreeMap::<_, Vec<u64>>::new();
+    for drive in drives.filter(|drive| !matches!(drive.state, DriveState::Failed | DriveState::Draining)) {
+        let label = nodes.iter().find(|node| Some(node.id) == drive.node).and_then(|it| it.domain.as_deref());
+        let domain = match (label.filter(|label| !label.ends_with('/')), drive.node) {
+            (Some(rack), _) => rack.to_owned(),
+            (None, Some(node)) => format!("node {node}"),
+            (None, None) => format!("drive {}", drive.id),
+        };
+        sizes.entry((zone_of(label), domain)).or_default().push(drive.size);
+    }
+    sizes
+}
+
+async fn drives_and_nodes(client: &Client) -> Option<(Vec<Drive>, Vec<NodeReport>)> {
+    let drives = client.drives().await.ok()?.drives;
+    let is_cluster = drives.iter().any(|drive| drive.node.is_some());
+    let nodes = if is_cluster { client.nodes().await.ok()?.nodes } else { Vec::new() };
+    Some((drives, nodes))
+}
+
+/// Warns if the other drives cannot hold all data without those that are `leaving`.
+pub(crate) async fn warn_of_partial_rebuild(client: &Client, leaving: impl Fn(&Drive) -> bool) {
+    let fits = Box::pin(async {
+        let (drives, nodes) = drives_and_nodes(client).await?;
+        if !drives.iter().any(&leaving) {
+            return None;
+        }
+        let status = client.status().await.ok()?;
+        let protection = status.layout?.protection.parse::<config::Protection>().ok()?;
+        let stored = status.capacity.live? + status.capacity.missing.unwrap_or(0);
+        let staying = drives.iter().filter(|drive| !leaving(drive) && drive.state != DriveState::Missing);
+        let sizes = by_domain(staying, &nodes);
+        let width = u64::from(protection.data + protection.parity);
+        Some(control::topology::repair::can_hold(sizes.into_values(), stored, width))
+    });
+    if tokio::time::timeout(FORECAST_TIMEOUT, fits).await == Ok(Some(false)) {
+        eprintln!(
+            "plexus: warning: the other drives cannot take all its data; the rebuild restores what fits besides the \
+             reserve for clients, and then waits for more space or another drive"
+        );
+    }
+}
+
+/// Whether any one zone may fail under `protection`. `zones` has the zone of each failure domain.
+fn survives_zone(zones: &[Option<&str>], protection: config::Protection) -> bool {
+    let chunks_in = |zone: &Option<&str>| {
+        zones.iter().filter(|other| *other == zone).count().min(usize::from(protection.parity))
+    };
+    let chunks: usize = BTreeSet::from_iter(zones).into_iter().map(chunks_in).sum();
+    !zones.contains(&None) && chunks >= usize::from(protection.data + protection.parity)
+}
+
+/// What the data no longer survive after a change from `old` to `new`.
+async fn loss(client: &Client, old: config::Protection, new: config::Protection) -> Option<&'static str> {
+    let (drives, nodes) = drives_and_nodes(client).await.unwrap_or_default();
+    let zones = Vec::from_iter(by_domain(drives.iter(), &nodes).into_keys().map(|(zone, _)| zone));
+    // The daemon refuses a protection for which the failure domains are too few, with its own reason.
+    let is_possible = zones.len() >= usize::from(new.domains_min());
+    let loses_zone = is_possible && survives_zone(&zones, old) && !survives_zone(&zones, new);
+    match (new.parity < old.parity, loses_zone) {
+        (true, true) => Some("does not survive the failure of a zone, and survives fewer failures than"),
+        (true, false) => Some("survives fewer failures than"),
+        (false, true) => Some("does not survive the failure of a zone, unlike"),
+        (false, false) => None,
+    }
+}
+
 pub(crate) async fn protection(
     command: ProtectionCommand,
     client: &Client,
     out: &Output,
 ) -> Result<(), Failure> {
     let ProtectionCommand::Set { protection, yes } = command;
-    let parity = |text: &str| text.parse::<config::Protection>().ok().map(|protection| protection.parity);
+    let parse = |text: &str| text.parse::<config::Protection>().ok();
     if !yes
         && let Some(LayoutStatus { protection: current, .. }) = client.status().await?.layout
-        && let Some((new, old)) = parity(&protection).zip(parity(&current))
-        && new < old
+        && let Some((new, old)) = parse(&protection).zip(parse(&current))
+        && let Some(loss) = Box::pin(loss(client, old, new)).await
     {
-        let why = format!(
-            "{protection} survives fewer failures than {current}, and D cannot be lowered again: confirm with --yes"
-        );
+        let why = format!("{protection} {loss} {current}, and D cannot be lowered again: confirm with --yes");
         return Err(io::Error::other(why).into());
     }
     let request = SetProtection { protection };
@@ -185,4 +264,19 @@ fn work_line(work: &LayoutWork) -> Option<(&'static str, String)> {
         (None, None) => amounts,
     };
     Some((label, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wider_stripe_can_end_the_tolerance_of_a_zone() {
+        let zones = ["a", "a", "b", "b", "c", "c"].map(Some);
+        let survives =
+            |zones: &[Option<&str>], data, parity| survives_zone(zones, config::Protection { data, parity });
+        assert!(survives(&zones, 2, 1) && survives(&zones, 4, 2));
+        assert!(!survives(&zones, 4, 1));
+        assert!(!survives(&[Some("a"), Some("b"), None], 2, 1));
+    }
 }

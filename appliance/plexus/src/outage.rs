@@ -66,7 +66,7 @@ pub(crate) fn impact(impact: &FailureImpact) -> String {
         lines.add("data", line);
     }
     match &impact.rebuild_obstacle {
-        Some(why) => lines.add("rebuild", format!("not possible: {why}")),
+        Some(why) => lines.add("rebuild", format!("cannot finish: {why}")),
         None => lines.add("rebuild", "possible on the other nodes"),
     }
     lines.0

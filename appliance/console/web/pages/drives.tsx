@@ -65,7 +65,7 @@ function DriveActions({ drive: { id, state, path }, disks }: { drive: Drive; dis
       <Action label="Fail" title={`Fail drive ${id}`} look="small" submit="Fail the drive" danger run={fail}>
         <Notice tone="warning">
           The drive is never used again, and protection is reduced until its data are rebuilt. Plexus refuses if data
-          would be lost.
+          would be lost. The rebuild waits if the other drives reach 90 %.
         </Notice>
         <TypeToConfirm word={`drive ${id}`} />
       </Action>

@@ -152,7 +152,7 @@ function NodeActions({ node: { id, state, voter } }: { node: Reply<"/v1/nodes">[
       <Notice tone="warning">
         {drained
           ? "The node leaves the cluster for good."
-          : "The node and the data on its drives are given up for good. If it is only restarting, wait instead."}
+          : "The node and the data on its drives are given up for good. If it is only restarting, wait instead. The rebuild waits if the other drives reach 90 %."}
       </Notice>
       <TypeToConfirm word={`node ${id}`} />
     </Remove>
