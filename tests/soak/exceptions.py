@@ -2,8 +2,6 @@
 
 # Each name switches off one trigger or check. Delete the name together with its defect.
 SWITCHED_OFF = {
-    "hole-after-failed-write": "a file that was written in order can have a hole after a write has failed",
-    "rebuild-on-aged-drives": "a chunk needs one contiguous run, so a rebuild can stall on drives with enough free bytes",
     "open-files-in-interrupted-restore": "after a restart during a forced restore, mounts get errors or send old writes",
 }
 

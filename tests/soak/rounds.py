@@ -52,6 +52,9 @@ def draw_steps(world: World, generator: random.Random, deadline: float) -> Itera
     """Prefers the filesystem of each site that has met most features, and the features that it has yet to meet."""
     for name in list(world.volumes):
         yield {"action": "use", "volume": name}
+    if "full-drives" in world.features:
+        # First, so that the round's rebuilds and drains meet aged drives.
+        yield {"action": "fill_drives", "volume": generator.choice(list(world.volumes))}
     actions = [name for name, it in ACTIONS.items() if not it.feature or it.feature in world.features]
     for number in itertools.count():
         if number >= MIN_DRAWS and time.monotonic() >= deadline:

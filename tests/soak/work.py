@@ -8,7 +8,6 @@ from typing import Any
 
 from .choices import Choices
 from .clients import CHANGES
-from .exceptions import is_on
 from .model import ANCHOR, READ, USERS, WRITE, Doubt, File, Volume
 from .verdict import Skip, check, require, retry
 from .world import Client, World
@@ -110,7 +109,7 @@ def plan_creation(volume: Volume, draw: Choices, protocol: str, user: str, metho
         files = {path: draw.content()}
         arguments = [path, files[path]]
     for name, data in files.items():
-        volume.begin(name, Doubt(File(data), atomic=protocol == "s3", in_order=is_on("hole-after-failed-write")))
+        volume.begin(name, Doubt(File(data), atomic=protocol == "s3", in_order=True))
     return arguments, list(files), False
 
 

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any
 
 from .. import judge, work
-from ..exceptions import is_on
 from ..faults import DAY
 from ..model import USERS, Doubt, File, Tree
 from ..step import Step, action
@@ -32,7 +31,7 @@ def reach_quota(step: Step) -> None:
     allowed = step.pick("bytes", [10_000, 300_000])
     limit(limits={"bytes": allowed})
     data = random.Random(allowed).randbytes(allowed + 100_000)
-    volume.begin(path, Doubt(File(data), atomic=False, in_order=is_on("hole-after-failed-write")))
+    volume.begin(path, Doubt(File(data), atomic=False, in_order=True))
     step.launch(may_fail=True)
     with contextlib.suppress(OSError):
         client("create", path, data)
@@ -86,46 +85,46 @@ def empty_bin(step: Step) -> None:
 
 @action("full-drives", weight=0.25)
 def fill_drives(step: Step) -> None:
-    """Fills the site in mixed sizes, deletes every other file, and fills the gaps while users work."""
+    """Ages the drives: fills them in mixed sizes and partly empties them three times, once while users work."""
     site, name = step.site, step.name("ballast")
     # It takes as long as fifty other steps.
     require(not any("full-drives" in it.features for it in step.world.volumes_at(site)))
-    generator, paths = random.Random(name), list[str]()
+    generator, sizes = random.Random(name), dict[str, int]()
     data = generator.randbytes(8 << 20)
     capacity = site.insist("status")["capacity"]
     site.ensure("filesystem_create", "filesystems", {"name": name}, name=name)
 
     def fill() -> None:
         for _ in range(capacity["total"] >> 19):
-            paths.append(f"{name}/{generator.getrandbits(64)}")
-            if not site.call(
-                "file_upload", path=paths[-1], body=data[: generator.randint(1, 1 << generator.randint(18, 23))]
-            ):
+            path, size = f"{name}/{generator.getrandbits(64)}", generator.randint(1, 1 << generator.randint(18, 23))
+            if not site.call("file_upload", path=path, body=data[:size]):
+                site.remove("file_delete", path=path)
                 return
+            sizes[path] = size
         check(False, f"{site.name} takes more data than its drives hold")
 
-    def thin_out() -> None:
-        for path in paths[::2]:
+    def thin_out(share: float) -> None:
+        """Deletes random files, and keeps at most this share of the bytes."""
+        kept = share * sum(sizes.values())
+        while sum(sizes.values()) > kept:
+            path = generator.choice(list(sizes))
             site.remove("file_delete", path=path)
-        del paths[::2]
+            del sizes[path]
 
     for protocol in work.protocols_of(step.world):
         step.world.client(step.volume, protocol, "root")
     fill()
     step.launch(requests=16, may_fail=True)
-    thin_out()
+    thin_out(0.5)
     fill()
     step.join()
-    if is_on("rebuild-on-aged-drives"):
-        thin_out()
-        thin_out()
-    else:
-        site.remove("filesystem_delete", name=name, force=True)
-        paths.clear()
+    thin_out(0.5)
+    fill()
+    thin_out(0.2)
     until(
         "the space of deleted files returns",
         lambda: site.insist("status")["capacity"],
-        lambda it: it["live"] + it["garbage"] < capacity["live"] + capacity["total"] * (0.3 if paths else 0.1),
+        lambda it: it["live"] + it["garbage"] < capacity["live"] + capacity["total"] * 0.3,
         2 * TIMEOUT_SECONDS,
     )
     for volume in step.world.volumes_at(site):

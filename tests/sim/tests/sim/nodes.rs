@@ -2,6 +2,7 @@
 //! simulated network. Nodes are away for longer than `replace_after` and return at any moment, and at most P lose
 //! their disks. Once the others are back, every file must be readable.
 
+mod aged;
 mod check;
 mod crossing;
 mod daemon;
@@ -41,6 +42,17 @@ fn erasing_a_drive_on_its_return_is_found() {
         seed,
         Some(faults::Bug::EraseOnReturn)
     )));
+}
+
+#[test]
+fn aged_drives_take_large_writes_and_the_data_of_a_node() {
+    replay::check(0..3, aged::run);
+}
+
+#[test]
+#[ignore = "run by the long run node-seeds"]
+fn chosen_aged_drives() {
+    replay::check(replay::chosen_seeds(200), aged::run);
 }
 
 #[test]

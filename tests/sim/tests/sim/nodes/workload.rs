@@ -129,12 +129,34 @@ impl User {
         self
     }
 
+    /// What `df` shows.
+    pub(crate) async fn space(&self) -> StatFsReply {
+        self.vfs.statfs(&self.ctx, StatFs { fs: self.directories[0].fs, at: None }).await.unwrap()
+    }
+
+    /// Removes random files with at least `bytes`.
+    pub(crate) async fn remove(mut self, mut bytes: u64) -> User {
+        while bytes > 0 {
+            let index = self.random.below(self.files.len() as u64) as usize;
+            let file = self.files.swap_remove(index);
+            let request = Unlink { dir: self.dir(file.number), name: name(file.number) };
+            self.vfs.unlink(&self.ctx, request).await.unwrap();
+            bytes = bytes.saturating_sub(file.bytes as u64);
+        }
+        self
+    }
+
     async fn create(&mut self, bytes_max: u64) -> FsResult<()> {
+        self.create_between(1, bytes_max).await
+    }
+
+    pub(crate) async fn create_between(&mut self, bytes_min: u64, bytes_max: u64) -> FsResult<()> {
         self.created += 1;
         let (number, mode, set) = (self.created, Mode(0o644), SetAttr::default());
         let request = Mknod { dir: self.dir(number), name: name(number), kind: NodeKind::File, mode, set };
         let id = self.vfs.mknod(&self.ctx, request).await?.attr.file;
-        let file = StoredFile { number, id, bytes: (1 + self.random.below(bytes_max)).min(1 << 20) as usize };
+        let bytes = bytes_min + self.random.below(bytes_max + 1 - bytes_min);
+        let file = StoredFile { number, id, bytes: bytes.min(1 << 20) as usize };
         let (offset, data, durability) = (WriteOffset::At(0), file.content(), Durability::File);
         self.vfs.write(&self.ctx, Write { file: id, open: None, offset, data, durability }).await?;
         self.files.push(file);
