@@ -30,6 +30,11 @@ impl Interface {
         self.addresses.iter().any(|(own, _)| *own == ip)
     }
 
+    /// Whether it has `ip` with the prefix of a subnet, which a floating address never has.
+    pub(super) fn has_as_own(&self, ip: IpAddr) -> bool {
+        self.addresses.iter().any(|(own, prefix)| *own == ip && *prefix < IpNet::from(ip).max_prefix_len())
+    }
+
     /// The longest prefix among its subnets that contain `ip`.
     fn best_match(&self, ip: IpAddr) -> Option<u8> {
         let subnets = self
@@ -79,6 +84,9 @@ pub(super) fn choose<'a>(
     address: Cidr,
     name: Option<&str>,
 ) -> Result<&'a Interface, AddressError> {
+    if let Some(holder) = all.iter().find(|interface| interface.has_as_own(address.ip())) {
+        return Err(AddressError::Own(holder.name.clone()));
+    }
     if let Some(holder) = all.iter().find(|interface| interface.has(address.ip())) {
         return Err(AddressError::InUse(holder.name.clone()));
     }

@@ -51,7 +51,10 @@ pub enum AddressError {
     /// The interface is down, or has no link.
     #[error("interface {0} is down")]
     Down(String),
-    /// The machine has this address already. It is left as it is.
+    /// The address is one of the machine's own. It is left as it is.
+    #[error("the address is this machine's own, on interface {0}")]
+    Own(String),
+    /// The machine has this address as a host address, which a daemon may have added. It is left as it is.
     #[error("the address is already configured on interface {0}")]
     InUse(String),
     /// The daemon lacks a capability.
@@ -77,11 +80,16 @@ impl From<io::Error> for AddressError {
 /// # Errors
 /// The [`AddressError`] that [`HeldAddress::add`] would return.
 pub fn check(address: Cidr, interface: Option<&str>) -> Result<(), AddressError> {
+    let chosen = interfaces::choose(&interfaces::all()?, address, interface).map(drop);
+    // A node's own address must be reported also by a daemon that could hold no floating address.
+    if matches!(chosen, Err(AddressError::Own(_) | AddressError::InUse(_))) {
+        return chosen;
+    }
     let capabilities = rustix::thread::capabilities(None).map_err(io::Error::from)?;
     if !capabilities.effective.contains(CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW) {
         return Err(AddressError::NotPermitted);
     }
-    interfaces::choose(&interfaces::all()?, address, interface).map(drop)
+    chosen
 }
 
 /// An address on an interface of this machine. Dropping it removes the address.
@@ -115,7 +123,7 @@ impl HeldAddress {
     /// Renews the address for another [`LIFETIME`]. If it has expired, adds and announces it again.
     ///
     /// # Errors
-    /// When the interface is gone or down.
+    /// When the interface is gone or down, or has been given the address as the machine's own.
     pub fn refresh(&mut self) -> Result<(), AddressError> {
         let all = interfaces::all()?;
         let interface = all.into_iter().find(|interface| interface.index == self.interface.index);
@@ -123,6 +131,9 @@ impl HeldAddress {
             interface.ok_or_else(|| AddressError::NoSuchInterface(self.interface.name.clone()))?;
         if !self.interface.is_up {
             return Err(AddressError::Down(self.interface.name.clone()));
+        }
+        if self.interface.has_as_own(self.address.ip()) {
+            return Err(AddressError::Own(self.interface.name.clone()));
         }
         if !self.interface.has(self.address.ip()) {
             self.refreshes = 0;

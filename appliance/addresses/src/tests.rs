@@ -44,6 +44,10 @@ fn is_on(interface: &str, address: &str) -> bool {
     ip(&format!("address show dev {interface}")).contains(address)
 }
 
+fn is_held(interface: &str, address: &str) -> bool {
+    is_on(interface, &format!(" {} ", ipnet::IpNet::from(cidr(address).ip())))
+}
+
 fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !holds() {
@@ -60,21 +64,48 @@ fn an_address_expires_unless_it_is_refreshed() {
     let addresses = ["192.0.2.10/24", "2001:db8::10/64"];
     let mut held = addresses.map(|address| HeldAddress::add(cidr(address), None).unwrap());
     assert!(held.iter().all(|held| held.interface() == "near"));
-    assert!(addresses.iter().all(|address| is_on("near", address)));
+    assert!(addresses.iter().all(|address| is_held("near", address)));
 
     let mut refreshed =
         ["192.0.2.11/24", "2001:db8::11/64"].map(|text| HeldAddress::add(cidr(text), None).unwrap());
     eventually("the addresses expire", || {
         refreshed.iter_mut().for_each(|held| held.refresh().unwrap());
-        !addresses.iter().any(|address| is_on("near", address))
+        !addresses.iter().any(|address| is_held("near", address))
     });
-    assert!(is_on("near", "192.0.2.11/24") && is_on("near", "2001:db8::11/64"));
+    assert!(is_held("near", "192.0.2.11/24") && is_held("near", "2001:db8::11/64"));
 
     held.iter_mut().for_each(|held| held.refresh().unwrap());
-    assert!(addresses.iter().all(|address| is_on("near", address)));
+    assert!(addresses.iter().all(|address| is_held("near", address)));
     drop(held);
-    assert!(!addresses.iter().any(|address| is_on("near", address)));
+    assert!(!addresses.iter().any(|address| is_held("near", address)));
     assert!(is_on("near", "192.0.2.1/24") && is_on("near", "2001:db8::1/64"));
+}
+
+#[test]
+fn an_address_that_came_first_takes_no_other_with_it() {
+    if !in_namespace() {
+        return;
+    }
+    for interface in ["all", "near"] {
+        std::fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries"), "0").unwrap();
+    }
+    ip("address flush dev near scope global");
+    let [first, mut second, mut third] = ["192.0.2.10/24", "192.0.2.11/24", "2001:db8::10/64"]
+        .map(|text| HeldAddress::add(cidr(text), Some("near")).unwrap());
+    for client in ["192.0.2.99", "2001:db8::99"] {
+        assert!(ip(&format!("route get {client}")).contains("dev near"), "without an address of its own");
+    }
+    ip("address add 192.0.2.1/24 dev near");
+    assert!(ip("route get 192.0.2.99").contains("src 192.0.2.1 "));
+    second.refresh().unwrap();
+    third.refresh().unwrap();
+    drop(first);
+    assert!(is_on("near", "192.0.2.1/24") && is_held("near", "192.0.2.11/24"));
+
+    ip("address add 192.0.2.11/24 dev near");
+    assert!(matches!(second.refresh(), Err(AddressError::Own(_))));
+    drop(second);
+    assert!(is_on("near", "192.0.2.11/24") && !is_held("near", "192.0.2.11/24"));
 }
 
 #[test]
@@ -100,14 +131,14 @@ fn an_address_that_does_not_fit_the_machine_is_refused() {
         return;
     }
     let refusal = |address, interface| HeldAddress::add(cidr(address), interface).unwrap_err();
-    assert!(matches!(refusal("192.0.2.1/24", None), AddressError::InUse(_)));
-    assert!(matches!(refusal("192.0.2.1/25", Some("far")), AddressError::InUse(_)));
+    assert!(matches!(refusal("192.0.2.1/24", None), AddressError::Own(_)));
+    assert!(matches!(refusal("192.0.2.1/25", Some("far")), AddressError::Own(_)));
     assert!(ip("-4 address show dev near").contains("valid_lft forever"));
     assert!(matches!(refusal("198.51.100.1/24", None), AddressError::NoSubnet(_)));
     assert!(matches!(refusal("192.0.2.10/24", Some("none")), AddressError::NoSuchInterface(_)));
 
     let mut named = HeldAddress::add(cidr("198.51.100.1/24"), Some("near")).unwrap();
-    assert!(is_on("near", "198.51.100.1/24"));
+    assert!(is_held("near", "198.51.100.1/24"));
     ip("link set near down");
     assert!(matches!(named.refresh(), Err(AddressError::Down(_))));
     assert!(matches!(refusal("192.0.2.10/24", None), AddressError::Down(_)));

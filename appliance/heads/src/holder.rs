@@ -87,7 +87,7 @@ fn problem_of(error: &AddressError) -> Problem {
     match error {
         AddressError::NoSuchInterface(_) | AddressError::NoSubnet(_) => Problem::NoInterface,
         AddressError::Down(_) => Problem::Down,
-        AddressError::InUse(_) => Problem::InUse,
+        AddressError::Own(_) | AddressError::InUse(_) => Problem::InUse,
         AddressError::NotPermitted => Problem::NotPermitted,
         AddressError::Io(_) => Problem::Failed,
     }
@@ -145,10 +145,11 @@ impl Holder {
 
     /// Why this node could not hold the address now.
     fn check(&self, entry: &Entry) -> Option<Problem> {
-        match addresses::check(entry.address, entry.interface.as_deref()).map_err(|error| problem_of(&error))
-        {
-            Err(problem) if problem != Problem::InUse || entry.generation == 0 => Some(problem),
-            // Once assigned, the address is on this machine because a daemon has put it there.
+        match addresses::check(entry.address, entry.interface.as_deref()) {
+            Err(error) if !matches!(error, AddressError::InUse(_)) || entry.generation == 0 => {
+                Some(problem_of(&error))
+            }
+            // Once assigned, a host address is on this machine because a daemon has put it there.
             _ => (!self.heads.serves_at(entry.address.ip())).then_some(Problem::OnlyLoopback),
         }
     }
@@ -250,7 +251,7 @@ impl Holder {
         let begun = Instant::now();
         let held = loop {
             match HeldAddress::add(entry.address, entry.interface.as_deref()) {
-                Err(AddressError::InUse(_)) if begun.elapsed() < LEFTOVER_TIMEOUT => {
+                Err(AddressError::Own(_) | AddressError::InUse(_)) if begun.elapsed() < LEFTOVER_TIMEOUT => {
                     sleep(REFRESH_INTERVAL).await
                 }
                 added => break serving.address.insert(added.map_err(failed)?),

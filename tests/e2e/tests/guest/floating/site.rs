@@ -76,6 +76,8 @@ impl Site {
 
     /// The nodes whose interface has `address`.
     pub(crate) fn holders(&self, address: &str) -> Vec<usize> {
+        // A floating address is on its interface without the prefix of its subnet.
+        let address = &format!(" {}/", address.split('/').next().unwrap_or(address));
         (1..=3).filter(|node| ip(&format!("-n node{node} address show dev eth0")).contains(address)).collect()
     }
 
