@@ -1,13 +1,14 @@
-"""The daemon's part of the network settings. tests/iso tests the appliance's. Needs root."""
+"""Networks that fail, and the daemon's part of the network settings. tests/iso tests the appliance's. Needs root."""
 
 import json
 import re
 import socketserver
 import subprocess
 import threading
+import time
 from pathlib import Path
 
-from harness import Case, Daemon, bearer, isolate_network, wait_for
+from harness import Case, Daemon, bearer, isolate_network, long_run, wait_for
 
 
 def setUpModule():
@@ -77,3 +78,86 @@ class Network(Case):
         daemon.request("GET", "/v1/tenant", headers=bearer(token)).json()
         for verb, body in [("GET", None), ("PUT", {"settings": {}})]:
             self.assertEqual(daemon.request(verb, "/v1/network", body, bearer(token)).status, 403)
+
+
+def run(command):
+    subprocess.run(command.split(), check=True)
+
+
+class Host(Daemon):
+    """A node in a network namespace, with eth0 on the cluster's switch and eth1 on the clients'."""
+
+    def __init__(self, directory, number):
+        super().__init__(directory, "", "64M")
+        self.number, self.inside = number, f"ip netns exec host{number}"
+        config = directory / "plexus.toml"
+        text = config.read_text().replace('cluster.listen = "127.0.0.1', f'cluster.listen = "198.51.100.{number}')
+        config.write_text(text.replace('nfs.listen = "127.0.0.1', 'nfs.listen = "0.0.0.0'))
+        run(f"ip netns add host{number}")
+        run(f"{self.inside} ip link set lo up")
+        for port, switch, network in [("eth0", "back", "198.51.100"), ("eth1", "front", "203.0.113")]:
+            run(f"ip link add {switch}{number} up master {switch} type veth peer name {port} netns host{number}")
+            run(f"{self.inside} ip address add {network}.{number}/24 dev {port}")
+            run(f"{self.inside} ip link set {port} up")
+        run(f"{self.inside} ip route add default via 203.0.113.254")
+
+    def command(self):
+        return [*self.inside.split(), *super().command()]
+
+    def report(self, *command):
+        return json.loads(self.plexus("--json", *command))
+
+
+@long_run("alerts")
+class Failures(Case):
+    def test_dead_ports_and_packet_loss_are_named_and_an_address_leaves(self):
+        for switch in ["back", "front"]:
+            run(f"ip link add {switch} up type bridge")
+        run("ip address add 203.0.113.254/24 dev front")
+        first, *others = hosts = [Host(self.scratch / f"node-{number}", number) for number in [1, 2, 3]]
+        for host in hosts:
+            self.addCleanup(host.kill)
+            host.spawn()
+            host.wait_until_ready()
+        first.plexus("cluster", "create")
+        for host in others:
+            host.plexus("cluster", "join", first.plexus("cluster", "token").strip())
+        for host in hosts:
+            host.wait_until_ready(2)
+        first.plexus("address", "add", "203.0.113.21/24")
+
+        def holder():
+            return first.report("address", "list")["addresses"][0]["node"]
+
+        def wait_until_named(kind, nodes):
+            def is_named():
+                conditions = first.report("status")["cluster"]["node_conditions"]
+                subjects = [it["subject"] for it in first.report("alert", "list")["alerts"] if it["kind"] == kind]
+                named = [it["node"] for it in conditions if it["kind"] == kind]
+                return (named, subjects) == (nodes, [f"node {node}" for node in nodes])
+
+            wait_for(f"{kind} of {nodes}", is_named, retry_on=AssertionError)
+
+        # The gateway answers, and then fails for all nodes.
+        before = holder()
+        time.sleep(12)
+        run("ip address flush dev front")
+        time.sleep(10)
+        self.assertEqual(holder(), before)
+
+        run(f"ip link set front{before} nomaster")
+        wait_for("the move", lambda: holder() != before)
+        wait_until_named("port_down", [before])
+        run(f"ip link set front{before} master front")
+        wait_until_named("port_down", [])
+        run("ip link set front3 down")
+        wait_until_named("port_down", [3])
+        self.assertIn("has no link on eth1", first.plexus("status"))
+
+        for rule in [
+            "table ip faults",
+            "chain ip faults in { type filter hook input priority 0; }",
+            "rule ip faults in iif eth0 numgen random mod 5 == 0 drop",
+        ]:
+            run(f"{hosts[1].inside} nft add {rule}")
+        wait_until_named("packet_loss", [2])

@@ -61,7 +61,7 @@ fn neighbour_advertisement(mac: Mac, ip: Ipv6Addr) -> Vec<u8> {
 }
 
 /// The Internet checksum of an even number of bytes (RFC 1071).
-fn checksum(bytes: &[u8]) -> u16 {
+pub(super) fn checksum(bytes: &[u8]) -> u16 {
     let mut sum: u32 = bytes.as_chunks::<2>().0.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);

@@ -19,6 +19,9 @@ pub(super) struct Interface {
     pub(super) index: u32,
     /// Whether it is enabled and has a link.
     pub(super) is_up: bool,
+    /// Whether it is enabled, with or without a link.
+    pub(super) is_enabled: bool,
+    pub(super) is_in_bond: bool,
     /// Its link-layer address, if it is an Ethernet interface.
     pub(super) ethernet: Option<LinkAddr>,
     /// Its addresses with their prefix lengths.
@@ -30,6 +33,11 @@ impl Interface {
         self.addresses.iter().any(|(own, _)| *own == ip)
     }
 
+    /// Its addresses with their subnets.
+    pub(super) fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        self.addresses.iter().filter_map(|(own, prefix)| IpNet::new(*own, *prefix).ok())
+    }
+
     /// Whether it has `ip` with the prefix of a subnet, which a floating address never has.
     pub(super) fn has_as_own(&self, ip: IpAddr) -> bool {
         self.addresses.iter().any(|(own, prefix)| *own == ip && *prefix < IpNet::from(ip).max_prefix_len())
@@ -37,11 +45,7 @@ impl Interface {
 
     /// The longest prefix among its subnets that contain `ip`.
     fn best_match(&self, ip: IpAddr) -> Option<u8> {
-        let subnets = self
-            .addresses
-            .iter()
-            .filter(|(own, prefix)| IpNet::new(*own, *prefix).is_ok_and(|subnet| subnet.contains(&ip)));
-        subnets.map(|(_, prefix)| *prefix).max()
+        self.subnets().filter(|subnet| subnet.contains(&ip)).map(|subnet| subnet.prefix_len()).max()
     }
 }
 
@@ -62,9 +66,15 @@ pub(super) fn all() -> io::Result<Vec<Interface>> {
             None => {
                 // It may have been deleted since it was listed.
                 let Ok(index) = if_nametoindex(name) else { continue };
-                let is_up = entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING);
-                let (name, addresses) = (name.to_owned(), Vec::new());
-                interfaces.push(Interface { name, index, is_up, ethernet: None, addresses });
+                interfaces.push(Interface {
+                    name: name.to_owned(),
+                    index,
+                    is_up: entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING),
+                    is_enabled: entry.flags.contains(InterfaceFlags::IFF_UP),
+                    is_in_bond: entry.flags.contains(InterfaceFlags::IFF_SLAVE),
+                    ethernet: None,
+                    addresses: Vec::new(),
+                });
                 interfaces.len() - 1
             }
         };

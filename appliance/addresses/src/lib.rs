@@ -1,7 +1,7 @@
 //! Floating addresses: IP addresses that move between the nodes of a cluster.
 //!
 //! [`table`] records which node has which address. [`AddressStore`] reads and changes that table, and the
-//! first owner runs the [`assigner`].
+//! first owner runs the [`assigner`]. [`health`] finds the nodes whose network has failed.
 //!
 //! [`HeldAddress`] puts an address on an interface with a short lifetime, and must be refreshed. So the
 //! kernel drops the address when the daemon is killed or stopped, and another node can take it. The first
@@ -13,6 +13,7 @@ mod announce;
 pub mod assigner;
 mod cidr;
 mod commands;
+pub mod health;
 pub mod host;
 mod interfaces;
 mod netlink;

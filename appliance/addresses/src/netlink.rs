@@ -41,7 +41,7 @@ const RTA_EXPIRES: u16 = 23;
 /// Far above the metrics of network managers, so that the route of the node's own address is preferred.
 const ROUTE_METRIC: u32 = 1 << 20;
 /// `struct nlmsghdr`.
-const HEADER_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 
 /// Adds an address that the interface does not have.
 pub(super) fn add(interface: u32, address: Cidr, lifetime: Duration) -> io::Result<()> {

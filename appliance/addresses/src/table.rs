@@ -105,6 +105,18 @@ pub struct NodeView {
     pub up: BTreeSet<u32>,
     /// Those that have answered for long enough to be given addresses that are being served elsewhere.
     pub settled: BTreeSet<u32>,
+    /// Pairs of a server id and a node that reaches less of that address's network than another node does.
+    pub isolated: BTreeSet<(u32, u32)>,
+    /// Such pairs whose network has failed lately. The node gets the address only if no other node can take it.
+    pub held_down: BTreeSet<(u32, u32)>,
+}
+
+impl NodeView {
+    /// Whether `node` is isolated from the address's network, and whether it is held down.
+    fn faults(&self, entry: &Entry, node: u32) -> (bool, bool) {
+        let pair = (entry.server_id, node);
+        (self.isolated.contains(&pair), self.held_down.contains(&pair))
+    }
 }
 
 impl Entry {
@@ -211,18 +223,21 @@ impl AddressTable {
         Some(entry.clone())
     }
 
-    /// Moves addresses off nodes that are down or cannot hold them, each to the node with the fewest. Once all
-    /// are served, moves one address to even out the load.
+    /// Moves addresses off nodes that are down, cannot hold them or are isolated, each to the node with the fewest.
+    /// Once all are served, moves one address to even out the load.
     pub fn assign(&mut self, nodes: &NodeView) {
         for at in 0..self.entries.len() {
             self.entries[at].checks.retain(|node, _| nodes.members.contains(node));
             let entry = &self.entries[at];
             let can_stay = entry.node.is_some_and(|node| nodes.up.contains(&node) && entry.fits(node));
-            if can_stay || entry.is_held_back(&nodes.up) {
+            let is_isolated = |node: Option<u32>| {
+                node.is_some_and(|node| nodes.isolated.contains(&(entry.server_id, node)))
+            };
+            if (can_stay && !is_isolated(entry.node)) || entry.is_held_back(&nodes.up) {
                 continue;
             }
-            let target = self.least_loaded(entry, &nodes.up);
-            if target != entry.node {
+            let target = self.best_node(entry, &nodes.up, nodes);
+            if target != entry.node && !(can_stay && is_isolated(target)) {
                 self.entries[at].give_to(target);
             }
         }
@@ -230,7 +245,8 @@ impl AddressTable {
             return;
         }
         let gain = |(at, entry): (usize, &Entry)| {
-            let target = self.least_loaded(entry, &nodes.settled)?;
+            let target = self.best_node(entry, &nodes.settled, nodes);
+            let target = target.filter(|node| nodes.faults(entry, *node) == (false, false))?;
             Some((self.load(entry.node?).saturating_sub(self.load(target)), at, target))
         };
         if let Some((2.., at, target)) = self.entries.iter().enumerate().filter_map(gain).max() {
@@ -238,8 +254,10 @@ impl AddressTable {
         }
     }
 
-    fn least_loaded(&self, entry: &Entry, among: &BTreeSet<u32>) -> Option<u32> {
-        among.iter().copied().filter(|node| entry.fits(*node)).min_by_key(|node| self.load(*node))
+    /// The least loaded of the nodes with the best network.
+    fn best_node(&self, entry: &Entry, among: &BTreeSet<u32>, nodes: &NodeView) -> Option<u32> {
+        let fitting = among.iter().copied().filter(|node| entry.fits(*node));
+        fitting.min_by_key(|node| (nodes.faults(entry, *node), self.load(*node)))
     }
 
     fn load(&self, node: u32) -> usize {
@@ -265,13 +283,16 @@ mod tests {
     /// Assigns and serves until nothing moves, and returns each address's node, or 0.
     fn settle(table: &mut AddressTable, up: &[u32], settled: &[u32]) -> Vec<u32> {
         let (up, settled) = (up.iter().copied().collect(), settled.iter().copied().collect());
-        let nodes = NodeView { members: (1..=3).collect(), up, settled };
+        settle_with(table, &NodeView { members: (1..=3).collect(), up, settled, ..NodeView::default() })
+    }
+
+    fn settle_with(table: &mut AddressTable, nodes: &NodeView) -> Vec<u32> {
         for _ in 0..=2 * table.entries.len() {
-            table.assign(&nodes);
+            table.assign(nodes);
             table.entries.iter_mut().for_each(|entry| entry.is_served = entry.node.is_some());
         }
         let before = table.clone();
-        table.assign(&nodes);
+        table.assign(nodes);
         assert_eq!(*table, before, "the assignment is stable");
         table.entries.iter().map(|entry| entry.node.unwrap_or(0)).collect()
     }
@@ -304,6 +325,25 @@ mod tests {
         }
         table.remove("192.0.2.1".parse().unwrap()).unwrap();
         assert_eq!(settle(&mut table, &[1, 2, 3], &[]), [1], "its clients are still to be ended");
+    }
+
+    #[test]
+    fn an_address_leaves_an_isolated_node_only_for_a_better_one() {
+        let mut table = table(3);
+        let mut place = |isolated: &[u32], held_down: &[u32]| {
+            let pairs = |nodes: &[u32]| -> BTreeSet<(u32, u32)> {
+                nodes.iter().flat_map(|&node| (0..3).map(move |at| (FIRST_SERVER_ID + at, node))).collect()
+            };
+            let all: BTreeSet<u32> = (1..=3).collect();
+            let (members, up, settled) = (all.clone(), all.clone(), all);
+            let (isolated, held_down) = (pairs(isolated), pairs(held_down));
+            settle_with(&mut table, &NodeView { members, up, settled, isolated, held_down })
+        };
+        assert_eq!(place(&[], &[]), [1, 2, 3]);
+        assert_eq!(place(&[1], &[1]), [2, 2, 3]);
+        assert_eq!(place(&[], &[1]), [2, 2, 3], "node 1 has only just recovered");
+        assert_eq!(place(&[1, 2, 3], &[1, 2, 3]), [2, 2, 3]);
+        assert_eq!(place(&[], &[]), [2, 1, 3]);
     }
 
     #[test]

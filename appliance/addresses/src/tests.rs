@@ -11,7 +11,7 @@ const NEAR_MAC: &str = "02:00:00:00:00:01";
 
 /// Runs the calling test again in new user and network namespaces. Returns `true` there, after making the
 /// interface `near` with 192.0.2.1/24 and 2001:db8::1/64, and its peer `far` without addresses.
-fn in_namespace() -> bool {
+pub(crate) fn in_namespace() -> bool {
     if std::env::var_os(INSIDE).is_none() {
         let test = std::thread::current().name().unwrap().to_owned();
         let mut command = Command::new("unshare");
@@ -30,7 +30,7 @@ fn in_namespace() -> bool {
     true
 }
 
-fn ip(arguments: &str) -> String {
+pub(crate) fn ip(arguments: &str) -> String {
     let output = Command::new("ip").args(arguments.split(' ')).output().unwrap();
     assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -48,7 +48,7 @@ fn is_held(interface: &str, address: &str) -> bool {
     is_on(interface, &format!(" {} ", ipnet::IpNet::from(cidr(address).ip())))
 }
 
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !holds() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 pub struct NodeCondition {
     /// The node.
     pub node: u32,
-    /// `down`, `clients_wait`, `regrouping`, `older_mounts`, `starting`, `voter_behind`, `metadata_full`, `entering_rack`, `zone_needed` or `maintenance`; later releases may add kinds.
+    /// `down`, `clients_wait`, `regrouping`, `older_mounts`, `starting`, `voter_behind`, `metadata_full`, `port_down`, `packet_loss`, `entering_rack`, `zone_needed` or `maintenance`; later releases may add kinds.
     pub kind: String,
     /// What it means, and what to do.
     pub message: String,

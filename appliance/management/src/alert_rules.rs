@@ -49,7 +49,9 @@ pub(super) const KINDS: &[&str] = &[
     "node_flapping",
     "not_responding",
     "object_store_failing",
+    "packet_loss",
     "path_missing",
+    "port_down",
     "quota",
     "rebuild_waiting",
     "replication_diverged",
@@ -90,7 +92,7 @@ impl Rule {
 /// The subject as alerts have it. Other commands name a node or drive by its bare id, which would match no alert.
 fn full_subject(kind: &str, subject: String) -> Result<String, ControlError> {
     let noun = match kind {
-        "clock_jump" | "clock_skew" | "node_down" | "node_flapping" => "node",
+        "clock_jump" | "clock_skew" | "node_down" | "node_flapping" | "packet_loss" | "port_down" => "node",
         _ if kind.starts_with("drive_") => "drive",
         _ => return Ok(subject),
     };

@@ -8,6 +8,7 @@ use crate::errors::control_error;
 use crate::filesystems::{CoreAdmin, StorageStatus};
 use crate::forward::{self, OwnerService};
 use crate::{CoreParts, standalone_drives};
+use addresses::health::Survey;
 use admin::{
     Answer, ClusterStatus, Control, ControlCall, ControlError, DriveFault, DriveState, ErrorKind, Routed,
     Status, StorageHandler,
@@ -35,6 +36,7 @@ pub fn serve_as_owner(
     importer: Arc<crate::Importer>,
     ownership: Arc<Ownership>,
     heads: StartedHeads,
+    network: Arc<Survey>,
     has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
 ) -> OwnerService {
     let node = ownership.node().clone();
@@ -42,13 +44,14 @@ pub fn serve_as_owner(
         Some(drives) => CoreAdmin::new(parts, drives.clone()),
         None => CoreAdmin::new(parts, ownership.clone()),
     };
-    forward::serve(&node, Box::new(OwnerAdmin { importer, heads, ownership, core }), has_lease)
+    forward::serve(&node, Box::new(OwnerAdmin { importer, heads, ownership, network, core }), has_lease)
 }
 
 struct OwnerAdmin {
     importer: Arc<crate::Importer>,
     heads: StartedHeads,
     ownership: Arc<Ownership>,
+    network: Arc<Survey>,
     core: CoreAdmin,
 }
 
@@ -207,6 +210,7 @@ impl StorageHandler for OwnerAdmin {
             status.health = admin::Health::Degraded;
         }
         node_conditions.extend(self.node_conditions());
+        node_conditions.extend(self.network.conditions());
         node_conditions.extend(groups::held_back_by(node, &self.core.shared.older_mounts()));
         node_conditions.sort_by_key(|condition| condition.node);
         let cluster = ClusterStatus {

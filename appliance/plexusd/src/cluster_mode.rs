@@ -122,6 +122,8 @@ pub(crate) async fn run(
         AdminListeners::open(&config.data, config.admin_listen).await?.offering(has_api, has_metrics);
     let management = management::Management::open(&config, Some(node.clone()), live.clone()).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
+    let mut network_monitor = JoinSet::new();
+    network_monitor.spawn(addresses::health::monitor(node.clone(), addresses.clone()));
     let mount_tokens = Arc::new(MountTokenStore::open(node.clone(), management.tenants())?);
     let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
     let of_relay = node.clone();

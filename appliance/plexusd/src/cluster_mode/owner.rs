@@ -302,7 +302,8 @@ fn start_cluster_work(
     };
     let rebuilt = Arc::new(repair::Progress::default());
     env::spawn(repair::run(keeper, files.clone(), rebuilt.clone(), repair_settings(config)));
-    env::spawn(addresses::assigner::run(context.node.clone(), context.addresses.clone()));
+    let network = Arc::new(addresses::health::Survey::default());
+    env::spawn(addresses::assigner::run(context.node.clone(), context.addresses.clone(), network.clone()));
     let tokens = context.mount_tokens.clone();
     env::spawn(operations::watch_paths(Arc::downgrade(files), context.tenant_heads.subscribe(), tokens));
     let parts = CoreParts {
@@ -318,6 +319,7 @@ fn start_cluster_work(
         context.importer.clone(),
         ownership.clone(),
         context.heads.subscribe(),
+        network,
         has_lease,
     );
     (admin, Task::start(daemon, |stopped| run_s3_jobs(context.clone(), stopped)))
