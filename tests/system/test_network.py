@@ -84,6 +84,22 @@ def run(command):
     subprocess.run(command.split(), check=True)
 
 
+class Join(Case):
+    def test_a_node_that_the_cluster_cannot_reach_is_refused(self):
+        first, second = (self.daemon(name=name, size="64M") for name in ["first", "second"])
+        for daemon in [first, second]:
+            daemon.wait_until_ready()
+        first.plexus("cluster", "create")
+        token = first.plexus("cluster", "token").strip()
+        run("nft add table ip firewall")
+        run("nft add chain ip firewall incoming { type filter hook input priority 0; }")
+        run(f"nft add rule ip firewall incoming tcp dport {second.ports['cluster.']} reject with tcp reset")
+        self.assertIn("node 1 cannot reach this node", second.plexus("cluster", "join", token, status=1))
+        self.assertEqual(len(first.get("/v1/nodes")["nodes"]), 1)
+        run("nft delete table ip firewall")
+        self.assertIn("as node 2", second.plexus("cluster", "join", token))
+
+
 class Host(Daemon):
     """A node in a network namespace, with eth0 on the cluster's switch and eth1 on the clients'."""
 
@@ -156,8 +172,8 @@ class Failures(Case):
 
         for rule in [
             "table ip faults",
-            "chain ip faults in { type filter hook input priority 0; }",
-            "rule ip faults in iif eth0 numgen random mod 5 == 0 drop",
+            "chain ip faults incoming { type filter hook input priority 0; }",
+            "rule ip faults incoming iif eth0 numgen random mod 5 == 0 drop",
         ]:
             run(f"{hosts[1].inside} nft add {rule}")
         wait_until_named("packet_loss", [2])

@@ -144,7 +144,8 @@ pub(super) fn first_documents(
 /// Redeems `token` at the first of its nodes that answers.
 #[env::boxed]
 pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, NodeError> {
-    drop(bind(&SystemPlatform, applicant.address).await?);
+    // The cluster connects to the port before it admits this node.
+    let _listener = bind(&SystemPlatform, applicant.address).await?;
     let mut failures = Vec::new();
     for &address in &token.addresses {
         let pinned = Address::Pinned { address, fingerprint: token.fingerprint };
@@ -175,6 +176,18 @@ pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, 
         };
     }
     Err(NodeError::Failed(format!("cannot reach the token's cluster: {}", failures.join("; "))))
+}
+
+/// Checks that the node `own` can connect to an applicant's cluster port.
+async fn check_reachable(own: u32, address: SocketAddr) -> Result<(), NodeError> {
+    let why = match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer".to_owned(),
+    };
+    Err(NodeError::Refused(format!(
+        "node {own} cannot reach this node at {address}: {why}; check the firewall and --address, and join again with the same token"
+    )))
 }
 
 impl ClusterNode {
@@ -238,6 +251,10 @@ impl ClusterNode {
         let mut trial = Topology::clone(&self.topology());
         trial.admit(&applicant)?;
         topology::pages::documents(&self.snapshot.read(), trial.encode())?;
+        // Older releases do not keep their port open while they join.
+        if version >= namespace::VERSION_13 {
+            check_reachable(self.id, applicant.address).await?;
+        }
         self.update(TOKENS_DOCUMENT, redeem).await?;
         // The key is listed first: after the last founding node is added, changes need an owner.
         let (node, credentials) = loop {
