@@ -176,7 +176,7 @@ pub(crate) async fn locks(Recovery { shared, client, scope, .. }: Recovery<'_>) 
         if scope.has(file)
             && let Err(error) = ask(client, owner.client, lock.into()).await?
         {
-            tracing::error!(%error, %file, "a lock did not survive the restart");
+            tracing::error!(%error, %file, "a lock is lost: it could not be reclaimed after reconnecting");
             shared.behind.forget_owner(file, owner);
             shared.lose_lock(file, owner.client);
         }
