@@ -41,7 +41,7 @@ def change(machine, console):
 
     # The time server makes the guest speak first, from which QEMU learns the MAC address of the bond.
     bond = {"interfaces": [port], "bond": "active-backup", "address": "10.0.2.15/24", "gateway": "10.0.2.2"}
-    bond |= {"vlan": None, "dns": [DNS], "ntp": [NTP]}
+    bond |= {"vlan": None, "dns": [DNS], "ntp": [NTP], "search": ["corp.test"]}
     unreachable = bond | {"vlan": 20, "address": "10.0.20.5/24", "gateway": None}
     console.ok("PUT", "/v1/network", {"settings": unreachable, "confirm_seconds": 60})
     machine.expect(r"https://10\.0\.20\.5/")
@@ -56,6 +56,12 @@ def change(machine, console):
     assert report["appliance"]["settings"] == bond and not report["appliance"]["trial"], report
     assert links(report) == {port: [], "bond0": ["10.0.2.15/24"]}, report
     assert machine.ssh("timedatectl show-timesync --value --property LinkNTPServers") == NTP + "\n"
+    assert machine.ssh("timedatectl show-timesync --value --property RootDistanceMaxUSec") == "30s\n"
+    assert {"corp.test", "~local"} <= set(machine.ssh("resolvectl domain bond0").split())
+    assert machine.ssh("resolvectl default-route bond0").split()[-1] == "yes"
+    machine.ssh("ls /lib/firmware/qed /lib/firmware/intel/ice/ddp/ice.pkg")
+    for vendor in ["AuthenticAMD", "GenuineIntel"]:
+        machine.ssh(f"grep -q microcode/{vendor}.bin /initrd.img")
 
     assert "on trial" in machine.ssh("plexus network set --dns 10.0.2.77 --confirm-within 1200")
     state(console, lambda it: is_applied(it) and it["dns_in_use"] == ["10.0.2.77"])

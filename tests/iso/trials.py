@@ -15,7 +15,7 @@ from plexus_system.network import Network
 
 STATIC = {"interfaces": ["eno1"], "address": "10.0.0.5/24"}
 BOND = {"interfaces": ["eno1", "eno2"], "bond": "802.3ad", "vlan": 20, "address": "10.0.20.5/24"}
-BOND |= {"gateway": "10.0.20.1", "dns": ["10.0.0.2", "fd00::2"], "ntp": ["ntp.example.test"]}
+BOND |= {"gateway": "10.0.20.1", "dns": ["10.0.0.2", "fd00::2"], "ntp": ["ntp.example.test"], "search": ["corp.local"]}
 
 
 class Trials(unittest.TestCase):
@@ -127,7 +127,8 @@ class Trials(unittest.TestCase):
     def test_wrong_settings_change_nothing(self):
         extra = [f"{value}{more}" for value in ["eno1", "10.0.0.1", "fe80::1%a"] for more in ["\nDHCP=no", " x", ";id", "\\"]]
         wrong = [STATIC | {field: text} for field in ["bond", "address", "gateway"] for text in extra]
-        wrong += [STATIC | {field: [text]} for field in ["interfaces", "dns", "ntp"] for text in [*extra, "", "*"]]
+        lists = ["interfaces", "dns", "ntp", "search"]
+        wrong += [STATIC | {field: [text]} for field in lists for text in [*extra, "", "*"]]
         wrong += [STATIC | {"address": text} for text in ["127.0.0.2/8", "224.0.0.1/4", "0.0.0.0/24", "10.0.0.5/0"]]
         wrong += [STATIC | {"address": "2001:db8::5/64"}]
         wrong += [{"interfaces": ["lo"]}, BOND | {"interfaces": ["eno1"] * 2}, BOND | {"vlan": 4095}, {"mtu": 9000}]

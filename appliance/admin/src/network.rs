@@ -24,6 +24,9 @@ pub struct NetworkSettings {
     /// The names or addresses of NTP servers, in addition to those from DHCP.
     #[serde(default)]
     pub ntp: Vec<String>,
+    /// The domains in which short names are looked up, in addition to the one from DHCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub search: Vec<String>,
 }
 
 /// Network settings to try.

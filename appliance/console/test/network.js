@@ -46,7 +46,7 @@ export async function changeTheNetwork(page) {
   await button(page, "Change").waitFor();
   const settings = { interfaces: ["eno1", "eno2"], bond: "802.3ad", vlan: 20, address: "192.0.2.5/24" };
   assert.deepEqual(requests, [
-    { settings: { ...settings, dns: ["192.0.2.2", "192.0.2.3"], ntp: [] }, confirm_seconds: 180 },
+    { settings: { ...settings, dns: ["192.0.2.2", "192.0.2.3"], ntp: [], search: [] }, confirm_seconds: 180 },
     "/v1/network/confirm",
   ]);
 }

@@ -76,15 +76,16 @@ async fn has_locked_snapshot(front: &Front) -> Result<bool, ControlError> {
     Ok(false)
 }
 
-/// Locks bind administrators, and a time server can end them by moving the clock. So can a DNS server, which names it.
+/// Locks bind administrators, and a time server can end them by moving the clock. So can DNS, which names it.
 async fn check_time_source(front: &Front, new: &NetworkSettings) -> Result<(), ControlError> {
     let is_local = admin::caller().is_some_and(|caller| caller.name == LOCAL_CALLER);
     let Some(old) = call(Request::Show).await?.appliance.map(|it| it.settings) else { return Ok(()) };
-    if is_local || (old.dns == new.dns && old.ntp == new.ntp) || !has_locked_snapshot(front).await? {
+    let is_same = old.dns == new.dns && old.search == new.search && old.ntp == new.ntp;
+    if is_local || is_same || !has_locked_snapshot(front).await? {
         return Ok(());
     }
     Err(conflict(
-        "snapshots are locked and rely on the clock, so only root on this server may change its time and DNS servers",
+        "snapshots are locked and rely on the clock, so only root on this server may change its time and DNS servers and its search domains",
     ))
 }
 

@@ -40,6 +40,9 @@ pub(crate) struct SetArguments {
     /// DNS servers, or "none"
     #[arg(long, group = "change", value_name = "IP[,IP]", value_delimiter = ',')]
     dns: Option<Vec<String>>,
+    /// DNS search domains, or "none"
+    #[arg(long, group = "change", value_name = "DOMAIN[,DOMAIN]", value_delimiter = ',')]
+    search: Option<Vec<String>>,
     /// Time servers, or "none"
     #[arg(long, group = "change", value_name = "HOST[,HOST]", value_delimiter = ',')]
     ntp: Option<Vec<String>>,
@@ -77,6 +80,7 @@ impl SetArguments {
             address,
             dns: list(self.dns, "none", old.dns),
             ntp: list(self.ntp, "none", old.ntp),
+            search: list(self.search, "none", old.search),
         };
         SetNetwork { settings, confirm_seconds: self.confirm_within }
     }
@@ -120,7 +124,7 @@ fn show(report: &NetworkReport) -> String {
 }
 
 fn settings(network: &ApplianceNetwork) -> String {
-    let NetworkSettings { interfaces, bond, vlan, address, gateway, dns, ntp } = &network.settings;
+    let NetworkSettings { interfaces, bond, vlan, address, gateway, dns, ntp, search } = &network.settings;
     let list =
         |items: &[String], empty: &str| if items.is_empty() { empty.to_owned() } else { items.join(",") };
     let word = |word: &Option<String>, empty: &str| list(word.as_slice(), empty);
@@ -132,6 +136,7 @@ fn settings(network: &ApplianceNetwork) -> String {
         ("address", word(address, "dhcp")),
         ("gateway", word(gateway, "none")),
         ("dns", format!("{} (in use: {})", list(dns, "none"), list(&network.dns_in_use, "none"))),
+        ("search", list(search, "none")),
         ("ntp", format!("{} (the clock is {clock})", list(ntp, "none"))),
     ];
     lines.extend(network.undone.clone().map(|why| ("undone", why)));

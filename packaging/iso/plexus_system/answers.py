@@ -98,6 +98,7 @@ def network_of(section: Table) -> Network:
         gateway=section.text("gateway"),
         dns=section.texts("dns"),
         ntp=section.texts("ntp"),
+        search=section.texts("search"),
     )
     section.end(" in [network]")
     return network

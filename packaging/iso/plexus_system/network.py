@@ -24,10 +24,11 @@ class Network:
     gateway: str = ""
     dns: tuple[str, ...] = ()
     ntp: tuple[str, ...] = ()
+    search: tuple[str, ...] = ()
 
     def check(self) -> None:
         """Refuses settings that cannot work. What passes cannot add a line or a word to a file."""
-        for option, items in (("interfaces", self.interfaces), ("dns", self.dns), ("ntp", self.ntp)):
+        for option, items in (("interfaces", self.interfaces), ("dns", self.dns), ("ntp", self.ntp), ("search", self.search)):
             if len(items) > LIST_MAX or len(set(items)) < len(items):
                 raise Refusal(f"{option}: give at most {LIST_MAX}, and each once")
         for name in self.interfaces:
@@ -49,6 +50,9 @@ class Network:
         for server in self.ntp:
             if not HOST_NAME.fullmatch(server):
                 ip("ntp", server)
+        for domain in self.search:
+            if not HOST_NAME.fullmatch(domain):
+                raise Refusal(f"search: {domain!r} is not a domain name")
         if self.address == "dhcp":
             if self.gateway:
                 raise Refusal("a gateway needs a static address")
@@ -91,6 +95,7 @@ class Network:
         lines = ["DHCP=yes"] if self.address == "dhcp" else [f"Address={ipaddress.ip_interface(self.address)}"]
         lines += [f"Gateway={self.gateway}"] if self.gateway else []
         lines += [f"DNS={server}" for server in self.dns] + [f"NTP={server}" for server in self.ntp]
+        lines += [f"Domains={domain}" for domain in self.search]
         files["main.network"] = f"[Match]\n{match}\n[Network]\n" + "\n".join(lines) + "\n"
         return {PREFIX + name: text for name, text in files.items()}
 
@@ -114,6 +119,7 @@ class Network:
             gateway=first("main.network", "Gateway"),
             dns=values("main.network", "DNS"),
             ntp=values("main.network", "NTP"),
+            search=values("main.network", "Domains"),
         )
 
     def virtual_links(self) -> list[str]:
@@ -122,7 +128,7 @@ class Network:
 
     def without_servers(self) -> "Network":
         """The settings of the interfaces alone."""
-        return replace(self, dns=(), ntp=())
+        return replace(self, dns=(), ntp=(), search=())
 
 
 def stored_files(directory: Path) -> dict[str, str]:

@@ -53,6 +53,7 @@ def _report() -> dict[str, object]:
             "gateway": settings.gateway or None,
             "dns": settings.dns,
             "ntp": settings.ntp,
+            "search": settings.search,
         },
         "trial": pending and {"applied": pending.state == "applied", "seconds_left": pending.seconds_left()},
         "undone": trial.undone(),

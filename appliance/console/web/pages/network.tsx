@@ -25,6 +25,7 @@ async function change(values: Values) {
     gateway: values.optional("gateway"),
     dns: values.list("dns"),
     ntp: values.list("ntp"),
+    search: values.list("search"),
   };
   const body = { settings, confirm_seconds: values.number("seconds") };
   // This may be the last reply at this address.
@@ -87,6 +88,7 @@ function Fields({ settings, ports }: { settings: Settings; ports: Report["interf
         <Input label="DNS servers" name="dns" optional defaultValue={settings.dns?.join(", ")} />
         <Input label="Time servers" name="ntp" optional defaultValue={settings.ntp?.join(", ")} />
       </div>
+      <Input label="Search domains" name="search" optional defaultValue={settings.search?.join(", ")} />
       <Input
         label="Seconds to confirm"
         name="seconds"
@@ -178,6 +180,7 @@ function SettingsCard({ appliance, interfaces }: { appliance: Appliance; interfa
           ["Gateway", settings.gateway ?? (settings.address ? "None" : "From DHCP")],
           ["DNS servers", settings.dns?.join(", ") || (settings.address ? "None" : "From DHCP")],
           ["DNS servers in use", dns_in_use.join(", ") || "None"],
+          ["Search domains", settings.search?.join(", ") || (settings.address ? "None" : "From DHCP")],
           ["Time servers", settings.ntp?.join(", ") || "From DHCP, or Debian's"],
           ["Clock", clock],
         ]}
