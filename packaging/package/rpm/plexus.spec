@@ -54,6 +54,7 @@ fi
 /usr/bin/plexusd
 /usr/sbin/mount.plexus
 /usr/libexec/plexus
+/usr/lib/firewalld/services/plexus.xml
 /usr/lib/systemd/system/plexus*
 /usr/share/man/man1/*
 /usr/share/man/man8/*
