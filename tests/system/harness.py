@@ -234,6 +234,11 @@ class Daemon(Launcher):
         assert done.returncode == status, (arguments, done.stdout, done.stderr)
         return done.stdout + done.stderr if status else done.stdout
 
+    def warnings(self, *arguments):
+        """Returns the standard error of a command that succeeds."""
+        command = [self.programs / "plexus", "--data", self.data, *map(str, arguments)]
+        return subprocess.run(command, input="", capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=True).stderr
+
     def token(self, name, role):
         return self.plexus("admin", "token", "create", name, "--role", role).strip()
 

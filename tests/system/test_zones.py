@@ -58,6 +58,7 @@ class Zones(Files):
             node.start()
         settled(nodes[0], needs_no_zone)
         self.check_files(nodes[2], "before", "moving", "without")
+        self.assertIn("does not survive the failure of a zone", nodes[0].warnings("protection", "set", "4+1"))
         nodes[0].plexus("fsck")
         command = [nodes[0].programs / "plexus", "--data", nodes[0].data, "node", "label", "1", ""]
         self.assertIn(b"has no zone", subprocess.run(command, capture_output=True, check=True).stderr)

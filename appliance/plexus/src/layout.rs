@@ -44,7 +44,7 @@ pub(crate) enum ProtectionCommand {
         /// Data and parity chunks per stripe, such as 4+2; D cannot be lowered later
         #[arg(value_name = "D+P")]
         protection: String,
-        /// Confirm a change to less parity, or one after which no zone may fail
+        /// Confirm a change to less parity
         #[arg(long)]
         yes: bool,
     },
@@ -159,19 +159,11 @@ fn survives_zone(zones: &[Option<&str>], protection: config::Protection) -> bool
     !zones.contains(&None) && chunks >= usize::from(protection.data + protection.parity)
 }
 
-/// What the data no longer survive after a change from `old` to `new`.
-async fn loss(client: &Client, old: config::Protection, new: config::Protection) -> Option<&'static str> {
+/// Whether any one zone may fail under `old`, but not under `new`.
+async fn ends_zone_tolerance(client: &Client, old: config::Protection, new: config::Protection) -> bool {
     let (drives, nodes) = drives_and_nodes(client).await.unwrap_or_default();
     let zones = Vec::from_iter(by_domain(drives.iter(), &nodes).into_keys().map(|(zone, _)| zone));
-    // The daemon refuses a protection for which the failure domains are too few, with its own reason.
-    let is_possible = zones.len() >= usize::from(new.domains_min());
-    let loses_zone = is_possible && survives_zone(&zones, old) && !survives_zone(&zones, new);
-    match (new.parity < old.parity, loses_zone) {
-        (true, true) => Some("does not survive the failure of a zone, and survives fewer failures than"),
-        (true, false) => Some("survives fewer failures than"),
-        (false, true) => Some("does not survive the failure of a zone, unlike"),
-        (false, false) => None,
-    }
+    survives_zone(&zones, old) && !survives_zone(&zones, new)
 }
 
 pub(crate) async fn protection(
@@ -181,16 +173,30 @@ pub(crate) async fn protection(
 ) -> Result<(), Failure> {
     let ProtectionCommand::Set { protection, yes } = command;
     let parse = |text: &str| text.parse::<config::Protection>().ok();
+    let mut warning = None;
     if !yes
         && let Some(LayoutStatus { protection: current, .. }) = client.status().await?.layout
         && let Some((new, old)) = parse(&protection).zip(parse(&current))
-        && let Some(loss) = Box::pin(loss(client, old, new)).await
     {
-        let why = format!("{protection} {loss} {current}, and D cannot be lowered again: confirm with --yes");
-        return Err(io::Error::other(why).into());
+        let loses_zone = Box::pin(ends_zone_tolerance(client, old, new)).await;
+        if new.parity < old.parity {
+            let zone = if loses_zone { " and no failure of a zone" } else { "" };
+            let why = format!(
+                "{protection} survives fewer failures than {current}{zone}, and D cannot be lowered again: confirm with --yes"
+            );
+            return Err(io::Error::other(why).into());
+        }
+        warning = loses_zone.then(|| {
+            format!(
+                "{protection} does not survive the failure of a zone, unlike {current}; add zones or parity"
+            )
+        });
     }
     let request = SetProtection { protection };
     client.protection_set(&request).await?;
+    if let Some(warning) = warning {
+        eprintln!("plexus: warning: {warning}");
+    }
     Ok(out.done(&format!(
         "new data get {}; `plexus status` shows the rest being re-encoded",
         request.protection
