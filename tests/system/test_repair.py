@@ -238,12 +238,11 @@ class Stuck(Repair):
     def test_a_new_drive_ends_a_rebuild_that_lacks_space(self):
         daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
         self.put(daemon, 64, 2 * MIB)
-        daemon.plexus("drive", "fail", 3)
+        self.assertIn("reserve for clients", daemon.warnings("drive", "fail", 3))
         until(daemon, "the rebuild to stop", lambda now: "no space on drive" in waiting(now))
         wait_for("the alert", lambda: "rebuild_waiting" in daemon.alerts())
         daemon.request("PUT", "/v1/files/content?path=default/after", "x" * MIB).json()
         self.assertIn("last copy", daemon.plexus("drive", "remove", 3, status=1))
-        self.assertIn("reserve for clients", daemon.plexus("drive", "fail", 3, status=1))
         daemon.plexus("drive", "add", self.scratch / "new")
         settled(daemon)
         wait_for("the end of the alert", lambda: "rebuild_waiting" not in daemon.alerts())

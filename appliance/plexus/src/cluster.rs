@@ -180,8 +180,12 @@ pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output
             ))?;
         }
         NodeCommand::Remove { id } => {
-            crate::layout::warn_of_partial_rebuild(client, |drive| drive.node == Some(id)).await;
+            let warning =
+                crate::layout::partial_rebuild_warning(client, |drive| drive.node == Some(id)).await;
             client.node_remove(id).await?;
+            if let Some(warning) = warning {
+                eprintln!("plexus: warning: {warning}");
+            }
             out.done(&format!("removed node {id}"))?;
         }
     }

@@ -127,8 +127,12 @@ async fn drives_and_nodes(client: &Client) -> Option<(Vec<Drive>, Vec<NodeReport
     Some((drives, nodes))
 }
 
-/// Warns if the other drives cannot hold all data without those that are `leaving`.
-pub(crate) async fn warn_of_partial_rebuild(client: &Client, leaving: impl Fn(&Drive) -> bool) {
+/// A warning if the other drives cannot hold all data without those that are `leaving`. Print it only if the daemon
+/// accepts the command, so that a refusal stays one line.
+pub(crate) async fn partial_rebuild_warning(
+    client: &Client,
+    leaving: impl Fn(&Drive) -> bool,
+) -> Option<&'static str> {
     let fits = Box::pin(async {
         let (drives, nodes) = drives_and_nodes(client).await?;
         if !drives.iter().any(&leaving) {
@@ -142,12 +146,11 @@ pub(crate) async fn warn_of_partial_rebuild(client: &Client, leaving: impl Fn(&D
         let width = u64::from(protection.data + protection.parity);
         Some(control::topology::repair::can_hold(sizes.into_values(), stored, width))
     });
-    if tokio::time::timeout(FORECAST_TIMEOUT, fits).await == Ok(Some(false)) {
-        eprintln!(
-            "plexus: warning: the other drives cannot take all its data; the rebuild restores what fits besides the \
-             reserve for clients, and then waits for more space or another drive"
-        );
-    }
+    let is_partial = tokio::time::timeout(FORECAST_TIMEOUT, fits).await == Ok(Some(false));
+    is_partial.then_some(
+        "the other drives cannot take all its data; the rebuild restores what fits besides the reserve for clients, \
+         and then waits for more space or another drive",
+    )
 }
 
 /// Whether any one zone may fail under `protection`. `zones` has the zone of each failure domain.

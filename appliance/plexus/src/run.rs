@@ -59,8 +59,11 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Disk(command) => crate::disk::run(command, &client, &out).await?,
         Command::Drive(DriveCommand::List) => out.report(&client.drives().await?, text::drives)?,
         Command::Drive(DriveCommand::Fail { id }) => {
-            crate::layout::warn_of_partial_rebuild(&client, |drive| drive.id == id).await;
+            let warning = crate::layout::partial_rebuild_warning(&client, |drive| drive.id == id).await;
             client.drive_fail(id).await?;
+            if let Some(warning) = warning {
+                eprintln!("plexus: warning: {warning}");
+            }
             out.done(&format!("drive {id} is out of service"))?;
         }
         Command::Drive(DriveCommand::Replace { id }) => {
