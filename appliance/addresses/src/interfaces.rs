@@ -43,6 +43,11 @@ impl Interface {
         self.addresses.iter().any(|(own, prefix)| *own == ip && *prefix < IpNet::from(ip).max_prefix_len())
     }
 
+    /// Whether one of its subnets includes the whole subnet of `address`.
+    pub(super) fn covers(&self, address: Cidr) -> bool {
+        self.subnets().any(|subnet| subnet.prefix_len() <= address.prefix() && subnet.contains(&address.ip()))
+    }
+
     /// The longest prefix among its subnets that contain `ip`.
     fn best_match(&self, ip: IpAddr) -> Option<u8> {
         self.subnets().filter(|subnet| subnet.contains(&ip)).map(|subnet| subnet.prefix_len()).max()

@@ -111,6 +111,7 @@ impl HeldAddress {
         let interface = interfaces::choose(&interfaces::all()?, address, interface)?.clone();
         netlink::add(interface.index, address, LIFETIME)?;
         let mut held = HeldAddress { address, interface, refreshes: 0 };
+        held.route()?;
         held.announce()?;
         Ok(held)
     }
@@ -140,7 +141,17 @@ impl HeldAddress {
             self.refreshes = 0;
         }
         netlink::renew(self.interface.index, self.address, LIFETIME)?;
+        self.route()?;
         self.announce()
+    }
+
+    /// Adds a route to the subnet unless an own address provides one. A narrower route would make the floating address
+    /// the source of the node's own connections.
+    fn route(&self) -> io::Result<()> {
+        if self.interface.covers(self.address) {
+            return Ok(());
+        }
+        netlink::route_subnet(self.interface.index, self.address, LIFETIME)
     }
 
     fn announce(&mut self) -> Result<(), AddressError> {

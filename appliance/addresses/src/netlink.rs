@@ -45,14 +45,12 @@ pub(super) const HEADER_BYTES: usize = 16;
 
 /// Adds an address that the interface does not have.
 pub(super) fn add(interface: u32, address: Cidr, lifetime: Duration) -> io::Result<()> {
-    execute(&message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, interface, address, Some(lifetime)))?;
-    route_subnet(interface, address, lifetime)
+    execute(&message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, interface, address, Some(lifetime)))
 }
 
 /// Sets the remaining lifetime of an address, and adds the address if it is missing.
 pub(super) fn renew(interface: u32, address: Cidr, lifetime: Duration) -> io::Result<()> {
-    execute(&message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, interface, address, Some(lifetime)))?;
-    route_subnet(interface, address, lifetime)
+    execute(&message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, interface, address, Some(lifetime)))
 }
 
 /// Removes an address, unless it or its interface is gone already.
@@ -67,7 +65,7 @@ pub(super) fn remove(interface: u32, address: Cidr) -> io::Result<()> {
 
 /// Adds or renews a route to the subnet of `address`, for a node that has no address of its own there. An IPv4 route
 /// ends with its source address, and an IPv6 route expires.
-fn route_subnet(interface: u32, address: Cidr, lifetime: Duration) -> io::Result<()> {
+pub(super) fn route_subnet(interface: u32, address: Cidr, lifetime: Duration) -> io::Result<()> {
     let subnet = IpNet::new(address.ip(), address.prefix()).map_err(io::Error::other)?;
     if address.ip().is_loopback() || subnet.prefix_len() == subnet.max_prefix_len() {
         return Ok(());

@@ -109,6 +109,16 @@ fn an_address_that_came_first_takes_no_other_with_it() {
 }
 
 #[test]
+fn an_address_with_a_longer_prefix_is_not_the_source_of_own_traffic() {
+    if !in_namespace() {
+        return;
+    }
+    let mut held = HeldAddress::add(cidr("192.0.2.10/25"), None).unwrap();
+    held.refresh().unwrap();
+    assert!(ip("route get 192.0.2.99").contains("src 192.0.2.1 "));
+}
+
+#[test]
 fn a_neighbour_learns_the_new_link_layer_address() {
     if !in_namespace() {
         return;
