@@ -30,7 +30,7 @@ pub(super) enum Answers {
     Steady,
     /// It did answer, and has stopped.
     Stopped,
-    /// It has never answered, or there is none.
+    /// It has never answered, or there is no gateway.
     Never,
 }
 
@@ -136,7 +136,12 @@ impl Prober {
     pub(super) fn round(&mut self, gateway: Option<IpAddr>, peers: &[IpAddr]) {
         let replies = self.replies();
         self.gateway_streak.record(self.gateway.is_some_and(|ip| replies.contains(&ip)));
-        self.peers_streak.record(!self.peers.is_disjoint(&replies));
+        if self.peers.is_empty() {
+            // The first owner has yet to name peers, and silence without requests is no fault.
+            self.peers_streak = Streak::default();
+        } else {
+            self.peers_streak.record(!self.peers.is_disjoint(&replies));
+        }
         if gateway != self.gateway {
             (self.gateway, self.gateway_streak) = (gateway, Streak::default());
         }
@@ -234,7 +239,7 @@ mod tests {
             wait_for(Answers::Steady);
             ip(&format!("address del {router} dev lo"));
             wait_for(Answers::Stopped);
-            assert_eq!(prober.reach().peers, Answers::Never);
+            assert_eq!(prober.reach().peers, Answers::Unsteady, "no peer was probed");
         }
     }
 }
