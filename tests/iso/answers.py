@@ -20,7 +20,8 @@ class Answers(unittest.TestCase):
         self.assertRegex(files["50-plexus-trunk.network"], r"(?s)Name=bond0.*VLAN=vlan20")
         self.assertEqual(
             files["50-plexus-main.network"],
-            "[Match]\nName=vlan20\n[Network]\nAddress=10.0.20.5/24\nGateway=10.0.20.1\nDNS=10.0.0.2\nNTP=10.0.0.2\n",
+            "[Match]\nName=vlan20\n[Network]\nAddress=10.0.20.5/24\nGateway=10.0.20.1\nDNS=10.0.0.2\nNTP=10.0.0.2\n"
+            "Domains=corp.local\n",
         )
 
     def test_files_saved_on_windows_read_the_same(self):

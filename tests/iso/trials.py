@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from plexus_system import network, network_service, trial
+from plexus_system import network, network_service, screen, trial
 from plexus_system.commands import Refusal
 from plexus_system.network import Network
 
@@ -141,6 +141,14 @@ class Trials(unittest.TestCase):
         for message in [b"", b"[]", b"\xff", b"[" * 100_000, b'{"request": "reboot"}']:
             self.assertEqual(network_service.answer(message)["Err"]["kind"], "invalid")
         self.assertEqual((self.files(), self.commands), (self.at_first, []))
+
+    def test_the_screen_keeps_replaces_and_clears_search_domains(self):
+        network.store_files(trial.DIRECTORY, Network(search=("corp.local",)).files())
+        for typed, expected in [("", ["corp.local"]), ("a.test, b.test", ["a.test", "b.test"]), ("-", [])]:
+            with mock.patch("builtins.input", side_effect=["", "10.0.0.2", "", typed]), mock.patch("builtins.print"):
+                screen._obey("n")
+            settings = self.ask("show")["settings"]
+            self.assertEqual((settings["dns"], settings["search"]), (["10.0.0.2"], expected))
 
     def test_the_files_give_back_their_settings(self):
         port = ("eno1",)

@@ -31,8 +31,12 @@ def install(machine, iso):
     machine.answer(MENU, "s")
     number, name = machine.expect(r"(\d+)  /dev/(\w+)  8 GiB").groups()
     machine.answer("Number of the system disk", f"{number}\n")
-    for question in ["Host name", "several for a bond", "DNS servers", "Time servers", "Password of root"]:
+    for question in ["Host name", "several for a bond", "DNS servers", "Time servers"]:
         machine.answer(question)
+    # Older installers do not ask for search domains.
+    if machine.expect("Search domains|Password of root")[0] == "Search domains":
+        machine.answer("Search domains")
+    machine.answer("Password of root")
     machine.answer("to go on", f"{name}\n")
     finish(machine, "the installation is complete")
 

@@ -160,8 +160,8 @@ def ports() -> list[str]:
     return sorted(link.parent.name for link in Path("/sys/class/net").glob("*/device"))
 
 
-def ask() -> Network:
-    """Asks on the terminal until the settings are valid."""
+def ask(search_default: tuple[str, ...] = ()) -> Network:
+    """Asks on the terminal until the settings are valid. An empty answer keeps the given search domains."""
 
     def words(question: str) -> tuple[str, ...]:
         return tuple(input(question).replace(",", " ").split())
@@ -178,8 +178,10 @@ def ask() -> Network:
         if address != "dhcp":
             gateway = input("Gateway [none]: ").strip()
         dns, ntp = words("DNS servers [from DHCP]: "), words("Time servers [from DHCP, or Debian's]: ")
+        search = words(f"Search domains, or - for none [{' '.join(search_default) or 'from DHCP'}]: ") or search_default
+        search = () if search == ("-",) else search
         try:
-            network = Network(interfaces, bond, int(vlan) if vlan.isdecimal() else -1, address, gateway, dns, ntp)
+            network = Network(interfaces, bond, int(vlan) if vlan.isdecimal() else -1, address, gateway, dns, ntp, search)
             network.check()
             network.check_present()
             return network

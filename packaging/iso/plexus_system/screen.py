@@ -42,7 +42,8 @@ def _text() -> str:
 
 def _obey(choice: str) -> None:
     if choice == "n":
-        trial.replace(network.ask())
+        current = network.Network.parse(network.stored_files(trial.DIRECTORY))
+        trial.replace(network.ask(current.search))
     elif choice == "l":
         os.execv("/bin/login", ["login"])
     elif choice in ("r", "p") and input("Clients will be interrupted. Type yes: ").strip() == "yes":
