@@ -22,8 +22,9 @@ const KIND: u8 = 0x0c;
 const SLOTS_PER_FLOOR: u16 = 4096;
 /// More inodes or stripes than one slot gives out while a voter is behind.
 const SEQUENCE_GAP: u64 = 1 << 30;
-/// Likewise for the filesystems and the snapshots of the cluster.
-const NUMBER_GAP: u32 = 1 << 20;
+/// The least count of filesystem numbers, and of snapshot numbers, that a recovery skips. It is more than the
+/// cluster gives out while a voter is behind.
+pub const NUMBER_GAP: u32 = 1 << 20;
 
 /// New inodes and stripes get higher sequences than this.
 #[derive(Serialize, Deserialize)]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use map::OrderedMap;
 use namespace::Action;
 use namespace::clones::CloneView;
+use namespace::id_floor::NUMBER_GAP;
 use namespace::queries::Answer;
 use namespace::records::{Body, Record};
 use namespace::replica::{self, Mark, ReplicaAction, Replication, Role, Transition};
@@ -22,8 +23,6 @@ use types::{FileId, FsError, FsId};
 const REWIND_WAIT: Duration = Duration::from_secs(10);
 /// Transitions that a promotion makes before it gives way to a sender that keeps beginning transfers.
 const PROMOTION_STEPS: usize = 16;
-/// The least count of snapshot numbers that a recovery skips (`namespace::id_floor`).
-const RECOVERY_GAP: u32 = 1 << 20;
 
 /// What a replica has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +89,7 @@ impl Snapshots<'_> {
     #[env::boxed]
     pub async fn oldest_base(&self) -> Result<FsId, FsError> {
         let last = self.core.unlocked(|| self.core.query_with_removed(last_number)).await?;
-        Ok(FsId::snapshot(last.saturating_sub(RECOVERY_GAP) + 1))
+        Ok(FsId::snapshot(last.saturating_sub(NUMBER_GAP) + 1))
     }
 
     async fn replication(self, fs: FsId) -> Result<Replication, FsError> {
