@@ -160,6 +160,12 @@ fn format_14_identities_killed() {
 }
 
 #[test]
+#[ignore = "run by the long run slow"]
+fn format_14_aged_killed() {
+    check("format-14/aged-killed");
+}
+
+#[test]
 #[ignore = "run by the long run growth"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
