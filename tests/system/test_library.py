@@ -13,6 +13,7 @@ import resource
 import runpy
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -96,6 +97,21 @@ class Interfaces(LibraryCase):
         impatient = connect(timeout=5)
         node.kill()
         self.assert_fails(errno.ETIMEDOUT, impatient.find, "/")
+
+    def test_a_new_filesystem_does_not_share_a_client_that_has_ended(self) -> None:
+        node, copy = self.daemon(), self.scratch / "copy"
+        ended = self.connect_as_root(node)
+        ended.pipe_file("file", b"kept")
+        node.kill()
+        subprocess.run(["cp", "-a", "--sparse=always", node.data, copy], check=True)
+        node.start()
+        node.plexus("mount-token", "revoke", "root")
+        self.assert_fails(errno.EACCES, ended.cat_file, "file")
+        node.kill()
+        shutil.rmtree(node.data)
+        copy.rename(node.data)
+        node.start()
+        self.assertEqual(connect().cat_file("file"), b"kept")
 
     def check_c(self) -> None:
         flags = [f"-I{SOURCES}/include", f"-L{LIBRARY.parent}", f"-Wl,-rpath,{LIBRARY.parent}", "-lplexus_client"]

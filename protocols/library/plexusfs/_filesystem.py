@@ -90,7 +90,14 @@ class PlexusFileSystem(AbstractFileSystem):
             token = Path(token_file).read_text()
         key = (cluster, token, timeout, os.geteuid(), os.getegid(), *os.getgroups())
         # Connecting checks the token, even if the new client is then dropped.
-        self._client = CLIENTS.setdefault(key, Client(cluster, token, timeout))
+        new = Client(cluster, token, timeout)
+        self._client = CLIENTS.setdefault(key, new)
+        if self._client is not new:
+            try:
+                unwrap(self._client.stat(["/"])[0])
+            except OSError:
+                # A client whose session has ended never connects again.
+                self._client = CLIENTS[key] = new
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
