@@ -218,7 +218,8 @@ operations! {
     async fn allocate(&self, ctx: &Ctx, request: Allocate) -> FsResult<()> {
         let (file, range, how) = (request.file, request.range, request.how);
         let mut alone = self.alone(ctx, request.effects()).await?;
-        alone.make(|| self.inner.allocate(ctx, request)).await?;
+        let outcome = alone.make(|| self.inner.allocate(ctx, request)).await;
+        page_caches::unless_failed(self, ctx, file, outcome).await?;
         alone.replaced(ctx).await;
         match how {
             AllocateHow::ReserveKeepSize => {}
@@ -484,7 +485,8 @@ operations! {
         let length = if request.length == 0 { u64::MAX } else { request.length };
         let (file, range) = (request.to, ByteRange::new(request.to_offset, length));
         let mut alone = self.alone(ctx, request.effects()).await?;
-        alone.make(|| self.inner.clone_range(ctx, request)).await?;
+        let outcome = alone.make(|| self.inner.clone_range(ctx, request)).await;
+        page_caches::unless_failed(self, ctx, file, outcome).await?;
         alone.replaced(ctx).await;
         page_caches::changed(self, ctx, file, range).await;
         Ok(())

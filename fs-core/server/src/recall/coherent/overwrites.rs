@@ -143,7 +143,8 @@ impl Coherent {
     ) -> FsResult<(WriteReply, WriteSeq)> {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone_for(ctx, writer, request.effects()).await?;
-        let mut reply = alone.make(|| self.inner.write(writer, request)).await?;
+        let outcome = alone.make(|| self.inner.write(writer, request)).await;
+        let mut reply = page_caches::unless_failed(self, ctx, file, outcome).await?;
         let (range, mut sequence) = (ByteRange::new(reply.offset, bytes), 0);
         // A client that cannot receive callbacks keeps replay data at its own risk.
         if let Some(replacing) = alone.replacing.first().filter(|_| self.listeners.has(ctx.client)) {

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use rpc::callback::Callback;
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
-use types::{ByteRange, FileId};
-use vfs::{ClientId, Ctx};
+use types::{ByteRange, FileId, FsError};
+use vfs::{ClientId, Ctx, FsResult};
 
 /// Beyond this many subscriptions with a state, all that are muted are notified again.
 const STATES_MAX: usize = 1 << 16;
@@ -123,6 +123,19 @@ pub(super) async fn changed(this: &Coherent, ctx: &Ctx, file: FileId, range: Byt
     if !callbacks.is_empty() {
         join_all(callbacks).await;
     }
+}
+
+/// Call with the outcome of a change that runs in several commands. One that fails may have had part of its effect.
+pub(super) async fn unless_failed<T>(
+    this: &Coherent,
+    ctx: &Ctx,
+    file: FileId,
+    outcome: FsResult<T>,
+) -> FsResult<T> {
+    if matches!(outcome, Err(FsError::NoSpace | FsError::QuotaExceeded | FsError::Io | FsError::Uncertain)) {
+        Box::pin(changed(this, ctx, file, super::ALL)).await;
+    }
+    outcome
 }
 
 async fn notify(this: &Coherent, client: ClientId, file: FileId, range: ByteRange) {
