@@ -145,7 +145,7 @@ impl PageCache {
         if self.pages.has_hidden_change(attr) {
             // The pages of a directory are its listing, which the state does not follow.
             self.pages.with_state(attr.file, |state| state.has_pages |= attr.kind == FileKind::Directory);
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(attr.file, ALL))).await;
+            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(attr.file))).await;
         }
         self.before_attributes(ctx, attr).await;
     }
