@@ -25,7 +25,7 @@ pub(super) enum Request {
     Show,
     /// The change must not take away `keep`, the node's address in its cluster.
     Set {
-        change: SetNetwork,
+        change: Box<SetNetwork>,
         keep: Option<IpAddr>,
     },
     Confirm,
@@ -92,5 +92,5 @@ async fn check_time_source(front: &Front, new: &NetworkSettings) -> Result<(), C
 pub(super) async fn set(front: &Front, change: SetNetwork) -> Result<NetworkReport, ControlError> {
     check_time_source(front, &change.settings).await?;
     let keep = front.state.node().and_then(|node| Some(node.topology().node(node.id())?.address.ip()));
-    call(Request::Set { change, keep }).await
+    call(Request::Set { change: Box::new(change), keep }).await
 }
