@@ -8,6 +8,7 @@ import itertools
 import mmap
 import os
 import sqlite3
+import subprocess
 import sys
 import threading
 import time
@@ -16,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from harness import Case
+from harness import Case, wait_for
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "harness/src/coherence"))
 import cache_workers
@@ -87,6 +88,19 @@ class Caches(unittest.TestCase):
             mapping[0] = mapping[3 * PAGE] = ord("x")
             os.truncate(there, 3)
         self.assertEqual(there.read_bytes(), b"x..")
+
+    def test_a_busy_log_that_another_mount_truncates_shows_no_zeros_to_its_own_mount(self):
+        here, there = (mount / "rotated" for mount in self.mounts[:2])
+        writer = subprocess.Popen(["sh", "-c", 'exec >>"$0"; while echo line; do :; done', here])
+        self.addCleanup(writer.wait)
+        self.addCleanup(writer.kill)
+        wait_for("the log", here.exists)
+        with here.open("rb", buffering=0) as reader:
+            for _ in range(3):
+                wait_for("three pages", lambda: there.stat().st_size > 3 * PAGE)
+                os.truncate(there, 0)
+                for _ in range(10):
+                    self.assertEqual(os.pread(reader.fileno(), 1 << 20, 0).count(0), 0)
 
     def test_stores_into_disjoint_pages_are_all_kept(self):
         content = os.urandom(4 * PAGE)

@@ -37,6 +37,7 @@ mod pages;
 mod pins;
 mod prefetch;
 mod remainders;
+mod resize;
 mod rights;
 mod snapshot_nodes;
 mod status;

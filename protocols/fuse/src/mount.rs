@@ -87,7 +87,7 @@ impl Mount {
         let (features, transport) = negotiate(&device, &options)?;
         let head = Head::new(vfs.clone(), root, options.clone(), features, &device, runtime.clone());
         let (numbers, trusted, pages) = (head.numbers, head.trusted.clone(), head.pages.clone());
-        let cache = head.page_cache.clone();
+        let (cache, page_cache) = (head.page_cache.clone(), head.page_cache.clone());
         let threads = transport.start(&device, &(Arc::new(head) as Arc<dyn Handler>))?;
         {
             let _entered = runtime.enter();
@@ -126,6 +126,9 @@ impl Mount {
             );
         }
         let numbers = device_at(path);
+        if let Some(numbers) = &numbers {
+            page_cache.device_number.get_or_init(|| numbers.clone());
+        }
         if let Some(numbers) = &numbers
             && options.readahead_kib > 0
         {

@@ -11,8 +11,8 @@ use crate::translate::Numbers;
 use crate::trusted::TAKEN;
 use crate::wire::Device;
 use std::io;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use types::{Attr, ByteRange, Cred, FileId, FileKind, FsError};
@@ -21,6 +21,9 @@ use vfs::{ClientId, Ctx, FsResult, GetAttr, OpenId, Read, Vfs};
 /// How long a request waits for a refresh, which may in turn wait for a request that has found no free slot.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The pause after a resize that has failed.
+const RESIZE_RETRY: Duration = Duration::from_secs(1);
+
 pub(crate) struct PageCache {
     pages: Arc<Pages>,
     /// The file system keeps the handler of callbacks, which must not keep the file system.
@@ -28,6 +31,8 @@ pub(crate) struct PageCache {
     device: Arc<Device>,
     numbers: Numbers,
     client: ClientId,
+    /// The mount's `major:minor`.
+    pub(crate) device_number: OnceLock<String>,
 }
 
 /// What to do to the kernel's cache of one file.
@@ -68,7 +73,7 @@ impl PageCache {
         numbers: Numbers,
         client: ClientId,
     ) -> PageCache {
-        PageCache { pages, vfs: Arc::downgrade(vfs), device, numbers, client }
+        PageCache { pages, vfs: Arc::downgrade(vfs), device, numbers, client, device_number: OnceLock::new() }
     }
 
     /// For what the mount does by itself.
@@ -189,6 +194,37 @@ impl PageCache {
             {
                 self.pages.with_state(file, |state| state.lower(size));
                 self.refresh(&ctx, file, Refresh { size: now.size, ..Refresh::default() }).await;
+            }
+        });
+    }
+
+    /// Starts a [resize](crate::resize) of a file that `thread` has open.
+    pub(crate) fn resize(self: &Arc<Self>, file: FileId, thread: u32) {
+        let begins = self.pages.with_state(file, |state| {
+            let now = Instant::now();
+            let begins = state.resizer.is_none() && state.next_resize.is_none_or(|next| next <= now);
+            if begins {
+                state.next_resize = Some(now + RESIZE_RETRY);
+            }
+            begins
+        });
+        if begins != Some(true) {
+            return;
+        }
+        let cache = self.clone();
+        tokio::task::spawn_blocking(move || {
+            let Some(device) = cache.device_number.get() else { return };
+            let own = rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
+            // Without this record, the request would change the file's times.
+            let Some(_open) = cache.pages.keep_open(file) else { return };
+            cache.pages.with_state(file, |state| state.resizer = Some(own));
+            let result = crate::resize::touch(thread, device, cache.numbers.ino(file).0);
+            cache.pages.with_state(file, |state| {
+                state.resizer = None;
+                state.next_resize.take_if(|_| result.is_ok());
+            });
+            if let Err(error) = result {
+                tracing::debug!(%error, %file, "cannot lower the kernel's size: reads fail until the writer pauses");
             }
         });
     }

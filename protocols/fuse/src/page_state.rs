@@ -4,6 +4,7 @@
 //! The kernel fills the rest of a page with zeros after a short read, and shows them as soon as its size of the file
 //! grows. So these *padded* pages must be dropped before any reply or notification raises the size.
 
+use crate::trusted::TAKEN;
 use std::time::{Duration, Instant};
 use types::ByteRange;
 use vfs::OpenId;
@@ -44,6 +45,13 @@ pub(crate) struct PageState {
     truncated_to: Option<u64>,
     /// The short reads that have been failed since the last safe one.
     refused: Vec<ByteRange>,
+    writes_in_flight: u32,
+    /// When the last write ended.
+    last_write: Option<Instant>,
+    /// No [resize](crate::resize) begins before this.
+    pub(crate) next_resize: Option<Instant>,
+    /// The thread that is running a resize.
+    pub(crate) resizer: Option<u32>,
     has_written: bool,
     /// The notifications since the last read that have each followed a write.
     write_rounds: u32,
@@ -55,9 +63,24 @@ pub(crate) struct PageState {
     pub(crate) change: Option<u64>,
 }
 
-/// The number of notifications to the kernel before a read. `None` if one was in progress.
+/// The state before a read.
 #[derive(Clone, Copy)]
-pub(crate) struct ReadMark(Option<u64>);
+pub(crate) struct ReadMark {
+    /// `None` if a notification was in progress.
+    calls: Option<u64>,
+    size_max: u64,
+    at: Instant,
+}
+
+/// Whether the reply to a read can be sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ReadEnd {
+    Safe,
+    /// It must fail, and the kernel's next attempt will lower the size.
+    Repeat,
+    /// It must fail, and so will all others until the size is lowered: this mount's writes keep the kernel from doing so.
+    Resize,
+}
 
 /// The smallest range that covers both.
 pub(crate) fn hull(one: Option<ByteRange>, other: ByteRange) -> ByteRange {
@@ -109,27 +132,42 @@ impl PageState {
         if range.end > self.size_min {
             self.pad(ByteRange { offset: range.offset.max(self.size_min), ..range });
         }
-        ReadMark((self.call.is_none() && !self.is_written_back).then_some(self.calls))
+        let calls = (self.call.is_none() && !self.is_written_back).then_some(self.calls);
+        ReadMark { calls, size_max: self.size_max, at: Instant::now() }
     }
 
-    /// Records that the data of a read end at `end`. Returns false if the read must fail instead.
+    /// Records that the data of a read end at `end`.
     ///
-    /// A short read lowers the kernel's size, unless a notification has come since the request. After another client's
-    /// truncate, the kernel would then show zeros up to the former size. It silently repeats a failed readahead.
-    pub(crate) fn end_read(&mut self, range: ByteRange, end: u64, mark: ReadMark) -> bool {
+    /// A short read lowers the kernel's size, unless a notification or a write has come since the request. After another
+    /// client's truncate, the kernel would then show zeros up to the former size. It silently repeats a failed readahead.
+    pub(crate) fn end_read(&mut self, range: ByteRange, end: u64, mark: ReadMark) -> ReadEnd {
         if end >= range.end {
-            return true;
+            return ReadEnd::Safe;
         }
-        if mark.0 == Some(self.calls) {
+        let meets_write =
+            self.writes_in_flight > 0 || self.last_write.is_some_and(|last| last + TAKEN > mark.at);
+        // The kernel may not have applied the reply to a resize yet.
+        let size_max = if self.resizer.is_some() { mark.size_max } else { mark.size_max.min(self.size_max) };
+        if meets_write && end < size_max {
+            return ReadEnd::Resize;
+        }
+        if mark.calls != Some(self.calls) {
+            if end < self.size_max && !self.refused.iter().any(|refused| refused.overlaps(&range)) {
+                self.refused.push(range);
+                return ReadEnd::Repeat;
+            }
+        } else if !meets_write {
             self.size_max = end;
             self.refused.clear();
-        } else if end < self.size_max && !self.refused.iter().any(|refused| refused.overlaps(&range)) {
-            self.refused.push(range);
-            return false;
         }
         self.pad(ByteRange { offset: end, ..range });
         self.lower(end);
-        true
+        ReadEnd::Safe
+    }
+
+    /// Call before a truncate of this mount is sent. The kernel sets the size itself.
+    pub(crate) fn begin_own_truncate(&mut self, size: u64) {
+        self.size_max = self.size_max.min(size);
     }
 
     /// Call before a notification that waits for the locks of the pages in `range`, and with `None` after any.
@@ -177,15 +215,18 @@ impl PageState {
     /// Call before a write is sent. A direct write has no pages.
     pub(crate) fn begin_write(&mut self, range: ByteRange, is_direct: bool) {
         self.has_written = true;
+        self.writes_in_flight += 1;
         if !is_direct {
             self.has_pages = true;
             self.writes.push(range);
         }
     }
 
-    /// Call when a write that was not direct has ended, whatever its outcome.
-    pub(crate) fn end_write(&mut self, range: ByteRange) {
-        if let Some(position) = self.writes.iter().position(|write| *write == range) {
+    /// Call when a write has ended, whatever its outcome.
+    pub(crate) fn end_write(&mut self, range: ByteRange, is_direct: bool) {
+        self.writes_in_flight = self.writes_in_flight.saturating_sub(1);
+        self.last_write = Some(Instant::now());
+        if !is_direct && let Some(position) = self.writes.iter().position(|write| *write == range) {
             self.writes.swap_remove(position);
         }
     }
@@ -274,10 +315,11 @@ mod tests {
     fn a_read_beyond_the_known_size_counts_as_padded_before_its_reply() {
         let mut state = PageState::new(5000);
         let mark = state.begin_read(ByteRange::new(0, 4096));
-        assert!(state.end_read(ByteRange::new(0, 4096), 4096, mark) && !state.has_padding());
+        assert_eq!(state.end_read(ByteRange::new(0, 4096), 4096, mark), ReadEnd::Safe);
+        assert!(!state.has_padding());
         let mark = state.begin_read(PAGE);
         assert_eq!(state.take_padding(), Some(ByteRange { offset: 5000, end: 8192 }));
-        assert!(state.end_read(PAGE, 4500, mark));
+        assert_eq!(state.end_read(PAGE, 4500, mark), ReadEnd::Safe);
         assert_eq!(
             (state.size_min(), state.take_padding()),
             (4500, Some(ByteRange { offset: 4500, end: 8192 }))
@@ -299,16 +341,31 @@ mod tests {
         let mut state = PageState::new(10_000);
         let before = state.begin_read(PAGE);
         state.note_call(Some(ALL));
-        assert!(state.end_read(PAGE, PAGE.end, before), "it is not short");
-        assert!(!state.end_read(PAGE, 5000, before));
+        assert_eq!(state.end_read(PAGE, PAGE.end, before), ReadEnd::Safe, "it is not short");
+        assert_eq!(state.end_read(PAGE, 5000, before), ReadEnd::Repeat);
         let repeated = state.begin_read(PAGE);
-        assert!(state.end_read(PAGE, 5000, repeated));
+        assert_eq!(state.end_read(PAGE, 5000, repeated), ReadEnd::Safe);
         state.note_call(None);
         let safe = state.begin_read(PAGE);
-        assert!(state.end_read(PAGE, 5000, safe));
+        assert_eq!(state.end_read(PAGE, 5000, safe), ReadEnd::Safe);
         state.note_invalidation();
-        assert!(state.end_read(PAGE, 5000, safe), "the kernel has the right size");
-        assert!(!state.end_read(PAGE, 4500, safe));
+        assert_eq!(state.end_read(PAGE, 5000, safe), ReadEnd::Safe, "the kernel has the right size");
+        assert_eq!(state.end_read(PAGE, 4500, safe), ReadEnd::Repeat);
+    }
+
+    #[test]
+    fn a_read_beside_a_write_fails_only_after_a_truncate_of_another_client() {
+        let mut state = PageState::new(5000);
+        state.begin_write(ByteRange::new(5000, 10), true);
+        let mark = state.begin_read(PAGE);
+        state.end_write(ByteRange::new(5000, 10), true);
+        state.raise(5010);
+        assert_eq!(state.end_read(PAGE, 5000, mark), ReadEnd::Safe);
+        let mark = state.begin_read(PAGE);
+        state.begin_write(ByteRange::new(5010, 10), true);
+        assert_eq!([(); 2].map(|()| state.end_read(PAGE, 4100, mark)), [ReadEnd::Resize; 2]);
+        state.begin_own_truncate(4100);
+        assert_eq!(state.end_read(PAGE, 4100, mark), ReadEnd::Safe);
     }
 
     #[test]
@@ -351,7 +408,7 @@ mod tests {
         assert!(!state.is_blocked_by_write());
         state.begin_write(ByteRange::new(5000, 1), false);
         assert!(state.is_blocked_by_write());
-        state.end_write(ByteRange::new(5000, 1));
+        state.end_write(ByteRange::new(5000, 1), false);
         assert!(!state.is_blocked_by_write());
     }
 }

@@ -89,6 +89,11 @@ impl Pages {
         Opening(self.clone(), file)
     }
 
+    /// Keeps the state of an open file while the result lives.
+    pub(crate) fn keep_open(self: &Arc<Self>, file: FileId) -> Option<Opening> {
+        self.with(file, |inode| inode.opens += 1).map(|()| Opening(self.clone(), file))
+    }
+
     /// Records the reply to an open of a file. `sets_size`: the kernel takes the size in `attr` as it is.
     pub(crate) fn opened(&self, attr: &Attr, (open, access): (OpenId, OpenAccess), sets_size: bool) {
         self.add_open(attr.file, |inode| {

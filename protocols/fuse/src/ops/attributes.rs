@@ -90,6 +90,10 @@ pub(crate) fn setattr(
             },
         );
     }
+    let is_resize = pages.with_state(file, |state| state.resizer == Some(request.pid)) == Some(true);
+    if let Some(size) = wanted.set.size {
+        pages.with_state(file, |state| state.begin_own_truncate(size));
+    }
     let calls = pages.with_state(file, |state| state.has_readers().then(|| state.calls())).flatten();
     let afterwards = calls.map(|calls| (cache.clone(), calls));
     head.serve(
@@ -99,7 +103,10 @@ pub(crate) fn setattr(
             Ok(async move {
                 // During a truncate, the kernel writes no page back.
                 let truncates = wanted.set.size.is_some();
-                let attr = rights.setattr(wanted, kill_setid).await?;
+                let attr = match is_resize {
+                    true => rights.vfs.getattr(&rights.ctx, vfs::GetAttr { file }).await?.attr,
+                    false => rights.setattr(wanted, kill_setid).await?,
+                };
                 if !truncates {
                     cache.before_attributes(&rights.ctx, &attr).await;
                 }

@@ -2,11 +2,13 @@
 
 use crate::appends::Append;
 use crate::head::{Head, NOBODY};
+use crate::page_state::ReadEnd;
+use crate::pages::Pages;
 use crate::prefetch::{Key, Kind};
 use crate::wire::{NodeId, Reply, Request};
 use bytes::Bytes;
 use rustix::fs::OFlags;
-use types::{ByteRange, Cred, FsError};
+use types::{ByteRange, Cred, FileId, FsError};
 use vfs::{Durability, OpenId, Read, Write, WriteOffset};
 
 /// In `read_flags` and `write_flags`. Only a transfer that bypasses the page cache has a lock owner.
@@ -32,6 +34,7 @@ pub(crate) fn read(
     let reply = if sets_time { head.changing([Key::inode(ino)], reply) } else { reply };
     let (prefetch, end) = (head.prefetch.clone(), offset.saturating_add(length.into()));
     let (range, pages) = (ByteRange { offset, end }, head.pages.clone());
+    let (cache, thread) = (head.page_cache.clone(), request.pid);
     let mark = (how & HAS_LOCK_OWNER == 0)
         .then(|| pages.with_state(file, |state| state.begin_read(range)))
         .flatten();
@@ -54,13 +57,31 @@ pub(crate) fn read(
                 }
                 let end = offset + data.len() as u64;
                 match mark.and_then(|mark| pages.with_state(file, |state| state.end_read(range, end, mark))) {
-                    Some(false) => Err(FsError::Interrupted),
-                    _ => Ok(data),
+                    None | Some(ReadEnd::Safe) => Ok(data),
+                    Some(ReadEnd::Repeat) => Err(FsError::Interrupted),
+                    Some(ReadEnd::Resize) => {
+                        cache.resize(file, thread);
+                        Err(FsError::Interrupted)
+                    }
                 }
             })
         },
         |reply, data| reply.data(&data),
     );
+}
+
+/// Ends a write in the file's state when it is dropped.
+struct InFlight<'a> {
+    pages: &'a Pages,
+    file: FileId,
+    range: ByteRange,
+    is_direct: bool,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.pages.with_state(self.file, |state| state.end_write(self.range, self.is_direct));
+    }
 }
 
 pub(crate) fn write(
@@ -105,7 +126,7 @@ pub(crate) fn write(
         Durability::Unstable
     };
     let wanted = Write { file, open: Some(open), offset, data, durability };
-    let (pages, cache) = (head.pages.clone(), head.page_cache.clone());
+    let (pages, cache, thread) = (head.pages.clone(), head.page_cache.clone(), request.pid);
     pages.with_writers(file, |writers| writers.add(request.pid));
     pages.with_state(file, |state| state.begin_write(range, is_direct));
     head.serve(
@@ -113,15 +134,16 @@ pub(crate) fn write(
         reply,
         |vfs| {
             Ok(async move {
+                let _in_flight = InFlight { pages: &pages, file, range, is_direct };
                 let is_in_order = match &append {
                     Some(append) => append.turn().await,
                     None => true,
                 };
                 let written = if is_in_order { vfs.write(&ctx, wanted).await } else { Err(FsError::Io) };
-                if !is_direct {
-                    pages.with_state(file, |state| state.end_write(range));
+                // An append has found the file shorter than the kernel believes.
+                if written?.offset < range.offset {
+                    cache.resize(file, thread);
                 }
-                written?;
                 if how & WRITE_CACHE == 0 {
                     // For `O_DIRECT` the kernel drops the pages at its own offset, which an append may not have used.
                     if is_direct && (appends || !flags.contains(OFlags::DIRECT)) {

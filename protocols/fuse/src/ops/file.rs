@@ -114,6 +114,9 @@ pub(crate) fn open(
         (head.rights(request), head.numbers.file(ino), caching(head, request, flags));
     let (opening, cache) = (head.pages.opening(file), head.page_cache.clone());
     let wanted = request_of(OpenTarget::File(file), flags, None);
+    if wanted.truncate {
+        head.pages.with_state(file, |state| state.begin_own_truncate(0));
+    }
     let only_reads = !wanted.access.write && !wanted.truncate && !flags.contains(OFlags::DIRECT);
     let prefetch = only_reads.then(|| head.prefetch.clone());
     let access_times = head.access_times.clone().filter(|_| !flags.contains(OFlags::NOATIME));

@@ -1,0 +1,34 @@
+//! Lowers the kernel's size of a file that another client has truncated while a program here keeps writing it.
+//!
+//! No notification lowers the size, and the kernel ignores attributes and short reads that overlap a write. Only the reply
+//! to a setattr always counts. So the mount touches the file through a descriptor of the process that uses it, and
+//! answers its own request with the current attributes.
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW};
+use std::os::fd::AsRawFd;
+use std::{fs, io};
+
+/// Sends a setattr for inode `ino` of `device` (`major:minor`), which `thread` has open. Blocks until the reply.
+pub(crate) fn touch(thread: u32, device: &str, ino: u64) -> io::Result<()> {
+    let is_wanted = |found: rustix::io::Result<Statx>| {
+        found.is_ok_and(|it| {
+            it.stx_ino == ino && format!("{}:{}", it.stx_dev_major, it.stx_dev_minor) == device
+        })
+    };
+    let cached = AtFlags::STATX_DONT_SYNC;
+    for descriptor in fs::read_dir(format!("/proc/{thread}/fd"))? {
+        let path = descriptor?.path();
+        if !is_wanted(rustix::fs::statx(CWD, &path, cached, StatxFlags::INO)) {
+            continue;
+        }
+        // The process may have reused the descriptor since.
+        let file = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        if is_wanted(rustix::fs::statx(&file, "", cached | AtFlags::EMPTY_PATH, StatxFlags::INO)) {
+            let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+            let times = Timestamps { last_access: now, last_modification: now };
+            let own = format!("/proc/self/fd/{}", file.as_raw_fd());
+            return Ok(rustix::fs::utimensat(CWD, own, &times, AtFlags::empty())?);
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
