@@ -390,10 +390,7 @@ operations! {
         }
         let denied = open_leases::denied_by_open(self, &request).await?;
         let _reported = open_leases::recall(self, ctx, denied).await?;
-        // A mount's kernel would not show the writes that another mount buffers.
-        let subscribes = request.need() == Need::Look && self.page_caches.is_mount(ctx.client);
-        let need = if subscribes { Need::Lock } else { request.need() };
-        let of: Vec<_> = known.map(|file| (file, need)).into_iter().collect();
+        let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
         let _uncached = match known {
             Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
             None => None,
@@ -402,6 +399,7 @@ operations! {
         if let Some(file) = known
             && request.need() == Need::Look
         {
+            page_caches::end_write_behind(self, ctx, file).await?;
             self.delegating.see(ctx, file, Need::Look).await?;
         }
         let size = request.size();
@@ -409,6 +407,8 @@ operations! {
         let reply = alone.make(|| self.inner.open(ctx, request)).await?;
         alone.replaced(ctx).await;
         self.page_caches.note_read(ctx.client, reply.attr.file);
+        // A delegation may have been granted just before the open. This fails only when the owner stops.
+        let _ = page_caches::end_write_behind(self, ctx, reply.attr.file).await;
         if let Some(size) = size.filter(|_| !reply.created) {
             page_caches::changed(self, ctx, reply.attr.file, ByteRange::new(size, u64::MAX)).await;
         }

@@ -8,6 +8,7 @@
 use super::{Coherent, TERM};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use locking::Need;
 use parking_lot::Mutex;
 use rpc::callback::Callback;
 use std::collections::{HashMap, HashSet};
@@ -55,7 +56,7 @@ impl PageCaches {
         }
     }
 
-    pub(super) fn is_mount(&self, client: ClientId) -> bool {
+    fn is_mount(&self, client: ClientId) -> bool {
         self.0.lock().mounts.contains(&client)
     }
 
@@ -100,6 +101,14 @@ pub(super) fn subscribers(this: &Coherent, client: ClientId, file: FileId) -> Ve
         readers.dedup();
     }
     readers
+}
+
+/// For an open of `file`: a subscriber's kernel would not show the writes that another mount buffers.
+pub(super) async fn end_write_behind(this: &Coherent, ctx: &Ctx, file: FileId) -> FsResult<()> {
+    if this.delegating.is_buffered(ctx.client, file) && this.page_caches.is_mount(ctx.client) {
+        Box::pin(this.delegating.clear(ctx, &[(file, Need::Lock)])).await?;
+    }
+    Ok(())
 }
 
 /// Call after the client of `ctx` has changed `range` of `file`. See [`Callback::Changed`] for the range.
