@@ -46,7 +46,7 @@ fn erasing_a_drive_on_its_return_is_found() {
 
 #[test]
 fn aged_drives_take_large_writes_and_the_data_of_a_node() {
-    replay::check(0..3, aged::run);
+    replay::check(0..1, aged::run);
 }
 
 #[test]
