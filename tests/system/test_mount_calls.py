@@ -269,6 +269,17 @@ class Counts(MountCase):
         self.nodes = [self.daemon(size="512M")]
         self.check_counts()
 
+    def test_a_copy_commits_only_if_its_target_is_synchronous(self) -> None:
+        self.nodes = [self.daemon()]
+        top = self.fuse(self.nodes[0])
+        (top / "log").write_bytes(b"line\n" * 30)
+        for flags, fewest, most in [(0, 0, 5), (os.O_DSYNC, 20, 25)]:
+            with (top / "log").open("rb") as log, open(os.open(top / f"copy{flags}", os.O_CREAT | os.O_WRONLY | flags), "wb") as copy:
+                before = self.counts()
+                for offset in range(5, 105, 5):
+                    self.assertEqual(os.copy_file_range(log.fileno(), copy.fileno(), 5, offset, offset), 5)
+                self.assertIn((self.counts() - before)["commit"], range(fewest, most + 1))
+
 
 class Coherence(MountCase):
     def test_cached_files_disturb_nothing(self) -> None:

@@ -23,6 +23,8 @@ struct OpenInode {
     write_back_turn: Arc<AsyncMutex<()>>,
     appends: Appends,
     writers: Writers,
+    /// The opens with `O_SYNC` or `O_DSYNC`.
+    synchronous: Vec<OpenId>,
     locked: LockedPages,
     /// `None` until a directory is listed.
     last_reply: Option<Version>,
@@ -109,6 +111,18 @@ impl Pages {
                 inode.state.set_size(attr.size);
             }
         });
+    }
+
+    /// Records whether the writes through `open` must be durable. A copy request does not carry the flags of its open.
+    pub(crate) fn set_synchronous(&self, file: FileId, open: OpenId, is_synchronous: bool) {
+        self.with(file, |inode| {
+            inode.synchronous.retain(|other| *other != open);
+            inode.synchronous.extend(is_synchronous.then_some(open));
+        });
+    }
+
+    pub(crate) fn is_synchronous(&self, file: FileId, open: OpenId) -> bool {
+        self.with(file, |inode| inode.synchronous.contains(&open)) != Some(false)
     }
 
     /// Records an open of a directory, with its attributes if the kernel keeps its listing.

@@ -49,6 +49,9 @@ fn caching(head: &Head, request: &Request, flags: OFlags) -> impl FnOnce(&OpenRe
     let sets_size = request.opcode != opcode::OPEN || flags.contains(OFlags::TRUNC);
     move |opened| {
         pages.opened(&opened.attr, (opened.open, access), sets_size);
+        if flags.intersects(OFlags::SYNC) {
+            pages.set_synchronous(opened.attr.file, opened.open, true);
+        }
         // Without `KEEP_CACHE`, the kernel drops the pages from before the open, for which no notifications have come.
         if appends && opened.attr.mode.0 & SET_ID_BITS == 0 { DIRECT_IO } else { 0 }
     }
@@ -225,6 +228,7 @@ pub(crate) fn release(
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     head.pages.with_state(file, |state| state.remove_reader(open));
+    head.pages.set_synchronous(file, open, false);
     head.pages.closed(file);
     head.owners.count_writer(file, -i32::from(access(flags).write));
     if let Some(times) = &head.access_times {

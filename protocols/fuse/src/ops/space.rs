@@ -99,6 +99,8 @@ pub(crate) fn copy_file_range(
         from: (head.numbers.file(from), from_open, from_offset),
         to: (head.numbers.file(to), to_open, to_offset),
     };
+    let is_synchronous = pages.is_synchronous(ends.to.0, to_open);
+    pages.with_writers(ends.to.0, |writers| writers.add(request.pid));
     head.serve(
         request.pid,
         reply,
@@ -112,7 +114,13 @@ pub(crate) fn copy_file_range(
                 if let Some(shared) = share(&*vfs, &ctx, ends, length.min(SHARED_BYTES_MAX), rest).await? {
                     return Ok(shared as u32);
                 }
-                copy(&*vfs, &ctx, ends, length.min(rest).min(COPY_BYTES_MAX)).await
+                let copied = copy(&*vfs, &ctx, ends, length.min(rest).min(COPY_BYTES_MAX)).await?;
+                // With a commit in every call, `cp` would never catch up with a busy log.
+                if is_synchronous {
+                    let range = ByteRange::new(to_offset, copied.into());
+                    vfs.commit(&ctx, Commit { file: ends.to.0, range }).await?;
+                }
+                Ok(copied)
             })
         },
         move |reply, copied: u32| {
@@ -142,7 +150,6 @@ async fn share(vfs: &dyn Vfs, ctx: &Ctx, ends: Ends, asked: u64, rest: u64) -> F
     }
 }
 
-/// Copies bytes, durable when it returns: whether the target was opened with O_SYNC, this request does not say.
 async fn copy(vfs: &dyn Vfs, ctx: &Ctx, ends: Ends, length: u64) -> FsResult<u32> {
     let ((from, from_open, from_offset), (to, to_open, to_offset)) = (ends.from, ends.to);
     let mut done = 0;
@@ -158,7 +165,6 @@ async fn copy(vfs: &dyn Vfs, ctx: &Ctx, ends: Ends, length: u64) -> FsResult<u32
         vfs.write(ctx, Write { file: to, open, offset, data, durability: Durability::Unstable }).await?;
         done += copied;
     }
-    vfs.commit(ctx, Commit { file: to, range: ByteRange::new(to_offset, done) }).await?;
     Ok(done as u32)
 }
 
