@@ -69,7 +69,7 @@ impl Drop for Namespace {
 /// The network. Nodes are numbered from 1; methods panic if there is no such node.
 #[derive(Debug)]
 pub struct Lan {
-    _switch: Namespace,
+    switch: Namespace,
     nodes: Vec<Namespace>,
 }
 
@@ -86,6 +86,9 @@ impl Lan {
     pub fn new(count: u8) -> io::Result<Lan> {
         let switch = Namespace::new()?;
         switch.run("ip", "link add name switch up type bridge")?;
+        // Packets are dropped in the switch, so that the sender gets no error.
+        switch.run("nft", "add table bridge faults")?;
+        switch.run("nft", "add chain bridge faults passing { type filter hook forward priority 0 ; }")?;
         let mut nodes = Vec::new();
         for number in 1..=usize::from(count) {
             let node = Namespace::new()?;
@@ -95,12 +98,9 @@ impl Lan {
             node.run("ip", &format!("address add {}/24 dev eth0", address(number)))?;
             node.run("ip", "link set eth0 up")?;
             node.run("ip", "link set lo up")?;
-            node.run("nft", "add table ip faults")?;
-            // Packets are dropped at the receiver, so that the sender gets no error.
-            node.run("nft", "add chain ip faults inbound { type filter hook input priority 0 ; }")?;
             nodes.push(node);
         }
-        Ok(Lan { _switch: switch, nodes })
+        Ok(Lan { switch, nodes })
     }
 
     /// The namespace and address of each node.
@@ -119,8 +119,9 @@ impl Lan {
     /// If a command fails.
     pub fn partition(&self, minority: &[usize], partition: Partition) -> io::Result<()> {
         let drop_packets = |from: usize, to: usize| {
-            self.nodes[to - 1]
-                .run("nft", &format!("add rule ip faults inbound ip saddr {} drop", address(from)))
+            let (from, to) = (address(from), address(to));
+            self.switch
+                .run("nft", &format!("add rule bridge faults passing ip saddr {from} ip daddr {to} drop"))
         };
         for &inside in minority {
             for outside in (1..=self.nodes.len()).filter(|node| !minority.contains(node)) {
@@ -140,7 +141,7 @@ impl Lan {
     /// # Errors
     /// If a command fails.
     pub fn heal(&self) -> io::Result<()> {
-        self.nodes.iter().try_for_each(|node| node.run("nft", "flush chain ip faults inbound"))
+        self.switch.run("nft", "flush chain bridge faults passing")
     }
 
     /// Forwards a port of this machine's loopback to `target` in the namespace of `node`, for as long as the
