@@ -57,6 +57,14 @@ class Doubt:
     source: str | None = None
     # Whether an unfinished write leaves a prefix.
     in_order: bool = False
+    # The size of the parts that are written at once, each of which may still be a hole.
+    part: int | None = None
+
+    def is_prefix(self, new: bytes, seen: bytes) -> bool:
+        if not self.part:
+            return new.startswith(seen)
+        parts = [(seen[at : at + self.part], new[at : at + self.part]) for at in range(0, len(seen), self.part)]
+        return all(a in (b, bytes(self.part)) for a, b in parts[:-1]) and all(b.startswith(a) for a, b in parts[-1:])
 
 
 @dataclass
@@ -75,7 +83,7 @@ class Tree:
             return [before if doubt.source in seen else doubt.after]
         if not doubt.atomic and doubt.after and path in seen:
             old, new, data = before.data if before else b"", doubt.after.data, seen[path].data
-            if new.startswith(data) if doubt.in_order else is_mixture(old, new, data):
+            if doubt.is_prefix(new, data) if doubt.in_order else is_mixture(old, new, data):
                 return [replace(doubt.after, data=data)]
         return [before, doubt.after]
 

@@ -108,8 +108,9 @@ def plan_creation(volume: Volume, draw: Choices, protocol: str, user: str, metho
     else:
         files = {path: draw.content()}
         arguments = [path, files[path]]
+    part = 1 << 20 if protocol == "library" else None
     for name, data in files.items():
-        volume.begin(name, Doubt(File(data), atomic=protocol == "s3", in_order=True))
+        volume.begin(name, Doubt(File(data), atomic=protocol == "s3", in_order=True, part=part))
     return arguments, list(files), False
 
 
