@@ -219,5 +219,5 @@ class Manual(unittest.TestCase):
                 raised.update(re.findall(r'"([a-z0-9]+(?:_[a-z0-9]+)+)"', code))
                 raised.update(re.findall(r'(?:\b(?:raise|alert)\(\s*|(?:ALERT|KIND): &str = )"(\w+)"', code))
         self.assertEqual(raised - others - {"test"}, remedies)
-        thresholds = re.findall(r'"(\w+\.\w+)" = (\d+)', (REPOSITORY / "appliance/telemetry/src/thresholds.rs").read_text())
+        thresholds = re.findall(r'"(\w+\.\w+)" = (\d+)', (REPOSITORY / "fs-core/telemetry/src/thresholds.rs").read_text())
         self.assertEqual(re.findall(r"^\| `(\w+\.\w+)` \| (\d+) \|", page, re.MULTILINE), thresholds)

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod acl;
+pub mod audit;
 pub mod clients;
 mod data_servers;
 mod descriptors;

@@ -64,7 +64,7 @@ struct Poll {
     /// Of the documents that the process has.
     revision: u64,
     state: ServerState,
-    audited: audit::forward::Batch,
+    audited: crate::audit::forward::Batch,
     metrics: String,
 }
 

@@ -1,6 +1,6 @@
 //! The tables of settings that one tenant's protocol servers obey.
 
-use audit::AuditStore;
+use crate::audit::AuditStore;
 use config::Config;
 use control::documents::Documents;
 use env::Random;

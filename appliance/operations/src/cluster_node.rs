@@ -53,7 +53,7 @@ pub struct ClusterMember {
 impl ClusterMember {
     /// `data` is the data directory.
     pub fn new(parts: NodeParts, data: PathBuf) -> ClusterMember {
-        let _services = [crate::placement::serve(&parts.node), serve_relay(&parts.node)];
+        let _services = [crate::chunk_locations::serve(&parts.node), serve_relay(&parts.node)];
         let admin = Arc::new(NodeAdmin { parts, started: Instant::now() });
         ClusterMember { disks: DiskAdmin::new(admin.clone(), admin.clone(), data), admin, _services }
     }
@@ -240,7 +240,8 @@ impl StorageHandler for NodeAdmin {
 
     async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
         let drive = self.parts.node.topology().drive_numbered(id).ok();
-        let is_leaving = |now: &Topology| drive.is_some_and(|drive| !now.is(drive, cluster::DriveState::Up));
+        let is_leaving =
+            |now: &Topology| drive.is_some_and(|drive| !now.is(drive, placement::DriveState::Up));
         self.change_drive(ControlCall::drive_remove { id }, is_leaving).await
     }
 
@@ -333,7 +334,7 @@ impl NodeHandler for NodeAdmin {
         let added = added.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?;
         let drive = added.map_err(control_error)?;
         let mut topology = self.parts.node.watch_topology();
-        let is_in_map = |now: &Arc<Topology>| now.is(drive, cluster::DriveState::Up);
+        let is_in_map = |now: &Arc<Topology>| now.is(drive, placement::DriveState::Up);
         drop(tokio::time::timeout(OWNER_TIMEOUT, topology.wait_for(is_in_map)).await);
         let id = drive_number(drive);
         let listed = self.drives().await?.drives.into_iter().find(|drive| drive.id == id);

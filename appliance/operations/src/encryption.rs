@@ -4,6 +4,7 @@ mod key_servers;
 mod tokens;
 mod unlock;
 
+use crate::master_keys::node_keys;
 use admin::errors::failed as failed_on;
 use admin::errors::{conflict, invalid};
 use admin::{
@@ -15,7 +16,6 @@ use crypto::Key;
 use env::Random;
 use frontend::Frontend;
 use keys::Envelope;
-use master_keys::node_keys;
 use namespace::encoding::{Codec, Settings, WrappedKey};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,12 @@
 //! The errors of the storage core as the API reports them.
 
 use admin::{ControlError, ErrorKind};
-use cluster::MapError;
 use control::documents::DocumentError;
 use control::topology::TopologyError;
 use node::bays::BayError;
 use node::cluster_node::NodeError;
 use node::drives::DriveChangeError;
+use placement::MapError;
 
 /// An error of a node of a cluster.
 pub fn control_error(error: NodeError) -> ControlError {

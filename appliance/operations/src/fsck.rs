@@ -6,7 +6,6 @@ pub use owners::answer_checks;
 
 use admin::{ControlError, ErrorKind, FsckReport};
 use bytes::Bytes;
-use cluster::{ClusterMap, SlotTable};
 use data::ChunkPeer;
 use drive::service::LIST_MAX;
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
@@ -16,6 +15,7 @@ use map::{MapError, OrderedMap, Visit};
 use node::cluster_node::Ownership;
 use node::drives::DriveManager;
 use node::shards::{ShardHandle, Shards};
+use placement::{ClusterMap, SlotTable};
 use repair::LostStripes;
 use std::collections::BTreeMap;
 use std::sync::Arc;

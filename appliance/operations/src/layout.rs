@@ -7,10 +7,10 @@ use admin::{
     ControlError, DriveHealth, DrivesHealth, ErrorKind, LayoutStatus, NodeRelease, SetProtection,
     UpgradeStatus,
 };
-use cluster::{ClusterMap, Scheme};
 use data::StripeStore;
 use drive::DriveStat;
 use node::cluster_node::Release;
+use placement::{ClusterMap, Scheme};
 use repair::bytes_needed;
 use std::time::Duration;
 use tokio::sync::MutexGuard;

@@ -7,6 +7,7 @@
 
 mod archives;
 mod capacity;
+mod chunk_locations;
 mod cluster_node;
 mod encryption;
 mod errors;
@@ -17,10 +18,10 @@ mod fsck;
 mod imports;
 mod inconsistencies;
 mod layout;
+pub mod master_keys;
 mod missing_paths;
 mod mount_tokens;
 mod owner;
-mod placement;
 mod quotas;
 mod recovery;
 mod recycle_bin;

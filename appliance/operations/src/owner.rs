@@ -13,12 +13,12 @@ use admin::{
     Answer, ClusterStatus, Control, ControlCall, ControlError, DriveFault, DriveState, ErrorKind, Routed,
     Status, StorageHandler,
 };
-use cluster::CellState;
 use control::documents::Documents;
 use control::topology::outage::Erasure;
 use control::topology::repair::Observed;
 use control::topology::{Topology, TopologyError, drive_number, node_of_drive};
 use node::cluster_node::Ownership;
+use placement::CellState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,7 +238,7 @@ impl StorageHandler for OwnerAdmin {
         let mut drives = Vec::new();
         for node in topology.members() {
             for (bay, &id) in node.drives.iter().enumerate() {
-                if map.is(id, cluster::DriveState::Removed) {
+                if map.is(id, placement::DriveState::Removed) {
                     continue;
                 }
                 let report =
@@ -254,7 +254,7 @@ impl StorageHandler for OwnerAdmin {
                         None if report.is_none() && reports.contains_key(&node.id) => DriveState::Filling,
                         None => DriveState::Missing,
                         Some(stat) if stat.failed => DriveState::Failed,
-                        Some(_) if map.is(id, cluster::DriveState::Draining) => DriveState::Draining,
+                        Some(_) if map.is(id, placement::DriveState::Draining) => DriveState::Draining,
                         Some(_) if is_filling => DriveState::Filling,
                         Some(_) => DriveState::Serving,
                     },
@@ -349,8 +349,9 @@ impl StorageHandler for OwnerAdmin {
     }
 
     async fn placement(&self, path: String) -> Result<admin::ChunkPlaces, ControlError> {
-        let chunks = crate::placement::chunks_of(&self.core, &self.ownership.store().map(), &path).await?;
-        crate::placement::locate(self.ownership.node(), &chunks).await
+        let chunks =
+            crate::chunk_locations::chunks_of(&self.core, &self.ownership.store().map(), &path).await?;
+        crate::chunk_locations::locate(self.ownership.node(), &chunks).await
     }
 
     async fn explain_failure(&self, target: String) -> Result<admin::FailureImpact, ControlError> {

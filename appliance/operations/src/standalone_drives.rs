@@ -63,7 +63,7 @@ pub(crate) fn list(drives: &DriveManager) -> Vec<admin::Drive> {
     let current = drives.current();
     let failed = |bay: &Bay| {
         let info = current.layout.map.drive(bay.drive);
-        info.is_none_or(|info| info.state == cluster::DriveState::Failed)
+        info.is_none_or(|info| info.state == placement::DriveState::Failed)
     };
     let report = |bay: &Bay| {
         let stat = bay.open.as_ref().ok().map(|open| open.chunks.stat());
@@ -74,7 +74,7 @@ pub(crate) fn list(drives: &DriveManager) -> Vec<admin::Drive> {
                 _ if failed(bay) => DriveState::Failed,
                 None => DriveState::Missing,
                 Some(stat) if stat.failed => DriveState::Failed,
-                Some(_) if current.layout.map.is(bay.drive, cluster::DriveState::Draining) => {
+                Some(_) if current.layout.map.is(bay.drive, placement::DriveState::Draining) => {
                     DriveState::Draining
                 }
                 Some(_) if current.is_filling(bay.drive) => DriveState::Filling,

@@ -1,7 +1,7 @@
 //! One run of `plexusd heads`: the protocol servers of a node that runs in another process.
 
 use crate::args::Options;
-use crate::cluster_mode::Ending;
+use crate::daemon::Ending;
 use crate::signals::Signals;
 use config::{Config, ConfigError};
 use heads::separate::Process;

@@ -5,8 +5,8 @@
 #![forbid(unsafe_code)]
 
 mod args;
-mod cluster_mode;
 mod console;
+mod daemon;
 mod heads_mode;
 mod restart;
 mod setup;
@@ -16,8 +16,8 @@ mod signals;
 use allocator as _;
 use args::{Arguments, Command};
 use clap::{CommandFactory, Parser};
-use cluster_mode::Ending;
 use config::Config;
+use daemon::Ending;
 use settings::exports::ExportsError;
 use signals::Signals;
 use std::process::ExitCode;
@@ -144,7 +144,7 @@ async fn run(
 ) -> Result<Ending, Box<dyn std::error::Error>> {
     disks::mount_linked(&config.data).await;
     let failure = setup::undo_failed(&config, &options)?;
-    master_keys::load(&config).await?;
+    operations::master_keys::load(&config).await?;
     if disks::copies::recover(&config.data).await? {
         disks::mount_linked(&config.data).await;
     }
@@ -158,7 +158,7 @@ async fn run(
     let copies =
         env::spawn(disks::copies::keep(config.data.clone(), Box::pin(async move { stopped.fired().await })));
     let registered = signals.take().map_or_else(Signals::register, Ok)?;
-    let run = cluster_mode::run(config.clone(), options.clone(), signals.insert(registered));
+    let run = daemon::run(config.clone(), options.clone(), signals.insert(registered));
     let ending = match Box::pin(run).await {
         // A new process undoes the setup, because this one may still hold drives and ports.
         Err(error) if setup::record_failure(&config, &options, &error.to_string()) => {

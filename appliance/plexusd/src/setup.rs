@@ -270,7 +270,7 @@ async fn unlock(uuids: &[String], recovery_key: Option<admin::Password>) -> Resu
     let parse = |text: admin::Password| crypto::Key::from_text(&text.0).ok_or("the recovery key is mistyped");
     let key = recovery_key.map(parse).transpose()?;
     let drives = uuids.iter().map(|uuid| disks::drive_directory(uuid)).collect();
-    let keys = master_keys::node_keys().map_err(|error| error.message)?;
+    let keys = operations::master_keys::node_keys().map_err(|error| error.message)?;
     let loaded = keys.blocking(move |ring| ring.load_from(drives, key)).await;
     loaded.map_err(|why| format!("{why}, or give it to `plexus setup --recover SET --recovery-key-stdin`"))
 }

@@ -41,7 +41,7 @@ pub fn authorities_in_pem(text: &str) -> Result<String, Error> {
 /// Trusts these certificates, or else the machine's authorities.
 pub(crate) fn tls_config(authorities: Option<&str>) -> Result<ClientConfig, Error> {
     if let Some(pem) = authorities {
-        return trust::client_config(pem).ok_or_else(unusable);
+        return tls::client_config(pem).ok_or_else(unusable);
     }
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

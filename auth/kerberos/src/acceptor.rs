@@ -84,7 +84,7 @@ impl Kerberos {
     /// # Errors
     /// A line for the administrator.
     pub fn check_library() -> Result<(), String> {
-        gss::Library::load().map(drop)
+        crate::gss::Library::load().map(drop)
     }
 
     /// Whether there are keys, and the library to use them.
@@ -144,7 +144,7 @@ impl Kerberos {
             Some(file) => file,
             None => replay_cache.insert(in_memory(&[]).map_err(failed)?),
         };
-        let accepted = gss::Library::load()?.accept(
+        let accepted = crate::gss::Library::load()?.accept(
             &name_of("FILE", &keytab),
             &name_of("file2", replay_cache),
             &token,

@@ -3,12 +3,14 @@
 //! A tenant has one [`Kerberos`]. [`Kerberos::accept`] has MIT's library verify a ticket and returns a [`Context`].
 //! [`Kerberos::identify`] is asked at every request, so that changes of rules, keys and groups apply to open sessions.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod acceptor;
 mod cipher;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+#[allow(unsafe_code, reason = "it calls a C library")]
+mod gss;
 mod key;
 mod keytab;
 mod mapping;

@@ -34,8 +34,8 @@ pub struct Protection {
 }
 
 impl Protection {
-    pub(crate) fn new(accepted: &gss::Accepted) -> Option<Protection> {
-        let gss::Accepted { enctype, key, is_acceptor_subkey, send_sequence, .. } = accepted;
+    pub(crate) fn new(accepted: &crate::gss::Accepted) -> Option<Protection> {
+        let crate::gss::Accepted { enctype, key, is_acceptor_subkey, send_sequence, .. } = accepted;
         Protection::of_side(true, *enctype, key, *is_acceptor_subkey, *send_sequence)
     }
 

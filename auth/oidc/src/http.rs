@@ -33,7 +33,7 @@ pub(crate) fn secure_url(text: &str) -> Result<Url, Error> {
 /// Trusts the certificates in `authorities`, or else the system's.
 pub(crate) fn client(issuer: &Url, authorities: Option<&str>) -> Result<reqwest::Client, Error> {
     let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    let builder = match authorities.map(trust::client_config) {
+    let builder = match authorities.map(tls::client_config) {
         Some(Some(config)) => builder.tls_backend_preconfigured(config),
         Some(None) => return Err(Error::Unavailable("the CA file holds no certificate in PEM".to_owned())),
         None if issuer.scheme() == "http" => builder.tls_certs_only([]),

@@ -6,9 +6,9 @@
 mod replicas;
 
 use crate::data_directory::{DataDirectory, DataDirectoryError};
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use crc_fast::{CrcAlgorithm, checksum};
 use env::durable;
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,10 +27,10 @@ pub enum ClusterMapError {
     DataDirectory(#[from] DataDirectoryError),
     /// The cluster map or slot table is invalid.
     #[error(transparent)]
-    Map(#[from] cluster::MapError),
+    Map(#[from] placement::MapError),
     /// The protection scheme is invalid.
     #[error(transparent)]
-    Scheme(#[from] cluster::SchemeError),
+    Scheme(#[from] placement::SchemeError),
 }
 
 /// The drive assigned to a log replica or a metadata store replica. The drive may have failed since.

@@ -17,7 +17,7 @@ mod stored;
 mod tests;
 
 use crate::cluster_map::{SHARDS, weight};
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, MapError, Scheme, SchemeError, SlotTable};
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState, MapError, Scheme, SchemeError, SlotTable};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,9 +1,9 @@
 //! The erasure code behind a small trait: ISA-L's Cauchy matrix over GF(2^8)/0x11d, fixed for ever.
 
 use bytes::Bytes;
-use cluster::Scheme;
 use env::AlignedBuf;
 use parking_lot::Mutex;
+use placement::Scheme;
 use rusty_erasure::{Coder, Matrix, RecoverError};
 use std::collections::HashMap;
 use std::sync::Arc;

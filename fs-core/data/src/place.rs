@@ -1,8 +1,8 @@
 //! Where a stripe is: what metadata keep of it.
 
 use crate::DataError;
-use cluster::{Cell, ClusterMap, Scheme};
 use drive::{ChunkKey, Shape};
+use placement::{Cell, ClusterMap, Scheme};
 use serde::{Deserialize, Serialize};
 use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
 use types::{ChunkId, GroupId, StripeId};
@@ -25,7 +25,7 @@ pub struct StripePlace {
 impl StripePlace {
     /// The group into which it is re-encoded, if it is a stripe of `table` with fewer data chunks than it could have.
     #[must_use]
-    pub fn widening_group(&self, table: &cluster::Table) -> Option<GroupId> {
+    pub fn widening_group(&self, table: &placement::Table) -> Option<GroupId> {
         let full = data_chunks(self.length, table.scheme, table.scheme.width());
         table.group_after(self.group).filter(|_| self.scheme.data() < full)
     }

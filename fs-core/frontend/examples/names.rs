@@ -4,7 +4,6 @@
 //! `cargo run --release -p frontend --example names -- DIR [SHARDS] [CLIENTS] [SECONDS]`
 
 use bytes::Bytes;
-use cluster::SlotTable;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use env::{SeededRandom, SystemClock};
@@ -14,6 +13,7 @@ use frontend::{
 };
 use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig};
 use namespace::Namespace;
+use placement::SlotTable;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;

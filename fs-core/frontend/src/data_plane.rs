@@ -8,10 +8,10 @@ use crate::{
     ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage, Verified,
 };
 use bytes::Bytes;
-use cluster::Scheme;
 use data::{Capacity, DataError, StripeCursor, StripePlace, StripeStore};
 use env::awake;
 use parking_lot::Mutex;
+use placement::Scheme;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -2,9 +2,9 @@
 
 use crate::damage::{Findings, Kind};
 use crate::{keys, records};
-use cluster::{Cell, CellState, ClusterMap};
 use drive::{ChunkInfo, ChunkKey, Shape};
 use map::{MapError, OrderedMap};
+use placement::{Cell, CellState, ClusterMap};
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, DATA_CHUNKS_MAX, PARITY_CHUNKS_MAX};
 use types::{ChunkId, DriveId, FsId, InodeId, StripeId};

@@ -41,10 +41,10 @@ pub use damage::{DAMAGE_MAX, Damage, Kind};
 pub use shards::Shards;
 
 use chunks::Doubts;
-use cluster::ClusterMap;
 use damage::Findings;
 use drive::ChunkKey;
 use map::{MapError, OrderedMap};
+use placement::ClusterMap;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{DriveId, FsId, InodeId, StripeId};
 

@@ -5,8 +5,8 @@ use crate::Checked;
 use crate::damage::{Findings, Kind};
 use crate::transactions::{self, HostPart};
 use bytes::Bytes;
-use cluster::{BLOCK_SLOTS, SlotTable};
 use map::{MapError, OrderedMap, Visit};
+use placement::{BLOCK_SLOTS, SlotTable};
 use std::collections::BTreeMap;
 use types::{ShardId, Slot};
 

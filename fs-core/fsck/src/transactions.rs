@@ -3,8 +3,8 @@
 use crate::damage::{Findings, Kind};
 use crate::shards::{MACHINE, is_copy, slot};
 use bytes::Bytes;
-use cluster::SlotTable;
 use map::{MapError, OrderedMap};
+use placement::SlotTable;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;

@@ -3,11 +3,11 @@
 //! `cargo run --release -p metadata --example bench -- DIR [SHARDS] [CLIENTS] [SECONDS] [HOMES] [MAPS]`
 
 use bytes::{Buf, BufMut, Bytes};
-use cluster::SlotTable;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::{Machine, MapError, OrderedMapMut};
 use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions};
+use placement::SlotTable;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

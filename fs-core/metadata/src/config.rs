@@ -2,11 +2,11 @@
 
 use crate::MetadataError;
 use crate::host::Hosting;
-use cluster::SlotTable;
 use drive::log::ShardLog;
 use drive::map::DriveMap;
 use env::Workers;
 use map::Machine;
+use placement::SlotTable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::ShardId;

@@ -8,10 +8,10 @@ use crate::{
     Shard, ShardConfig, ShardSet, ShardSetConfig, ShardView, TxId, UnderWay,
 };
 use bytes::Bytes;
-use cluster::SlotTable;
 use env::{Clock, Random};
 use map::{Machine, MapError, MemoryMap, OrderedMap, OrderedMapMut, Overlay, Visit, WriteSet};
 use parking_lot::Mutex;
+use placement::SlotTable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

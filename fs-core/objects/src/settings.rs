@@ -217,7 +217,7 @@ impl StoreSettings {
             .http1_only()
             .connect_timeout(CONNECT_TIMEOUT);
         if let Some(pem) = &self.ca_certificate {
-            let Some(config) = trust::client_config(pem).filter(|_| !is_plain_http) else {
+            let Some(config) = tls::client_config(pem).filter(|_| !is_plain_http) else {
                 return Err(invalid("a CA certificate must be in PEM form, and needs an https endpoint"));
             };
             builder = builder.tls_backend_preconfigured(config);

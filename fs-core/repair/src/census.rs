@@ -3,8 +3,8 @@
 use super::stripes::failures_left;
 use super::{LostStripes, MapKeeper, StripeWalk, Worker};
 use crate::refill::Cursor;
-use cluster::ClusterMap;
 use frontend::Frontend;
+use placement::ClusterMap;
 use std::collections::BTreeSet;
 use std::time::Instant;
 use types::{DriveId, FsError};

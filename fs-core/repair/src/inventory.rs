@@ -5,13 +5,13 @@
 
 use crate::stripes::{StripeWalk, cells_of, repair};
 use crate::{Failure, LostStripes, losses};
-use cluster::{CellState, ClusterMap};
 use control::topology::node_of_drive;
 use data::ChunkPeer;
 use drive::service::LIST_MAX;
 use drive::{ChunkKey, DriveReply, DriveRequest};
 use frontend::{Frontend, PlacedStripe};
 use node::cluster_node::Ownership;
+use placement::{CellState, ClusterMap};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

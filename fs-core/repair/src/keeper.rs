@@ -1,13 +1,13 @@
 //! The keeper of the cluster map, as the background task sees it: a single node's drives, or a cluster's owner.
 
 use super::{Failure, Progress};
-use cluster::{ClusterMap, DriveState, Scheme};
 use control::topology::{drive_number, node_of_drive};
 use data::{StripeStore, Workers};
 use frontend::Frontend;
 use node::cluster_node::{Ownership, RemoteWorkers};
 use node::drives::DriveManager;
 use node::lost_stripes::{LostEdit, LostStripes};
+use placement::{ClusterMap, DriveState, Scheme};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

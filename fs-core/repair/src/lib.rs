@@ -36,11 +36,11 @@ pub use progress::{Progress, Status, Work, WorkKind};
 pub use shares::answer;
 pub use siblings::join_stores;
 
-use cluster::{ClusterMap, DriveState, Rebalance};
 use control::topology::drive_number;
 use data::{Dispatcher, Strays};
 use frontend::Frontend;
 use parking_lot::Mutex;
+use placement::{ClusterMap, DriveState, Rebalance};
 use returns::Returns;
 use std::error::Error;
 use std::num::NonZeroU64;

@@ -3,9 +3,9 @@
 use super::census::Census;
 use super::refill::Cursor;
 use crate::LostStripes;
-use cluster::ClusterMap;
 use data::{Dispatcher, NodeWork};
 use parking_lot::Mutex;
+use placement::ClusterMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use super::{Failure, Worker};
 use crate::{WorkKind, does_not_answer, in_service, targets};
-use cluster::{CellMove, ClusterMap, Rebalance};
+use placement::{CellMove, ClusterMap, Rebalance};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 

@@ -6,10 +6,10 @@
 
 use super::{Failure, Next, StripeWalk, Worker};
 use crate::{WorkKind, losses};
-use cluster::{ClusterMap, Table};
 use data::{DataError, Dispatcher, Purpose, StripePlace};
 use env::SpawnIn;
 use frontend::{Frontend, PlacedStripe, placed, stripe_place};
+use placement::{ClusterMap, Table};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,11 +5,11 @@ use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not
 use crate::shares::Selection;
 use crate::targets::{self, Drives, Targets};
 use crate::{LostStripes, WorkKind, in_service, losses};
-use cluster::{CellState, ClusterMap};
 use control::topology::drive_number;
 use data::Strays;
 use env::SpawnIn;
 use frontend::PlacedStripe;
+use placement::{CellState, ClusterMap};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(crate) struct Pass {
 
 /// A map's own encoding lacks its tables, without which a stripe's row cannot be found.
 mod with_tables {
-    use cluster::{ClusterMap, Table};
+    use placement::{ClusterMap, Table};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     pub(super) fn serialize<S: Serializer>(map: &ClusterMap, to: S) -> Result<S::Ok, S::Error> {
@@ -357,7 +357,7 @@ impl Worker {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
-    use cluster::{DomainId, DriveInfo, DriveState, Scheme};
+    use placement::{DomainId, DriveInfo, DriveState, Scheme};
     use types::GroupId;
 
     #[test]

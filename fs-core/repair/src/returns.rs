@@ -4,8 +4,8 @@
 //! of its other chunks is deleted when its stripe is dead, or is fully protected without it.
 
 use crate::{Failure, Worker, in_service};
-use cluster::ClusterMap;
 use data::Strays;
+use placement::ClusterMap;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use types::DriveId;

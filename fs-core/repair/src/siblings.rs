@@ -63,7 +63,7 @@ pub fn join_stores(store: &StripeStore, owners: &Owners) -> Answering {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
-    use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme};
+    use placement::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme};
     use types::DriveId;
     use vfs::{OwnerId, OwnerMap};
 

@@ -2,9 +2,9 @@
 
 use crate::refill::{Pass, Tally};
 use crate::shares::{self, Fate, Found, Scan, Selection};
-use cluster::{CellState, ClusterMap};
 use data::{DataError, RepairReport, StripePlace, StripeStore};
 use frontend::{Frontend, PlacedStripe, stripe_place};
+use placement::{CellState, ClusterMap};
 use std::collections::BTreeSet;
 use types::{DriveId, FsError, FsId, StripeId};
 

@@ -4,8 +4,8 @@
 //! not fit. A cell that fits nowhere is not begun, so that a rebuild leaves the reserve for clients.
 
 use crate::refill::{Cells, filling};
-use cluster::{CellMove, CellState, ClusterMap, DriveSpace, DriveState, RebuildLimits};
 use data::DriveContents;
+use placement::{CellMove, CellState, ClusterMap, DriveSpace, DriveState, RebuildLimits};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use types::DriveId;
@@ -141,7 +141,7 @@ fn is_emptier(target: DriveSpace, bytes: u64, source: DriveSpace) -> bool {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
-    use cluster::{DomainId, DriveInfo, Scheme};
+    use placement::{DomainId, DriveInfo, Scheme};
 
     fn map(data: u8, parity: u8, drives: u32) -> ClusterMap {
         let drive = |n| DriveInfo { id: DriveId(n), domain: DomainId(n), weight: 1, state: DriveState::Up };

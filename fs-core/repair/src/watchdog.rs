@@ -5,9 +5,9 @@
 //! only for a drive that no longer reads.
 
 use super::{Failure, Worker, bytes_needed, in_service};
-use cluster::{ClusterMap, DriveState};
 use control::topology::{drive_number, node_of_drive};
 use parking_lot::Mutex;
+use placement::{ClusterMap, DriveState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
@@ -202,7 +202,7 @@ impl Worker {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
-    use cluster::{DomainId, DriveInfo, Scheme};
+    use placement::{DomainId, DriveInfo, Scheme};
 
     /// The first second at which `suspect` is due, if it is out for `out` of every `period` seconds.
     fn first_due(suspect: Suspect, out: u32, period: u32) -> Option<u32> {

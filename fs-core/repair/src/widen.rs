@@ -2,9 +2,9 @@
 
 use crate::reencode::Superseded;
 use crate::{Failure, StripeWalk, Worker};
-use cluster::ClusterMap;
 use data::{DataError, Purpose};
 use frontend::stripe_place;
+use placement::ClusterMap;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -1,10 +1,10 @@
 //! fsck over what a simulation leaves, on the one drive that its stripes in memory would be on.
 
 use bytes::Bytes;
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use drive::{ChunkInfo, ChunkKey, Shape};
 use fsck::{Chunks, Report, Shards};
 use map::{MapError, MemoryMap, OrderedMap, OrderedMapMut};
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use std::collections::BTreeMap;
 use types::limits::BLOCK_BYTES;
 use types::{ChunkId, DriveId, GroupId, ShardId, StripeId};
@@ -16,7 +16,7 @@ pub const DRIVE: DriveId = DriveId(0);
 ///
 /// # Errors
 /// None that could be: one drive carries one chunk.
-pub fn one_drive() -> Result<ClusterMap, cluster::MapError> {
+pub fn one_drive() -> Result<ClusterMap, placement::MapError> {
     let drive = DriveInfo { id: DRIVE, domain: DomainId(0), weight: 1, state: DriveState::Up };
     ClusterMap::create([1; 16], Scheme::NONE, vec![drive])
 }

@@ -2,7 +2,6 @@
 
 use crate::weather::{Mishap, Weather};
 use bytes::Bytes;
-use cluster::SlotTable;
 use env::sim::SimClock;
 use env::{Clock, Random, SeededRandom};
 use frontend::{
@@ -17,6 +16,7 @@ use metadata::{
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
+use placement::SlotTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;

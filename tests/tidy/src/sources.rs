@@ -10,7 +10,7 @@ pub const DAEMON_LINES_MAX: usize = 3500;
 
 /// Crates that talk to the kernel or to a C library; all others forbid unsafe code.
 const MAY_BE_UNSAFE: &[&str] = &[
-    "auth/gss/",
+    "auth/kerberos/src/gss",
     "fs-core/drive/",
     "fs-core/env/",
     "fs-core/rdma/",

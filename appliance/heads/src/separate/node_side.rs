@@ -203,7 +203,7 @@ impl HeadsSocket {
         for tenant in self.tenants.all().iter() {
             names.extend(storage::tables(tenant.row.id));
         }
-        names.retain(|name| !name.ends_with(audit::NAME));
+        names.retain(|name| !name.ends_with(crate::audit::NAME));
         let mut all: BTreeMap<String, Document> =
             names.into_iter().filter_map(|name| self.node.get(&name).map(|it| (name, it))).collect();
         if let Some(document) = self.node.get(options::TABLE).and_then(without_console_key) {
@@ -229,7 +229,7 @@ impl HeadsSocket {
         };
         let documents = if known == Some(revision) { BTreeMap::new() } else { self.documents() };
         let nodes_up = node.topology().members().map(|it| it.id).filter(|id| node.is_up(*id)).collect();
-        let audited_filesystems = audit::forward::filesystems();
+        let audited_filesystems = crate::audit::forward::filesystems();
         Update { state, revision, documents, audited_filesystems, nodes_up, questions }
     }
 

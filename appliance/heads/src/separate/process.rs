@@ -162,7 +162,7 @@ impl Shared {
     /// Returns false if the node is lost.
     async fn poll_node(&self) -> bool {
         let state = self.state().await;
-        let (audited, metrics) = (audit::forward::take(), (self.read_metrics)(&self.tenants));
+        let (audited, metrics) = (crate::audit::forward::take(), (self.read_metrics)(&self.tenants));
         let poll = Box::new(Poll { revision: self.node.revision(), state, audited, metrics });
         let Some(Reply::Update(mut update)) = self.node.call(Call::Poll(poll)).await else { return false };
         let questions = std::mem::take(&mut update.questions);

@@ -107,7 +107,7 @@ impl RemoteNode {
         *self.nodes_up.lock() = nodes_up;
         env::steady::set_correction(state.clock_ahead_ms / 1000);
         *self.state.lock() = (state, Instant::now());
-        audit::forward::collect_for(audited_filesystems);
+        crate::audit::forward::collect_for(audited_filesystems);
         if !documents.is_empty() {
             let mut own = self.documents.lock();
             own.retain(|name, _| documents.contains_key(name));

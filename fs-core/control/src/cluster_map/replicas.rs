@@ -1,7 +1,7 @@
 //! Where a single node's metadata replicas belong after a change of its drives or its protection.
 
 use super::{ClusterLayout, ReplicaPlacement};
-use cluster::DriveState;
+use placement::DriveState;
 use types::DriveId;
 
 impl ClusterLayout {

@@ -8,7 +8,7 @@
 mod tests;
 
 use super::{NodeRecord, Topology, TopologyError, node_of_drive};
-use cluster::{DomainId, DriveInfo, Location};
+use placement::{DomainId, DriveInfo, Location};
 use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
 

@@ -6,7 +6,7 @@
 use super::repair::Observed;
 use super::{Topology, Voter};
 use crate::cluster_map::ReplicaPlacement;
-use cluster::DriveState;
+use placement::DriveState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::DriveId;

@@ -7,9 +7,9 @@
 //! only after they were divided, and before they are merged. Format: docs/formats/cluster.md.
 
 mod division;
-mod placement;
 #[cfg(test)]
 mod tests;
+mod voter_placement;
 
 pub use division::Division;
 

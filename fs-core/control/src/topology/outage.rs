@@ -2,7 +2,7 @@
 
 use super::repair::Observed;
 use super::{Topology, TopologyError, node_of_drive, node_of_voter};
-use cluster::{Cell, CellState, ClusterMap, DriveState};
+use placement::{Cell, CellState, ClusterMap, DriveState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

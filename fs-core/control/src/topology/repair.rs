@@ -11,7 +11,7 @@ use super::groups::ObservedGroups;
 use super::{
     GENERATION_STEP, Layout, Topology, TopologyError, Voter, drive_number, node_of_drive, node_of_voter,
 };
-use cluster::{CellState, ClusterMap, DriveSpace, DriveState, FILL_PERCENT, RebuildLimits};
+use placement::{CellState, ClusterMap, DriveSpace, DriveState, FILL_PERCENT, RebuildLimits};
 use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
 

@@ -7,7 +7,7 @@ use super::{
     node_of_voter,
 };
 use crate::cluster_map::{ClusterLayout, weight};
-use cluster::{DomainId, DriveState, Scheme};
+use placement::{DomainId, DriveState, Scheme};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use types::DriveId;

@@ -4,7 +4,7 @@
 
 use super::{Applicant, Topology, node_of_drive, pages};
 use crate::snapshot::{self, Snapshot, check_size};
-use cluster::CellState;
+use placement::CellState;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 

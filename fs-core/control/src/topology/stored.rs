@@ -5,7 +5,7 @@ use super::groups::GroupLayout;
 use super::{Adopted, Topology};
 use crate::snapshot;
 use bytes::Bytes;
-use cluster::Table;
+use placement::Table;
 use std::collections::BTreeSet;
 
 /// Begins a topology that uses anything of cluster version 2. Older releases read it as a format that they refuse.

@@ -6,7 +6,7 @@ use super::drive_replicas::{DriveReplicas, IntactReplicas, STALE};
 use super::repair::Observed;
 use super::*;
 use crate::cluster_map::{ClusterLayout, ReplicaPlacement};
-use cluster::CellState;
+use placement::CellState;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 use super::write::{cells_of, narrowest};
 use super::{DEADLINE, Inner};
 use crate::place::stored_bytes;
-use cluster::DriveSpace;
 use drive::{DriveReply, DriveRequest, DriveStat, Purpose};
 use env::SpawnIn;
+use placement::DriveSpace;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,8 +3,8 @@
 use super::{StripeStore, write};
 use crate::{Codec, DataError, StripePlace};
 use bytes::Bytes;
-use cluster::CellState;
 use drive::Writer;
+use placement::CellState;
 use std::time::Duration;
 use types::{DriveId, StripeId};
 
@@ -58,7 +58,7 @@ impl StripeStore {
     /// `BadPlace`.
     pub fn readable_drives(&self, place: &StripePlace) -> Result<Vec<Option<DriveId>>, DataError> {
         let view = self.inner.view();
-        let readable = |cell: &cluster::Cell| {
+        let readable = |cell: &placement::Cell| {
             let drive = view.drive_of(cell).filter(|_| cell.state == CellState::Serving)?;
             (!drive.health.is_suspect()).then_some(drive.id)
         };

@@ -2,9 +2,9 @@
 
 use super::{DEADLINE, Inner};
 use crate::{DataError, StripePlace};
-use cluster::{CellState, ClusterMap, Scheme};
 use drive::service::LIST_MAX;
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
+use placement::{CellState, ClusterMap, Scheme};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{ChunkId, DriveId, GroupId, StripeId};

@@ -11,7 +11,7 @@ use super::moves::{GATE_TIMEOUT, Tracked};
 use super::sweep::POLL_INTERVAL;
 use super::{DEADLINE, Inner, StripeStore};
 use crate::{DataError, StripePlace};
-use cluster::CellState;
+use placement::CellState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::pin::Pin;

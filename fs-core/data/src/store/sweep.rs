@@ -4,9 +4,9 @@
 use super::list::place;
 use super::{DEADLINE, Drive, Inner, StripeStore};
 use crate::{DataError, StripePlace};
-use cluster::{CellState, DriveSpace, Table};
 use drive::service::{FREE_MAX, LIST_MAX};
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
+use placement::{CellState, DriveSpace, Table};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

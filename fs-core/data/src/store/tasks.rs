@@ -6,8 +6,8 @@
 use super::{StripeStore, moves};
 use crate::peer::{ChunkPeer, PeerFuture};
 use crate::{DataError, RepairReport, StripePlace};
-use cluster::CellState;
 use drive::{ChunkInfo, DriveError, DriveRequest, Purpose};
+use placement::CellState;
 use serde::{Deserialize, Serialize};
 use types::DriveId;
 

@@ -11,10 +11,10 @@ mod zones;
 
 use super::*;
 use crate::peer::PeerFuture;
-use cluster::{DomainId, DriveInfo, DriveState, Scheme};
 use drive::{ChunkStore, Incarnation, Purpose, WriteChunk};
 use env::sim::SimDisk;
 use env::{SeededRandom, SystemRandom};
+use placement::{DomainId, DriveInfo, DriveState, Scheme};
 use proptest::prelude::*;
 use types::limits::BLOCK_BYTES;
 

@@ -1,8 +1,8 @@
 //! Parity must be byte-identical to Intel ISA-L's, so that either can read what the other wrote.
 //! The library is looked for at run time; `packaging/prepare test` installs it.
 
-use cluster::Scheme;
 use data::{Cauchy, Codec};
+use placement::Scheme;
 use std::ffi::{CStr, c_char, c_int, c_uchar, c_void};
 
 unsafe extern "C" {

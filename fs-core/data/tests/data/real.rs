@@ -1,10 +1,10 @@
 //! Real drives in real folders: 4+2 over six, closed, two of them deleted, read, replaced, rebuilt.
 
 use bytes::Bytes;
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use data::{ChunkPeer, StripePlace, StripeStore, StripeStoreConfig};
 use drive::{ChunkStore, DriveDirectory, Writer};
 use env::{Engine, SystemRandom};
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

@@ -6,8 +6,8 @@ use super::slots_of_range;
 use crate::host::{OfMachine, holders, slot_of};
 use crate::transaction::{Digest, DigestKey, Foreign, TxId};
 use bytes::Bytes;
-use cluster::SlotTable;
 use map::{Machine, MapError, OrderedMap, Visit};
+use placement::SlotTable;
 use std::cell::Cell;
 use types::{ShardId, Slot};
 

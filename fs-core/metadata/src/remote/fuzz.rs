@@ -7,10 +7,10 @@ use super::{RemoteView, ShardService};
 use crate::sim::MemoryShard;
 use crate::{Locking, TxId};
 use bytes::Bytes;
-use cluster::SlotTable;
 use fabric::Peer;
 use futures_util::FutureExt;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
+use placement::SlotTable;
 use std::sync::Arc;
 use types::ShardId;
 

@@ -74,8 +74,8 @@ mod tests {
     use super::*;
     use crate::sim::MemoryShard;
     use crate::{Course, Locking, ShardSetConfig};
-    use cluster::SlotTable;
     use map::{Machine, MapError, OrderedMap, OrderedMapMut};
+    use placement::SlotTable;
     use std::collections::BTreeMap;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};

@@ -72,8 +72,8 @@ mod tests {
     use super::*;
     use crate::sim::{MemoryShard, MemoryView};
     use crate::{Answer, Course, Locking, Record, ShardSetConfig, TxId, UnderWay};
-    use cluster::SlotTable;
     use map::{MapError, OrderedMapMut};
+    use placement::SlotTable;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU32;
     use types::Slot;

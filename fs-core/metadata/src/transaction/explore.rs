@@ -5,8 +5,8 @@ use super::{AfterCommit, AfterPrepare, Age, Answer, Attempt, DigestKey, Plan, Re
 use crate::host::{OfMachine, Unlocked};
 use crate::{Command, Host, slot_of};
 use bytes::Bytes;
-use cluster::SlotTable;
 use map::{Locked, Machine, MapError, MemoryMap, OrderedMap, OrderedMapMut, Visit};
+use placement::SlotTable;
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};

@@ -4,12 +4,12 @@
 
 use super::wire::NodeReport;
 use super::{ClusterNode, groups};
-use cluster::DriveState;
 use control::owners::GroupTable;
 use control::topology::{Topology, node_of_drive, node_of_voter};
 use frontend::Room;
 use metadata::Tenure;
 use parking_lot::Mutex;
+use placement::DriveState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use super::wire::{self, NodeReport};
 use super::{ClusterNode, groups, splits};
 use bytes::Bytes;
-use cluster::DriveState;
 use control::topology::groups::{GroupReport, ObservedGroups};
 use control::topology::node_of_voter;
 use drive::DriveStat;
@@ -11,6 +10,7 @@ use fabric::{Access, Handler, Link, Query, Registration};
 use frontend::Room;
 use metadata::{LeaderShard, Tenure};
 use parking_lot::Mutex;
+use placement::DriveState;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

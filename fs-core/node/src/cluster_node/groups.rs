@@ -2,7 +2,6 @@
 
 use super::fitness::Exclusions;
 use super::{ClusterNode, group_reports, recovery};
-use cluster::SlotTable;
 use control::documents::Documents;
 use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
 use control::snapshot::{self, Snapshot};
@@ -11,6 +10,7 @@ use control::topology::{Topology, node_of_voter};
 use frontend::Room;
 use metadata::{Grouping, Tenure};
 use parking_lot::Mutex;
+use placement::SlotTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

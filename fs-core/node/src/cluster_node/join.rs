@@ -3,7 +3,6 @@
 use super::{ClusterNode, NodeError, bind, key_rotation};
 use crate::platform::SystemPlatform;
 use bytes::Bytes;
-use cluster::Scheme;
 use control::authority::{self, Authority};
 use control::documents::DocumentError;
 use control::node_directory::NodeState;
@@ -14,6 +13,7 @@ use control::topology::repair::Observed;
 use control::topology::{self, Applicant, Topology};
 use env::{Clock, Random, SystemClock, SystemRandom};
 use fabric::{Access, Address, Client, Credentials, Handler, Limits, Query, Registration};
+use placement::Scheme;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

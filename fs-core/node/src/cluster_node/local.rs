@@ -256,7 +256,7 @@ impl ClusterNode {
     ) -> Result<(), NodeError> {
         let is_new = self.state.lock().await.formatted.get(&number) != Some(&drive);
         let known = self.local.bays.read().get(&number).map(|bay| (bay.drive, bay.failed.is_some()));
-        let is_removed = topology.is(drive, cluster::DriveState::Removed);
+        let is_removed = topology.is(drive, placement::DriveState::Removed);
         if known == Some((drive, topology.has_failed(drive))) && !is_new && !is_removed {
             return Ok(());
         }

@@ -12,7 +12,6 @@ use super::{ClusterNode, NodeError, fitness, group_reports, groups, owner_count,
 use crate::drives::DriveManager;
 use crate::shards::Shards;
 use bytes::Bytes;
-use cluster::{ClusterMap, SlotTable};
 use control::documents::{DocumentError, Documents};
 use control::snapshot;
 use control::topology::outage::Absence;
@@ -25,6 +24,7 @@ use fabric::Registration;
 use frontend::Owners;
 use futures_util::future::{BoxFuture, join, join_all};
 use metadata::Tenure;
+use placement::{ClusterMap, SlotTable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -496,7 +496,7 @@ fn layout_of(topology: &Topology) -> Result<&Layout, NodeError> {
 
 fn log_changes(old: &Topology, new: &Topology) {
     let (Some(before), Some(after)) = (&old.layout, &new.layout) else { return };
-    let is_out = |id| after.map.drive(id).is_none_or(|drive| drive.state == cluster::DriveState::Failed);
+    let is_out = |id| after.map.drive(id).is_none_or(|drive| drive.state == placement::DriveState::Failed);
     for drive in before.map.drives.iter().filter(|drive| drive.state.is_in_service() && is_out(drive.id)) {
         tracing::warn!(
             drive = topology::drive_number(drive.id),

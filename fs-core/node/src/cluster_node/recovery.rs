@@ -13,7 +13,6 @@ pub(super) mod separate;
 use super::claims::EPOCH_DOCUMENT;
 use super::{ClusterNode, NodeError, topology_of, witness};
 use crate::shards::Shards;
-use cluster::SlotTable;
 use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
 use control::record_file;
 use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
@@ -26,6 +25,7 @@ use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::reconcile::{self, Findings};
 use namespace::{Action, Command, Reply, VERSION_6, VERSION_7, VERSION_9, VERSION_13};
 use parking_lot::Mutex;
+use placement::SlotTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -178,8 +178,8 @@ impl ClusterNode {
 }
 
 fn lost_stripe_groups(node: &ClusterNode, layout: &Layout) -> usize {
-    let is_gone = |cell: &&cluster::Cell| {
-        cell.state != cluster::CellState::Serving || !node.is_up(node_of_drive(cell.drive))
+    let is_gone = |cell: &&placement::Cell| {
+        cell.state != placement::CellState::Serving || !node.is_up(node_of_drive(cell.drive))
     };
     layout
         .map

@@ -1,8 +1,8 @@
 //! Adds drives to this node.
 
 use super::{ClusterNode, NodeError};
-use cluster::DriveState;
 use control::topology::drive_number;
+use placement::DriveState;
 use std::path::Path;
 use types::DriveId;
 

@@ -3,12 +3,12 @@
 
 use super::shard_service::{self, Answer, Connection, Question};
 use super::{ClusterNode, NodeError};
-use cluster::SlotTable;
 use control::snapshot::CONTROL_SHARD;
 use control::topology::groups::{Purpose, Split};
 use env::SpawnIn;
 use metadata::split::{Cursor, Phase, Pull, Rest, State, Step};
 use metadata::{LeaderShard, Locking, Member, MetadataError, ReplicaSet, Tenure};
+use placement::SlotTable;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

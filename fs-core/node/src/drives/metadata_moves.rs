@@ -6,12 +6,12 @@
 use super::{DriveChangeError, DriveManager, DriveSet, OPTIONS};
 use crate::bays::Bay;
 use crate::shards;
-use cluster::SlotTable;
 use control::cluster_map::{ReplicaPlacement, weight};
 use control::snapshot::{CONTROL_SHARD, ControlMachine};
 use control::topology::Adopted;
 use control::topology::drive_replicas::DriveReplicas;
 use metadata::{MIRRORED_LOGS, MapState, Shard, ShardConfig, Standing};
+use placement::SlotTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use types::DriveId;

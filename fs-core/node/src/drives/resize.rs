@@ -4,10 +4,10 @@
 //! metadata.
 
 use super::{DriveChangeError, DriveManager, DriveSet, find};
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme};
 use control::cluster_map::{self, weight};
 use control::topology::outage::Erasure;
 use drive::{DriveRequest, Writer};
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme};
 use std::path::Path;
 use std::time::Duration;
 use types::DriveId;

@@ -1,10 +1,10 @@
 //! Calls between owners in one process. Each owner can be killed alone, and a chosen message can be held back.
 
 use bytes::Bytes;
-use cluster::SlotTable;
 use frontend::{OwnerLinks, Owners, Topic};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use placement::SlotTable;
 use sim::weather::Weather;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -4,7 +4,7 @@
 
 use crate::topology::tests::{applicant, layout, observe};
 use crate::topology::{Topology, node_of_drive};
-use cluster::CellState;
+use placement::CellState;
 use std::collections::BTreeSet;
 
 /// `-` stands for no label.

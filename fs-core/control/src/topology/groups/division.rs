@@ -3,7 +3,7 @@
 use super::{GroupLayout, GroupVoters, ObservedGroups};
 use crate::owners::GroupTable;
 use crate::topology::{Topology, Voter, node_of_voter};
-use cluster::SlotTable;
+use placement::SlotTable;
 use std::cmp::Reverse;
 use std::ops::Range;
 

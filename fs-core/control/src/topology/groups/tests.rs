@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::topology::Applicant;
-use cluster::{DriveState, Scheme};
+use placement::{DriveState, Scheme};
 
 /// A cluster with 2+1 and two drives in each node, just after its first division.
 fn cluster(nodes: u16, zones: u16) -> Topology {

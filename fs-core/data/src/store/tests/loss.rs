@@ -63,7 +63,7 @@ async fn a_move_back_to_a_returned_drive_keeps_its_chunk_of_a_lost_stripe() {
     assert!(bench.map.filled(row, 0, cell.epoch));
     connect_all_but(&bench, &[]);
     let dispatcher = Dispatcher::new(bench.stripes.clone(), None, None);
-    let moves = [cluster::CellMove { row, cell: 0, from: cell.drive, to: first.id }];
+    let moves = [placement::CellMove { row, cell: 0, from: cell.drive, to: first.id }];
     for is_lost in [true, false] {
         bench.stripes.set_lost(is_lost.then_some(place.stripe).into_iter().collect());
         drop(dispatcher.copy_cells(bench.map.epoch, &moves, &|_| ()).await.unwrap());

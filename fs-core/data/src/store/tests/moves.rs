@@ -2,8 +2,8 @@
 
 use super::{Bench, content, peers};
 use crate::{Dispatcher, Strays, StripeCursor, StripePlace};
-use cluster::{CellMove, ClusterMap, Scheme};
 use drive::Purpose;
+use placement::{CellMove, ClusterMap, Scheme};
 use std::future::ready;
 use std::time::Duration;
 use types::StripeId;

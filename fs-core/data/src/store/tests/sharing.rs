@@ -6,9 +6,9 @@ use crate::{
     ChunkPeer, DataError, Dispatcher, SiblingCall, SiblingFuture, Siblings, StripeStore, StripeStoreConfig,
     Task, WorkerDrive, WorkerFuture, Workers,
 };
-use cluster::ClusterMap;
 use drive::ChunkStore;
 use env::SeededRandom;
+use placement::ClusterMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Stripes in three zones: the loss of one, and the traffic between them.
 
 use super::*;
-use cluster::Location;
+use placement::Location;
 
 const LENGTHS: [usize; 4] = [1, 9000, 17_000, 65_536];
 

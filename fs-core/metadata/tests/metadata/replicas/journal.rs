@@ -2,12 +2,12 @@
 
 use crate::replicas::cluster::Cluster;
 use bytes::{Buf, Bytes};
-use cluster::SlotTable;
 use drive::log::DriveLog;
 use drive::map::DriveMap;
 use env::Workers;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
 use metadata::{Home, Locking, MapSeat, Member, MetadataError, ShardConfig, ShardOptions, Tenure};
+use placement::SlotTable;
 use std::sync::Arc;
 use types::ShardId;
 

@@ -1,12 +1,12 @@
 //! Drives with a home of the log and, some of them, a copy of the map; they can lose power, be away, or be wiped.
 
 use crate::shard::counter::Counter;
-use cluster::SlotTable;
 use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::Machine;
 use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
+use placement::SlotTable;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tempfile::TempDir;

@@ -1,11 +1,11 @@
 //! A machine that counts, and a drive to run it on.
 
 use bytes::{Buf, BufMut, Bytes};
-use cluster::SlotTable;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
 use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
+use placement::SlotTable;
 use std::path::Path;
 use std::sync::Arc;
 use types::ShardId;

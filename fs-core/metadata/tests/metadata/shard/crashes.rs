@@ -2,12 +2,12 @@
 
 use crate::shard::counter::{Counter, command, total};
 use bytes::Bytes;
-use cluster::SlotTable;
 use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::{Machine, MemoryMap, OrderedMap};
 use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
+use placement::SlotTable;
 use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;

@@ -4,10 +4,10 @@
 use crate::shard::cluster::{Random, settled};
 use crate::shard::counter::{Counter, Drive, add_both, total};
 use crate::shard::crashes::stored;
-use cluster::SlotTable;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions};
+use placement::SlotTable;
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};

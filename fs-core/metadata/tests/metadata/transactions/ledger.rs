@@ -1,7 +1,6 @@
 //! A machine with accounts in several slots, and shards that are slow, forgetful and late.
 
 use bytes::Bytes;
-use cluster::SlotTable;
 use env::sim::SimClock;
 use env::{Random, SeededRandom};
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
@@ -9,6 +8,7 @@ use metadata::sim::{MemoryShard, MemoryView};
 use metadata::{
     Answer, Anywhere, Board, Locking, Member, MetadataError, Record, ShardSet, ShardSetConfig, TxId, UnderWay,
 };
+use placement::SlotTable;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

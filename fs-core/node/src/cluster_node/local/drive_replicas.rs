@@ -4,11 +4,11 @@
 //! that clients see no pause for it.
 
 use super::ClusterNode;
-use cluster::DriveState;
 use control::cluster_map::ReplicaPlacement;
 use control::topology::drive_replicas::{DriveReplicas, IntactReplicas, REMAINING, STALE};
 use control::topology::{Topology, Voter, drive_number};
 use metadata::{MapState, MetadataError, ShardConfig};
+use placement::DriveState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -3,11 +3,11 @@
 use crate::cluster_node::owner_drives::OwnerDrive;
 use crate::cluster_node::owner_links::until_leased;
 use crate::cluster_node::{ClusterNode, NodeError};
-use cluster::ClusterMap;
 use data::{ChunkPeer, PeerFuture, StripeStore, StripeStoreConfig};
 use drive::{DriveRequest, Writer};
 use metadata::Tenure;
 use parking_lot::Mutex;
+use placement::ClusterMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;

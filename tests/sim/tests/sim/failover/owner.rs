@@ -1,7 +1,6 @@
 //! A simulated node: in each of its tenures it starts a shard set and a frontend, and serves the clients.
 
 use crate::failover::script::{Script, list};
-use cluster::SlotTable;
 use drive::log::DriveLog;
 use drive::map::DriveMap;
 use env::sim::SimClock;
@@ -14,6 +13,7 @@ use metadata::{
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
+use placement::SlotTable;
 use sim::checked::checked_shards;
 use sim::parts::{Life, MemoryStripes};
 use std::sync::Arc;

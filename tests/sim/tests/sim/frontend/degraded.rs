@@ -1,12 +1,12 @@
 //! Chunks of a stripe over six drives that are gone, elsewhere or left over, and what a second look makes of them.
 
 use crate::frontend::damage::{Good, good};
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use drive::{ChunkInfo, ChunkKey, Shape};
 use fsck::{Checked, Chunks, DAMAGE_MAX, Kind};
 use map::{MemoryMap, OrderedMapMut};
 use namespace::keys;
 use namespace::records::{Account, Record, Stripe};
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState};
 use types::{ChunkId, DriveId, GroupId, InodeId, StripeId};
 
 /// The good file system with its stripe as 4+2, and all its chunks with their drives.
@@ -29,7 +29,7 @@ async fn wide() -> Wide {
     let account = keys::account(good.fs, InodeId(stripe.0).slot());
     good.edit(&account, |account: &mut Account| account.stored = record.stored_bytes());
     let shape = Shape { data: 4, parity: 2, cells: 63, stripe_length: 40_000 };
-    let chunk = |(index, cell): (u8, &cluster::Cell)| {
+    let chunk = |(index, cell): (u8, &placement::Cell)| {
         let key = ChunkKey { group: GroupId(0), chunk: ChunkId { stripe, index } };
         (cell.drive, ChunkInfo { key, shape, blocks: 3 })
     };

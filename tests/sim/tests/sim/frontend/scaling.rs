@@ -2,13 +2,13 @@
 
 use crate::frontend::rig::{Rig, commit, directory, file, read, write};
 use bytes::Bytes;
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use data::{ChunkPeer, PeerFuture, StripeStore, StripeStoreConfig};
 use drive::{ChunkStore, DriveRequest, Incarnation, Writer};
 use env::SeededRandom;
 use env::sim::SimDisk;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState};
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::Duration;

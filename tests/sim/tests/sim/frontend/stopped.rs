@@ -1,7 +1,7 @@
 //! A reader that was stopped between its looks at two shards, while others changed both.
 
 use crate::frontend::rig::{Real, Rig, directory, file, name, root};
-use cluster::SlotTable;
+use placement::SlotTable;
 use sim::weather::Weather;
 use types::{FileId, ShardId};
 use vfs::*;

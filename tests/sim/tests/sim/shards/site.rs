@@ -1,6 +1,5 @@
 //! A frontend over real shards on a drive that can lose power.
 
-use cluster::SlotTable;
 use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOpenError, MapOptions};
@@ -10,6 +9,7 @@ use metadata::{
     Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
 };
 use namespace::Namespace;
+use placement::SlotTable;
 use sim::checked::checked_shards;
 use sim::parts::MemoryStripes;
 use std::collections::BTreeMap;

@@ -1,11 +1,11 @@
 //! Runs the daemon's repair task on a simulated site.
 
 use crate::whole::site::Core;
-use cluster::{CellState, ClusterMap};
 use data::{ChunkPeer, StripeStore, Workers};
 use drive::ChunkStore;
 use frontend::{Frontend, stripe_place};
 use parking_lot::Mutex;
+use placement::{CellState, ClusterMap};
 use repair::{Failure, LostEdit, LostStripes, MapEdit, MapKeeper, Progress, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,7 +2,6 @@
 
 use crate::whole::bugs::{Bug, Forgetful};
 use crate::whole::drive::{Drive, Fate, Way};
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use data::{ChunkPeer, StripeStore, StripeStoreConfig};
 use drive::log::{DriveLog, LogOptions};
 use drive::{ChunkKey, ChunkStore, Writer};
@@ -15,6 +14,7 @@ use metadata::{
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
+use placement::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Carries the records of a heads process to its node, which has the sinks.
 
-use crate::OUTBOXES;
-use crate::line::{self, Fields};
+use super::OUTBOXES;
+use super::line::{self, Fields};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -294,7 +294,7 @@ pub(crate) async fn run(
         enrolment = None;
     }
     let (flushed, administered) = tokio::join!(owner.stop(), admin.stop());
-    audit::stop().await;
+    heads::audit::stop().await;
     node.close().await?;
     flushed?.transpose()?;
     administered?.transpose()?;
@@ -306,7 +306,7 @@ pub(crate) async fn run(
 
 /// Starts what a node needs once it may have others beside it. Local mounts are served until the result is dropped.
 fn follow_cluster(config: &Config, node: &Arc<ClusterNode>) -> std::io::Result<JoinSet<()>> {
-    env::spawn(master_keys::follow(node.clone()));
+    env::spawn(operations::master_keys::follow(node.clone()));
     operations::location::follow(node);
     let mut tasks = local_mounts::start(&config.data, node)?;
     tasks.spawn(node::cluster_node::serve_second_network(node.clone(), config.cluster_second_listen));

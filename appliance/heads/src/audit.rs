@@ -1,7 +1,5 @@
 //! The audited filesystems: their stored table, and an outbox with a sink for each.
 
-#![forbid(unsafe_code)]
-
 pub mod forward;
 mod line;
 mod outbox;

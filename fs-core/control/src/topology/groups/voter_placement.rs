@@ -7,7 +7,7 @@ use super::{GroupLayout, GroupReport, GroupVoters, Split};
 use crate::snapshot::CONTROL_SHARD;
 use crate::topology::repair::Observed;
 use crate::topology::{Topology, Voter, node_of_voter};
-use cluster::{DriveState, Location, SlotTable};
+use placement::{DriveState, Location, SlotTable};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{DriveId, ShardId};

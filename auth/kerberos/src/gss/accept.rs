@@ -1,6 +1,6 @@
 //! Accepts one initial context token (RFC 2744 section 5.1).
 
-use crate::abi::{Buffer, Handle, Library, Oid, OidSet, Release, Store};
+use super::abi::{Buffer, Handle, Library, Oid, OidSet, Release, Store};
 use std::ffi::{CStr, c_int};
 use std::ptr::{null, null_mut};
 
@@ -13,23 +13,23 @@ const MINOR_CODE: c_int = 2;
 const LOGON_INFO: &[u8] = b"urn:mspac:logon-info";
 
 /// What a valid ticket proves.
-pub struct Accepted {
+pub(crate) struct Accepted {
     /// The token for the client; empty unless it asked for mutual authentication.
-    pub reply: Vec<u8>,
+    pub(crate) reply: Vec<u8>,
     /// The client's principal, with `\` before a `/` or `@` that is no separator.
-    pub client: Vec<u8>,
+    pub(crate) client: Vec<u8>,
     /// The PAC's logon information, if the service key verifies the PAC and it names this client and ticket.
-    pub logon_info: Option<Vec<u8>>,
+    pub(crate) logon_info: Option<Vec<u8>>,
     /// When the ticket expires, in seconds since 1970.
-    pub end_time: u32,
+    pub(crate) end_time: u32,
     /// The encryption type of `key`.
-    pub enctype: u32,
+    pub(crate) enctype: u32,
     /// The key that protects messages.
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     /// Whether the server chose `key`.
-    pub is_acceptor_subkey: bool,
+    pub(crate) is_acceptor_subkey: bool,
     /// The sequence number of the server's first message.
-    pub send_sequence: u64,
+    pub(crate) send_sequence: u64,
 }
 
 /// A name or credential that is released on drop.
@@ -87,7 +87,12 @@ impl Library {
     ///
     /// # Errors
     /// The library's explanation. It may quote names from the token.
-    pub fn accept(&self, keytab: &CStr, replay_cache: &CStr, token: &[u8]) -> Result<Accepted, String> {
+    pub(crate) fn accept(
+        &self,
+        keytab: &CStr,
+        replay_cache: &CStr,
+        token: &[u8],
+    ) -> Result<Accepted, String> {
         let credential = self.acquire(keytab, replay_cache)?;
         let (mut context, mut name) = (Context(null_mut(), self), Owned(null_mut(), self.gss_release_name));
         let mut reply = self.output();

@@ -4,8 +4,6 @@
 //! when the document `cluster-key` names it, and each node then follows that document. A node that lacks a master key,
 //! because it has just joined, asks the others. Master keys themselves are never in a document, and so on no drive.
 
-#![forbid(unsafe_code)]
-
 use admin::errors::conflict;
 use admin::{ControlError, ErrorKind, NodeKeyFile};
 use bytes::Bytes;

@@ -106,7 +106,7 @@ impl Library {
     ///
     /// # Errors
     /// A line for the administrator.
-    pub fn load() -> Result<&'static Library, String> {
+    pub(crate) fn load() -> Result<&'static Library, String> {
         static LOADED: OnceLock<Library> = OnceLock::new();
         if let Some(library) = LOADED.get() {
             return Ok(library);
