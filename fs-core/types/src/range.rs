@@ -12,6 +12,9 @@ pub struct ByteRange {
 }
 
 impl ByteRange {
+    /// Every byte that a file can have.
+    pub const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
+
     /// From an offset and a length; the end saturates.
     #[must_use]
     pub const fn new(offset: u64, length: u64) -> ByteRange {
