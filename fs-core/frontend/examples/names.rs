@@ -11,7 +11,7 @@ use frontend::{
     Frontend, ListFrom, Options, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage,
     Verified,
 };
-use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig};
+use metadata::{LogReplica, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig, StoreReplica};
 use namespace::Namespace;
 use placement::SlotTable;
 use std::collections::BTreeMap;
@@ -105,9 +105,9 @@ async fn open(dir: &Path, shards: u16) -> Result<(Real, ShardSet<Shard>), Failur
             voter: 1,
             machine: Arc::new(Namespace),
             slots: slots.clone(),
-            homes: vec![Home { log: log.shard(id), incarnation: 1 }],
-            home_count: 1,
-            maps: vec![MapSeat { map: map.clone(), incarnation: 1 }],
+            log_replicas: vec![LogReplica { log: log.shard(id), incarnation: 1 }],
+            log_count: 1,
+            stores: vec![StoreReplica { map: map.clone(), incarnation: 1 }],
             options: ShardOptions::default(),
             together: Arc::default(),
             workers: env::Workers::default(),

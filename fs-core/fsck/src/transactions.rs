@@ -41,7 +41,7 @@ struct Executor {
 }
 
 #[derive(Deserialize)]
-struct Elder {
+struct OldestWaiter {
     _age: (u64, u32, u64),
     _key: Bytes,
     _turns: u8,
@@ -120,7 +120,7 @@ impl HostPart {
                 let executor = u32::from_be_bytes(key.get(2..)?.try_into().ok()?);
                 self.executors.insert(executor, decode(value)?);
             }
-            Some(b'e') if key.len() == 2 => drop(decode::<Elder>(value)?),
+            Some(b'e') if key.len() == 2 => drop(decode::<OldestWaiter>(value)?),
             Some(b'v') if key.len() == 2 => drop(decode::<std::num::NonZeroU32>(value)?),
             Some(b's') if key.len() == 2 => self.split = Some(decode(value)?),
             Some(b'j') if key.len() == 10 => {}

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::{Machine, MapError, OrderedMapMut};
-use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions};
+use metadata::{LogReplica, Shard, ShardConfig, ShardOptions, StoreReplica};
 use placement::SlotTable;
 use std::path::Path;
 use std::sync::Arc;
@@ -43,11 +43,12 @@ fn main() -> Result<(), Failure> {
     let dir = args.next().ok_or("a folder to work in is missing")?;
     let mut number = |default: u64| args.next().map_or(Ok(default), |a| a.parse::<u64>());
     let (shards, clients) = (number(16)?, number(128)?);
-    let (seconds, homes) = (number(5)?, number(1)? as usize);
-    let maps = number(homes as u64 / 2 + 1)? as usize;
+    let (seconds, log_replicas) = (number(5)?, number(1)? as usize);
+    let stores = number(log_replicas as u64 / 2 + 1)? as usize;
     let dir = Path::new(&dir).join(format!("bench-{}", std::process::id()));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let outcome = runtime.block_on(run(&dir, shards, clients, Duration::from_secs(seconds), (homes, maps)));
+    let outcome =
+        runtime.block_on(run(&dir, shards, clients, Duration::from_secs(seconds), (log_replicas, stores)));
     let _ = std::fs::remove_dir_all(&dir);
     outcome
 }
@@ -55,33 +56,34 @@ fn main() -> Result<(), Failure> {
 async fn open(
     dir: &Path,
     shards: u64,
-    (homes, maps): (usize, usize),
+    (log_replicas, stores): (usize, usize),
 ) -> Result<Vec<(Slot, Arc<Shard>)>, Failure> {
     let mut logs = Vec::new();
-    for home in 0..homes {
+    for home in 0..log_replicas {
         let dir = dir.join(home.to_string());
         std::fs::create_dir_all(&dir)?;
         logs.push(DriveLog::open(&dir.join("log"), LogOptions::default())?);
     }
     let mut drives = Vec::new();
-    for map in 0..maps {
+    for map in 0..stores {
         drives.push(DriveMap::open(&dir.join(format!("map{map}")), &MapOptions::default())?);
     }
     let slots = Arc::new(SlotTable::even(shards as u16)?);
     let mut opened = Vec::new();
     for (slot, _, id) in slots.runs() {
-        let homes = logs.iter().zip(1..).map(|(log, n)| Home { log: log.shard(id), incarnation: n });
+        let log_replicas =
+            logs.iter().zip(1..).map(|(log, n)| LogReplica { log: log.shard(id), incarnation: n });
         let config = ShardConfig {
             id,
             voter: 1,
             machine: Arc::new(Mix),
             slots: slots.clone(),
-            homes: homes.collect(),
-            home_count: logs.len(),
-            maps: drives
+            log_replicas: log_replicas.collect(),
+            log_count: logs.len(),
+            stores: drives
                 .iter()
                 .zip(1..)
-                .map(|(map, n)| MapSeat { map: map.clone(), incarnation: n })
+                .map(|(map, n)| StoreReplica { map: map.clone(), incarnation: n })
                 .collect(),
             options: ShardOptions::default(),
             together: Arc::default(),

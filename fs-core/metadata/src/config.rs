@@ -23,7 +23,7 @@ pub fn log_quorum(count: usize) -> usize {
 
 /// A drive that keeps the voter's log.
 #[derive(Clone)]
-pub struct Home {
+pub struct LogReplica {
     /// The shard's log on the drive.
     pub log: ShardLog,
     /// Which life of the drive's home this is: a drive that was wiped and comes back must come
@@ -33,7 +33,7 @@ pub struct Home {
 
 /// A drive that keeps a copy of the map.
 #[derive(Clone)]
-pub struct MapSeat {
+pub struct StoreReplica {
     /// The drive's maps.
     pub map: DriveMap,
     /// Which life of the seat this is: a copy that was made for another one is not taken.
@@ -125,12 +125,12 @@ pub struct ShardConfig {
     /// Which shard holds which slot; never another table for the same log. A split stores the slots in the shard.
     pub slots: Arc<SlotTable>,
     /// The homes of the log that can be reached, each on another drive.
-    pub homes: Vec<Home>,
+    pub log_replicas: Vec<LogReplica>,
     /// How many homes the shard has, 2P + 1 or [`MIRRORED_LOGS`], the missing ones included.
-    pub home_count: usize,
+    pub log_count: usize,
     /// The copies of the map that can be reached, each on another drive, P + 1 when nothing is away.
     /// The one that is most advanced is read from.
-    pub maps: Vec<MapSeat>,
+    pub stores: Vec<StoreReplica>,
     /// Budgets.
     pub options: ShardOptions,
     /// What it may have applied together with other shards; nothing more than its own share by default.
@@ -145,7 +145,7 @@ impl ShardConfig {
     }
 
     pub(crate) fn check_home_count(&self) -> Result<(), MetadataError> {
-        let (here, count) = (self.homes.len(), self.home_count);
+        let (here, count) = (self.log_replicas.len(), self.log_count);
         if (count.is_multiple_of(2) && count != MIRRORED_LOGS) || here > count {
             return Err(MetadataError::Config(format!(
                 "{here} of {count} log replicas, which is not 2P + 1"
@@ -161,15 +161,15 @@ impl ShardConfig {
         if !self.slots.shards().contains(&self.id) {
             return Err(MetadataError::Config(format!("shard {} holds no slots", self.id.0)));
         }
-        if self.maps.is_empty() {
+        if self.stores.is_empty() {
             return Err(MetadataError::Config("no drive has a metadata store replica".to_owned()));
         }
         let doubled =
-            |n: usize| self.maps[..n].iter().any(|seat| seat.incarnation == self.maps[n].incarnation);
-        if (0..self.maps.len()).any(doubled) {
+            |n: usize| self.stores[..n].iter().any(|seat| seat.incarnation == self.stores[n].incarnation);
+        if (0..self.stores.len()).any(doubled) {
             return Err(MetadataError::Config("two metadata store replicas for one placement".to_owned()));
         }
-        if self.homes.iter().any(|home| home.log.shard() != self.id) {
+        if self.log_replicas.iter().any(|home| home.log.shard() != self.id) {
             return Err(MetadataError::Config("a log replica of another shard".to_owned()));
         }
         if (self.options.queue_bytes as usize) < types::limits::COMMAND_BYTES_MAX {

@@ -4,9 +4,9 @@
 //! shard is opened; the same commands in the same order leave the same map everywhere.
 
 mod coordinator;
-mod elder;
 mod executors;
 mod guard;
+mod oldest_waiter;
 mod participant;
 mod pending;
 pub mod split;
@@ -25,10 +25,10 @@ use crate::command::{Command, Kind};
 use crate::transaction::{Record, TxId};
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
-use elder::Elder;
 use executors::Executors;
 use guard::{Brought, Denied, Guard};
 use map::{Machine, MapError, OrderedMap, OrderedMapMut, Overlay, WriteSet};
+use oldest_waiter::OldestWaiter;
 use placement::SlotTable;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ pub struct Host {
     machine: Arc<dyn Machine>,
     pending: Arc<Pending>,
     executors: Executors,
-    elder: Option<Elder>,
+    oldest_waiter: Option<OldestWaiter>,
     cluster_version: u32,
     /// `None` unless the shard has had a part in a split.
     split: Option<split::State>,
@@ -116,7 +116,7 @@ impl Host {
     ) -> Result<Host, MetadataError> {
         let cluster_version = version::load(&*machine, stored)?;
         let pending = Pending { prepared: participant::load(stored)?, decided: coordinator::load(stored)? };
-        let (executors, elder) = (Executors::load(stored)?, Elder::load(stored)?);
+        let (executors, oldest_waiter) = (Executors::load(stored)?, OldestWaiter::load(stored)?);
         let split = split::State::read(stored)?;
         let slots = split.as_ref().map_or(slots, |it| Arc::new(SlotTable::only(shard, it.first, it.last)));
         Ok(Host {
@@ -125,7 +125,7 @@ impl Host {
             machine,
             pending: Arc::new(pending),
             executors,
-            elder,
+            oldest_waiter,
             cluster_version,
             split,
         })

@@ -14,7 +14,6 @@
 #![forbid(unsafe_code)]
 
 mod batch;
-mod board;
 mod command;
 mod config;
 mod error;
@@ -22,28 +21,31 @@ mod fence;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod gate;
-mod homes;
 mod host;
-mod maps;
+mod log_replicas;
 mod member;
+mod pending_transactions;
 mod raft;
 mod recoverable;
 mod remote;
+mod replica_status;
 mod replicas;
-mod roll;
 mod shard;
 mod shards;
 pub mod sim;
+mod stores;
 pub mod transaction;
 mod view;
 
-pub use board::Board;
 pub use command::Command;
 pub(crate) use config::Applied;
-pub use config::{Home, MIRRORED_LOGS, MapSeat, PersistBudget, ShardConfig, ShardOptions, log_quorum};
+pub use config::{
+    LogReplica, MIRRORED_LOGS, PersistBudget, ShardConfig, ShardOptions, StoreReplica, log_quorum,
+};
 pub use error::{MetadataError, Refused};
 pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range, split};
 pub use member::{Member, ShardView, UnderWay};
+pub use pending_transactions::PendingTransactions;
 pub use raft::{
     RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, erase_replica, force_sole_voter, keep_one_log,
     raft_sender,
@@ -52,8 +54,8 @@ pub use recoverable::is_recoverable;
 pub use remote::{
     AnyView, Anywhere, RemoteShard, RemoteView, ShardAsk, ShardDialer, ShardLimits, ShardService, ShardTell,
 };
+pub use replica_status::{LogStatus, ReplicaStatus, StoreState, StoreStatus};
 pub use replicas::{Grouping, LeaderShard, ReplicaSet, ReplicaSetConfig, ShardProgress, Tenure};
-pub use roll::{HomeStanding, MapStanding, MapState, Standing};
 pub use shard::Shard;
 pub use shards::{Courier, Course, Proposal, Run, ShardSet, ShardSetConfig, Verdict, Views};
 pub use transaction::{Age, Answer, Digest, DigestKey, Record, TxId};

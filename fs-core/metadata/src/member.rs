@@ -134,11 +134,11 @@ impl Member for Shard {
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        Ok(self.board().under_way())
+        Ok(self.pending_transactions().under_way())
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        self.board().until_ended(tx).await;
+        self.pending_transactions().until_ended(tx).await;
         Ok(())
     }
 

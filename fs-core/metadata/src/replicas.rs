@@ -39,7 +39,7 @@ use crate::fence::EndFlag;
 use crate::raft::wire::{self, Reply};
 use crate::raft::{Peers, Replica, prepare};
 use crate::sim::ReplicationBug;
-use crate::{MetadataError, RaftTransport, Shard, ShardConfig, Standing};
+use crate::{MetadataError, RaftTransport, ReplicaStatus, Shard, ShardConfig};
 use bytes::Bytes;
 use env::{BootClock, Clock};
 use futures_util::future::join_all;
@@ -83,9 +83,9 @@ impl ReplicaSetConfig {
             if shard.voter != anchor.voter || !ids.insert(shard.id) {
                 return refuse("a replica set needs distinct shards with the same voter");
             }
-            if shard.home_count > 1 {
+            if shard.log_count > 1 {
                 shard.check_home_count()?;
-            } else if (shard.home_count, shard.homes.len(), shard.maps.len()) != (1, 1, 1) {
+            } else if (shard.log_count, shard.log_replicas.len(), shard.stores.len()) != (1, 1, 1) {
                 return refuse(
                     "a replicated shard needs one log replica and one store replica on each voter",
                 );
@@ -234,8 +234,8 @@ impl ReplicaSet {
 
     /// The status of each shard's log and store replicas on this voter.
     #[must_use]
-    pub fn replica_status(&self) -> Vec<Standing> {
-        self.0.0.shards.iter().map(|it| it.shard.standing().borrow().clone()).collect()
+    pub fn replica_status(&self) -> Vec<ReplicaStatus> {
+        self.0.0.shards.iter().map(|it| it.shard.status().borrow().clone()).collect()
     }
 
     /// Answers a message of another voter. A malformed one, or one for another voter id, gets an error reply.

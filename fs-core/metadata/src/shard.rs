@@ -3,16 +3,16 @@
 mod aside;
 mod worker;
 
-use crate::board::Board;
 use crate::fence::Fence;
 use crate::gate::Gate;
 use crate::host::version;
-use crate::maps::Shared;
+use crate::pending_transactions::PendingTransactions;
 use crate::raft::{Peers, Replica};
-use crate::roll::Roll;
+use crate::replica_status::StatusTable;
+use crate::stores::Shared;
 use crate::transaction::{Answer, Record};
 use crate::view::Locking;
-use crate::{Command, MetadataError, Pending, Refused, ShardConfig, Standing, View};
+use crate::{Command, MetadataError, Pending, Refused, ReplicaStatus, ShardConfig, View};
 use bytes::Bytes;
 use env::Running;
 use map::Machine;
@@ -32,10 +32,10 @@ pub struct Shard {
     machine: Arc<dyn Machine>,
     queue: mpsc::Sender<Request>,
     budget: Arc<Semaphore>,
-    maps: Arc<Shared>,
+    stores: Arc<Shared>,
     gate: Arc<Gate>,
-    roll: Arc<Roll>,
-    board: Arc<Board>,
+    replica_status: Arc<StatusTable>,
+    pending_transactions: Arc<PendingTransactions>,
     running: Running,
 }
 
@@ -48,11 +48,11 @@ impl Shard {
     #[env::boxed]
     pub async fn open(config: ShardConfig) -> Result<Shard, MetadataError> {
         config.check_home_count()?;
-        let needed = crate::log_quorum(config.home_count);
+        let needed = crate::log_quorum(config.log_count);
         Shard::open_counting(config, needed).await
     }
 
-    /// Opens a shard whose log moves. `config.homes` has new replicas besides those of its `home_count` old ones, with
+    /// Opens a shard whose log moves. `config.log_replicas` has new replicas besides those of its `log_count` old ones, with
     /// incarnations that were never used. All of them are filled, and all must have an entry before it is
     /// acknowledged, so the shard can next be opened from the old ones or from any other choice among them.
     ///
@@ -60,7 +60,7 @@ impl Shard {
     /// Those of [`Shard::open`], also if any replica fails.
     #[env::boxed]
     pub async fn open_joint(config: ShardConfig) -> Result<Shard, MetadataError> {
-        let needed = config.homes.len().max(1);
+        let needed = config.log_replicas.len().max(1);
         Shard::open_counting(config, needed).await
     }
 
@@ -83,11 +83,11 @@ impl Shard {
         let (id, machine) = (config.id, config.machine.clone());
         let gate = Arc::new(Gate::new(id));
         let budget = Arc::new(Semaphore::new(config.options.queue_bytes as usize));
-        let roll = Arc::new(Roll::new(id));
+        let replica_status = Arc::new(StatusTable::new(id));
         let (queue, requests) = mpsc::channel(QUEUE);
         let (opened, opening) = oneshot::channel();
-        let board = Arc::new(Board::default());
-        let of_worker = (gate.clone(), roll.clone(), board.clone());
+        let pending_transactions = Arc::new(PendingTransactions::default());
+        let of_worker = (gate.clone(), replica_status.clone(), pending_transactions.clone());
         let workers = config.workers.clone();
         let (name, is_lone) = (format!("shard-{}", id.0), matches!(mode, Mode::Lone { .. }));
         let work = worker::run((config, mode), requests, of_worker, opened);
@@ -96,9 +96,20 @@ impl Shard {
             if is_lone { workers.start(&name, work) } else { workers.start_with_sockets(&name, work) };
         let running = running.map_err(|e| MetadataError::Stopped(format!("cannot start its thread: {e}")))?;
         match opening.await.unwrap_or_else(|_| Err(gate.reason())) {
-            Ok((maps, replica)) => {
-                Ok((Shard { id, machine, queue, budget, maps, gate, roll, board, running }, replica))
-            }
+            Ok((stores, replica)) => Ok((
+                Shard {
+                    id,
+                    machine,
+                    queue,
+                    budget,
+                    stores,
+                    gate,
+                    replica_status,
+                    pending_transactions,
+                    running,
+                },
+                replica,
+            )),
             Err(e) => {
                 running.ended().await;
                 Err(e)
@@ -221,8 +232,8 @@ impl Shard {
     pub fn view_as(&self, locking: Locking) -> Result<View, MetadataError> {
         self.gate.check()?;
         // The locks first: what they do not have any more is in the snapshot.
-        let pending = self.board.some();
-        let view = View::new(self.id, self.maps.clone(), pending, locking);
+        let pending = self.pending_transactions.some();
+        let view = View::new(self.id, self.stores.clone(), pending, locking);
         // Who was stopped in between while the shard was opened anew has locks of before and a map of after.
         self.gate.check()?;
         Ok(view)
@@ -231,13 +242,13 @@ impl Shard {
     /// The transactions that have not ended here.
     #[must_use]
     pub fn pending(&self) -> Arc<Pending> {
-        self.board.now()
+        self.pending_transactions.now()
     }
 
     /// Where [`Shard::pending`] is shown.
     #[must_use]
-    pub fn board(&self) -> Arc<Board> {
-        self.board.clone()
+    pub fn pending_transactions(&self) -> Arc<PendingTransactions> {
+        self.pending_transactions.clone()
     }
 
     /// Whether it is open: its views are right, and it takes commands.
@@ -248,8 +259,8 @@ impl Shard {
 
     /// Which of the homes and copies of the map that the shard was opened with take part, now and as it changes.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<Standing> {
-        self.roll.watch()
+    pub fn status(&self) -> watch::Receiver<ReplicaStatus> {
+        self.replica_status.watch()
     }
 
     /// Returns when the shard's own thread is not at work for those any more whose commands it has answered. To be called when no command is on its

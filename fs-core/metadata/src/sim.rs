@@ -4,8 +4,8 @@ pub use crate::remote::slowly::far_away;
 
 use crate::host::{Host, OfMachine, Unlocked};
 use crate::{
-    Answer, Board, Command, Locking, Member, MetadataError, Pending, Record, ReplicaSet, ReplicaSetConfig,
-    Shard, ShardConfig, ShardSet, ShardSetConfig, ShardView, TxId, UnderWay,
+    Answer, Command, Locking, Member, MetadataError, Pending, PendingTransactions, Record, ReplicaSet,
+    ReplicaSetConfig, Shard, ShardConfig, ShardSet, ShardSetConfig, ShardView, TxId, UnderWay,
 };
 use bytes::Bytes;
 use env::{Clock, Random};
@@ -27,7 +27,7 @@ struct Inner {
     slots: Arc<SlotTable>,
     machine: Arc<dyn Machine>,
     state: Mutex<(Host, Arc<MemoryMap>)>,
-    board: Arc<Board>,
+    pending_transactions: Arc<PendingTransactions>,
     reads: Arc<AtomicU64>,
 }
 
@@ -55,10 +55,17 @@ impl MemoryShard {
         stored: Arc<MemoryMap>,
     ) -> Result<MemoryShard, MetadataError> {
         let host = Host::load(id, slots.clone(), machine.clone(), &*stored)?;
-        let board = Arc::new(Board::default());
-        board.show(host.pending());
+        let pending_transactions = Arc::new(PendingTransactions::default());
+        pending_transactions.show(host.pending());
         let state = Mutex::new((host, stored));
-        Ok(MemoryShard(Arc::new(Inner { id, slots, machine, state, board, reads: Arc::default() })))
+        Ok(MemoryShard(Arc::new(Inner {
+            id,
+            slots,
+            machine,
+            state,
+            pending_transactions,
+            reads: Arc::default(),
+        })))
     }
 
     /// The map as it is stored, with the host's own keys.
@@ -84,7 +91,7 @@ impl MemoryShard {
             return Err(MetadataError::Damaged("the host knows what is not in its map".to_owned()));
         }
         *host = again;
-        self.0.board.show(host.pending());
+        self.0.pending_transactions.show(host.pending());
         Ok(())
     }
 
@@ -105,7 +112,7 @@ impl MemoryShard {
                 None => map.delete(key),
             }
         }
-        self.0.board.show(host.pending());
+        self.0.pending_transactions.show(host.pending());
         Ok(outcome?)
     }
 }
@@ -113,21 +120,22 @@ impl MemoryShard {
 impl MemoryShard {
     /// Where it shows what transactions have under way.
     #[must_use]
-    pub fn board(&self) -> Arc<Board> {
-        self.0.board.clone()
+    pub fn pending_transactions(&self) -> Arc<PendingTransactions> {
+        self.0.pending_transactions.clone()
     }
 
     /// A board on which what is let go of stays for a while: for somebody who always comes late. It needs a
     /// runtime, and is kept up to date while it is there.
     #[must_use]
-    pub fn board_of_the_late(&self, by: Duration) -> Arc<Board> {
-        let (board, late) = (self.0.board.clone(), Arc::new(Board::default()));
+    pub fn board_of_the_late(&self, by: Duration) -> Arc<PendingTransactions> {
+        let (pending_transactions, late) =
+            (self.0.pending_transactions.clone(), Arc::new(PendingTransactions::default()));
         let shown = Arc::downgrade(&late);
         env::spawn(async move {
             let mut known = Arc::<Pending>::default();
             let mut leaving: Vec<(Instant, TxId)> = Vec::new();
             while let Some(shown) = shown.upgrade() {
-                let now = board.now();
+                let now = pending_transactions.now();
                 let gone = known.prepared.keys().filter(|tx| !now.prepared.contains_key(tx));
                 let new = gone.filter(|tx| leaving.iter().all(|(_, known)| known != *tx));
                 leaving.extend(new.map(|tx| (Instant::now() + by, *tx)).collect::<Vec<_>>());
@@ -141,7 +149,7 @@ impl MemoryShard {
                 shown.show(&known);
                 drop(shown);
                 let next = leaving.iter().map(|(until, _)| *until).min();
-                let moved = board.until(|pending| !std::ptr::eq(pending, &*now));
+                let moved = pending_transactions.until(|pending| !std::ptr::eq(pending, &*now));
                 let next = next.unwrap_or_else(|| Instant::now() + by);
                 // Whichever is first.
                 let _ = tokio::time::timeout_at(next, moved).await;
@@ -213,18 +221,18 @@ impl Member for MemoryShard {
 
     fn view(&self, locking: Locking) -> Result<MemoryView, MetadataError> {
         let (pending, own) = match locking {
-            Locking::AllOthers(own) => (self.0.board.now(), own),
+            Locking::AllOthers(own) => (self.0.pending_transactions.now(), own),
             Locking::Nobody => (Arc::default(), None),
         };
         Ok(MemoryView { shard: self.0.id, map: self.stored(), pending, own, reads: self.0.reads.clone() })
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        Ok(self.0.board.under_way())
+        Ok(self.0.pending_transactions.under_way())
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        self.0.board.until_ended(tx).await;
+        self.0.pending_transactions.until_ended(tx).await;
         Ok(())
     }
 }
@@ -234,7 +242,7 @@ impl Member for MemoryShard {
 /// # Errors
 /// Those of [`Shard::open`].
 pub async fn open_acknowledging_early(config: ShardConfig) -> Result<Shard, MetadataError> {
-    let needed = (config.home_count / 2).max(1);
+    let needed = (config.log_count / 2).max(1);
     Shard::open_counting(config, needed).await
 }
 

@@ -1,7 +1,7 @@
 //! A consistent read of a shard.
 
 use crate::host::{OfMachine, Pending, Unlocked};
-use crate::maps::Shared;
+use crate::stores::Shared;
 use crate::transaction::TxId;
 use bytes::Bytes;
 use drive::map::MapSnapshot;
@@ -27,7 +27,7 @@ pub struct View {
     at: MapSnapshot,
     /// Whose copy of the map it is of.
     incarnation: u128,
-    maps: Arc<Shared>,
+    stores: Arc<Shared>,
     /// `None` where nobody holds anything.
     pending: Option<Arc<Pending>>,
     own: Option<TxId>,
@@ -36,16 +36,16 @@ pub struct View {
 impl View {
     pub(crate) fn new(
         shard: ShardId,
-        maps: Arc<Shared>,
+        stores: Arc<Shared>,
         pending: Option<Arc<Pending>>,
         locking: Locking,
     ) -> View {
-        let (at, incarnation) = maps.snapshot();
+        let (at, incarnation) = stores.snapshot();
         let (pending, own) = match locking {
             Locking::AllOthers(own) => (pending, own),
             Locking::Nobody => (None, None),
         };
-        View { shard, at, incarnation, maps, pending, own }
+        View { shard, at, incarnation, stores, pending, own }
     }
 
     /// The map as it is stored, with what the host keeps in it; without regard to locks.
@@ -68,7 +68,7 @@ impl View {
             None => ask(&map),
         };
         read.map_err(|error| match error {
-            MapError::Broken(why) if self.maps.suspect(self.incarnation) => MapError::Away(why),
+            MapError::Broken(why) if self.stores.suspect(self.incarnation) => MapError::Away(why),
             error => error,
         })
     }

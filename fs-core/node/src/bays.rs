@@ -20,7 +20,7 @@ use drive::map::{DriveMap, StoreDamage};
 use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError, SplitGate};
 use env::block::files;
 use env::{Random, durable};
-use metadata::{Home, MapSeat};
+use metadata::{LogReplica, StoreReplica};
 use parking_lot::Mutex;
 use std::io;
 use std::ops::Range;
@@ -69,15 +69,15 @@ pub(crate) struct Inspected {
 
 impl Inspected {
     /// As [`OpenDrive::log_replica`]; `None` if the log is damaged.
-    pub(crate) fn log_replica(&self, shard: ShardId, since: u64) -> Option<Home> {
+    pub(crate) fn log_replica(&self, shard: ShardId, since: u64) -> Option<LogReplica> {
         let (stores, chunks) = self.parts.as_ref().ok()?;
-        Some(Home { log: stores.log()?.shard(shard), incarnation: incarnation(chunks, since) })
+        Some(LogReplica { log: stores.log()?.shard(shard), incarnation: incarnation(chunks, since) })
     }
 
     /// As [`OpenDrive::store_replica`]; `None` if the store is damaged.
-    pub(crate) fn store_replica(&self, since: u64) -> Option<MapSeat> {
+    pub(crate) fn store_replica(&self, since: u64) -> Option<StoreReplica> {
         let (stores, chunks) = self.parts.as_ref().ok()?;
-        Some(MapSeat { map: stores.store()?.clone(), incarnation: incarnation(chunks, since) })
+        Some(StoreReplica { map: stores.store()?.clone(), incarnation: incarnation(chunks, since) })
     }
 
     /// Damage in its log or metadata store.
@@ -160,14 +160,14 @@ impl OpenDrive {
     }
 
     /// The drive's log replica for `shard`; `None` if its log is closed or has failed.
-    pub(crate) fn log_replica(&self, shard: ShardId, since: u64) -> Option<Home> {
+    pub(crate) fn log_replica(&self, shard: ShardId, since: u64) -> Option<LogReplica> {
         let log = self.log.lock().as_ref().filter(|_| self.has_log()).map(|log| log.shard(shard))?;
-        Some(Home { log, incarnation: self.incarnation(since) })
+        Some(LogReplica { log, incarnation: self.incarnation(since) })
     }
 
     /// The drive's metadata store replica; `None` if the store has failed.
-    pub(crate) fn store_replica(&self, since: u64) -> Option<MapSeat> {
-        self.has_store().then(|| MapSeat { map: self.map.clone(), incarnation: self.incarnation(since) })
+    pub(crate) fn store_replica(&self, since: u64) -> Option<StoreReplica> {
+        self.has_store().then(|| StoreReplica { map: self.map.clone(), incarnation: self.incarnation(since) })
     }
 
     pub(crate) fn has_log(&self) -> bool {

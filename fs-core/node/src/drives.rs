@@ -22,7 +22,9 @@ use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
 use drive::{DriveError, DriveRequest, Writer};
 use futures_util::future::{TryFutureExt, join_all};
-use metadata::{Home, MapSeat, MapState, PersistBudget, ShardConfig, ShardOptions, Standing};
+use metadata::{
+    LogReplica, PersistBudget, ReplicaStatus, ShardConfig, ShardOptions, StoreReplica, StoreState,
+};
 use namespace::Namespace;
 use parking_lot::RwLock;
 use placement::{CellState, DomainId, DriveInfo, DriveState, MapError};
@@ -224,7 +226,7 @@ impl DriveSet {
     }
 
     /// The usable replicas of a shard's log.
-    fn log_replicas(&self, shard: ShardId) -> Vec<Home> {
+    fn log_replicas(&self, shard: ShardId) -> Vec<LogReplica> {
         let replica = |placement: &cluster_map::ReplicaPlacement| {
             self.placed_drive(placement)?.log_replica(shard, placement.since)
         };
@@ -232,12 +234,12 @@ impl DriveSet {
     }
 
     /// The usable log replicas of one shard; all shards use the same drives.
-    fn any_log_replicas(&self) -> Vec<Home> {
+    fn any_log_replicas(&self) -> Vec<LogReplica> {
         self.layout.slots.shards().first().map_or(Vec::new(), |shard| self.log_replicas(*shard))
     }
 
     /// The usable metadata store replicas, which all shards share.
-    fn store_replicas(&self) -> Vec<MapSeat> {
+    fn store_replicas(&self) -> Vec<StoreReplica> {
         let map = |placement: &cluster_map::ReplicaPlacement| {
             self.placed_drive(placement)?.store_replica(placement.since)
         };
@@ -252,7 +254,7 @@ impl DriveSet {
 
     /// Reassigns replicas from unusable drives, but only if all `shards` can be opened from the replicas that
     /// stay: the old contents of a moved replica never count again. Returns whether any placement changed.
-    fn reassign_replicas(&mut self, shards: &[Standing]) -> bool {
+    fn reassign_replicas(&mut self, shards: &[ReplicaStatus]) -> bool {
         let open = |bay: &Bay| Some((bay.drive, bay.open.as_ref().ok().filter(|_| bay.serves())?.clone()));
         let open: BTreeMap<DriveId, Arc<OpenDrive>> = self.bays.iter().filter_map(open).collect();
         let log = |id| open.get(&id).is_some_and(|drive| drive.has_log());
@@ -275,11 +277,11 @@ impl DriveSet {
     }
 
     /// The fewest usable and intact log replicas, and store replicas, that any shard has.
-    fn intact_replicas(&self, shards: &[Standing]) -> (usize, usize) {
+    fn intact_replicas(&self, shards: &[ReplicaStatus]) -> (usize, usize) {
         let (log_replicas, store_replicas) = self.incarnations();
-        let left = |mut shard: Standing| {
-            shard.homes.retain(|replica| log_replicas.contains(&replica.incarnation));
-            shard.maps.retain(|map| store_replicas.contains(&map.incarnation));
+        let left = |mut shard: ReplicaStatus| {
+            shard.log_replicas.retain(|replica| log_replicas.contains(&replica.incarnation));
+            shard.stores.retain(|map| store_replicas.contains(&map.incarnation));
             (shard.homes_in(), shard.maps_whole())
         };
         shards.iter().cloned().map(left).reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or_default()
@@ -318,9 +320,9 @@ impl DriveSet {
             voter: 1,
             machine: Arc::new(Namespace),
             slots: slots.clone(),
-            homes: self.log_replicas(id),
-            home_count: self.layout.log_replicas.len(),
-            maps: store_replicas.clone(),
+            log_replicas: self.log_replicas(id),
+            log_count: self.layout.log_replicas.len(),
+            stores: store_replicas.clone(),
             options: OPTIONS,
             together: self.persist_budget.clone(),
             workers: env::Workers::default(),
@@ -381,7 +383,7 @@ impl DriveManager {
     /// How many more drive failures the metadata survives; `None` if it cannot be read or changed now.
     pub fn metadata_failures_left(&self) -> Option<usize> {
         let needed = self.current().log_quorum();
-        let left = |status: Standing| {
+        let left = |status: ReplicaStatus| {
             let logs = status.homes_in().checked_sub(needed)?;
             Some(logs.min(status.maps_whole().checked_sub(1)?))
         };
@@ -605,18 +607,19 @@ impl DriveManager {
 }
 
 /// Marks the log and store replicas that the shard has dropped as failed.
-fn mark_dropped_replicas(current: &DriveSet, status: &Standing) {
+fn mark_dropped_replicas(current: &DriveSet, status: &ReplicaStatus) {
     for placement in &current.layout.log_replicas {
         let Some(open) = current.placed_drive(placement) else { continue };
         let incarnation = open.incarnation(placement.since);
-        if !status.homes.iter().any(|replica| replica.incarnation == incarnation && replica.takes_part) {
+        if !status.log_replicas.iter().any(|replica| replica.incarnation == incarnation && replica.takes_part)
+        {
             open.mark_log_failed();
         }
     }
     for placement in &current.layout.store_replicas {
         let Some(open) = current.placed_drive(placement) else { continue };
         let incarnation = open.incarnation(placement.since);
-        if status.maps.iter().any(|map| map.incarnation == incarnation && map.state == MapState::Out) {
+        if status.stores.iter().any(|map| map.incarnation == incarnation && map.state == StoreState::Out) {
             open.mark_store_failed();
         }
     }

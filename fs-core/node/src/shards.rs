@@ -6,8 +6,8 @@ use bytes::Bytes;
 use env::{SpawnIn, SystemClock};
 use frontend::{DataPlane, Frontend};
 use metadata::{
-    Answer, AnyView, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, Shard, ShardConfig,
-    ShardSet, ShardSetConfig, Standing, TxId, UnderWay, View,
+    Answer, AnyView, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, ReplicaStatus, Shard,
+    ShardConfig, ShardSet, ShardSetConfig, TxId, UnderWay, View,
 };
 use namespace::Namespace;
 use parking_lot::RwLock;
@@ -230,11 +230,11 @@ impl Member for LocalShard {
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        Ok(self.current()?.board().under_way())
+        Ok(self.current()?.pending_transactions().under_way())
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        let board = self.current()?.board();
+        let board = self.current()?.pending_transactions();
         board.until_ended(tx).await;
         Ok(())
     }
@@ -301,10 +301,10 @@ pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
 }
 
 /// The status of each shard's log and store replicas; `None` if any shard does not answer.
-pub fn replica_status(shards: &Shards) -> Option<Vec<Standing>> {
+pub fn replica_status(shards: &Shards) -> Option<Vec<ReplicaStatus>> {
     let status = |shard: &ShardHandle| {
         let shard = shard.single()?.current().ok().filter(|shard| shard.answers())?;
-        Some(shard.standing().borrow().clone())
+        Some(shard.status().borrow().clone())
     };
     shards.members().map(|(_, shard)| status(shard)).collect()
 }
@@ -314,7 +314,7 @@ pub(crate) fn replica_status_changed(shards: &Shards) -> impl Future<Output = ()
     let mut changes = JoinSet::new();
     for (_, shard) in shards.members() {
         if let Some(Ok(shard)) = shard.single().map(LocalShard::current) {
-            let mut status = shard.standing();
+            let mut status = shard.status();
             changes.spawn_boxed(async move { drop(status.changed().await) });
         }
     }

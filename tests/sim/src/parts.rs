@@ -335,7 +335,7 @@ impl MemoryShards {
             );
         }
         for shard in copies.members.values() {
-            if !shard.board().now().is_empty() {
+            if !shard.pending_transactions().now().is_empty() {
                 return Err(MetadataError::Damaged("recovery has left a transaction".to_owned()));
             }
         }

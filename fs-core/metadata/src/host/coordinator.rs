@@ -1,6 +1,6 @@
 //! A shard's decisions about transactions that reach into others.
 
-use super::{Brought, DECIDED_MAX, Decided, Denied, Host, Ran, elder, put_all, stored};
+use super::{Brought, DECIDED_MAX, Decided, Denied, Host, Ran, oldest_waiter, put_all, stored};
 use crate::MetadataError;
 use crate::transaction::{Answer, Commit, Foreign, Holder, TxId, decode, encode};
 use bytes::Bytes;
@@ -66,7 +66,7 @@ impl Host {
         if let Some((by, key)) = self.barred(&own) {
             return Ok(self.blocked(map, age, by, Some(key)));
         }
-        elder::come(&mut self.elder, map, age);
+        oldest_waiter::come(&mut self.oldest_waiter, map, age);
         put_all(map, &own);
         if !alone {
             let record = Stored { participants: participants.clone(), reply: reply.clone() };
@@ -102,7 +102,7 @@ impl Host {
         // A read was in the way: any key of the holder's stands for it.
         let key = key.or_else(|| held.locks.writes.first().cloned());
         if let Some(key) = key {
-            elder::wait(&mut self.elder, map, age, key);
+            oldest_waiter::wait(&mut self.oldest_waiter, map, age, key);
         }
         Answer::Blocked(Some(Holder { tx: by, age: held.age }))
     }

@@ -1,7 +1,7 @@
 //! A shard's part in transactions that another shard decides.
 
 use super::pending::{Held, Locks};
-use super::{Host, PREPARED_MAX, elder, slots_of_range, stored};
+use super::{Host, PREPARED_MAX, oldest_waiter, slots_of_range, stored};
 use crate::transaction::{Age, Answer, Prepare, TxId, Write, decode, encode};
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
@@ -74,10 +74,10 @@ impl Host {
         };
         if let Some((held, key)) = self.pending.barring_any(tx, &locks) {
             let holder = held.holder();
-            elder::wait(&mut self.elder, map, age, key);
+            oldest_waiter::wait(&mut self.oldest_waiter, map, age, key);
             return Ok(Answer::Blocked(Some(holder)));
         }
-        if elder::holds_back(&mut self.elder, map, age, |key| locks.want(key)) {
+        if oldest_waiter::holds_back(&mut self.oldest_waiter, map, age, |key| locks.want(key)) {
             return Ok(Answer::Blocked(None));
         }
         let is_new = !self.pending.prepared.contains_key(&tx);
@@ -86,7 +86,7 @@ impl Host {
         }
         let whole = as_it_was(&stored::OfMachine(map), &prepare)?;
         // Nothing fails from here on.
-        elder::come(&mut self.elder, map, age);
+        oldest_waiter::come(&mut self.oldest_waiter, map, age);
         let Prepare { round, coordinator, writes, .. } = prepare;
         let writes = if whole { writes } else { writes.into_iter().map(|(key, _)| (key, None)).collect() };
         let Locks { reads, ranges, .. } = locks.clone();

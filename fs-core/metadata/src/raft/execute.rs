@@ -5,7 +5,7 @@ use super::mark::Progress;
 use super::types::{Entry, LogId, StoredMembership};
 use crate::command::Command;
 use crate::host::{Host, Hosting};
-use crate::maps::Copy;
+use crate::stores::Copy;
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Overlay, WriteSet};

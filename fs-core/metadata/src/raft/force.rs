@@ -2,8 +2,8 @@
 
 use super::types::{Entry, Membership, Vote, log_id};
 use super::{encode, prepare};
-use crate::roll::Roll;
-use crate::{MetadataError, ShardConfig, homes, log_quorum};
+use crate::replica_status::StatusTable;
+use crate::{MetadataError, ShardConfig, log_quorum, log_replicas};
 use drive::log::{LogWrite, Mark};
 use openraft::EntryPayload;
 use std::sync::Arc;
@@ -16,8 +16,12 @@ use std::sync::Arc;
 pub async fn force_sole_voter(shards: &[ShardConfig], term: u64) -> Result<(), MetadataError> {
     for config in shards {
         prepare(config, false, &[]).await?;
-        let log =
-            homes::recover(config, log_quorum(config.home_count), Arc::new(Roll::new(config.id))).await?;
+        let log = log_replicas::recover(
+            config,
+            log_quorum(config.log_count),
+            Arc::new(StatusTable::new(config.id)),
+        )
+        .await?;
         let vote = log.mark(Mark::Vote)?.map(encode::read_vote).transpose()?;
         if vote.is_some_and(|vote| vote.leader_id().term >= term) {
             continue;

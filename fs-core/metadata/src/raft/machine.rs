@@ -7,11 +7,11 @@ use super::persist::Persist;
 use super::snapshot::Received;
 use super::types::{Entry, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::batch::{Batch, Replies};
-use crate::board::Board;
 use crate::command::Command;
 use crate::gate::Gate;
 use crate::host::Host;
-use crate::maps::Maps;
+use crate::pending_transactions::PendingTransactions;
+use crate::stores::Stores;
 use crate::{Applied, MetadataError, PersistBudget};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -84,8 +84,8 @@ impl Persisted {
 /// The host of the machine and its maps under Raft.
 pub(crate) struct Applier {
     host: Host,
-    board: Arc<Board>,
-    maps: Arc<Maps>,
+    pending_transactions: Arc<PendingTransactions>,
+    stores: Arc<Stores>,
     gate: Arc<Gate>,
     progress: Progress,
     since: Arc<Since>,
@@ -96,14 +96,14 @@ pub(crate) struct Applier {
 type Answers = Vec<(ApplyResponder<TypeConfig>, Replies)>;
 
 impl Applier {
-    /// The host over what `maps` have, which is `progress`; `purged` is how far the log relies on them.
+    /// The host over what `stores` have, which is `progress`; `purged` is how far the log relies on them.
     /// `lone_voter` is the voter's id if it has no peers, and so must be a member.
     ///
     /// # Errors
     /// [`MetadataError::Config`] when the maps are another voter's.
     pub(crate) fn open(
-        (host, board): (Host, Arc<Board>),
-        maps: Arc<Maps>,
+        (host, pending_transactions): (Host, Arc<PendingTransactions>),
+        stores: Arc<Stores>,
         (progress, since): (Progress, Since),
         gate: Arc<Gate>,
         purged: Option<LogId>,
@@ -113,11 +113,20 @@ impl Applier {
         if let Some(voter) = lone_voter.filter(|voter| !voters.is_empty() && !voters.contains(voter)) {
             return Err(MetadataError::Config(format!("voter {voter} is none of {voters:?}")));
         }
-        board.show(host.pending());
+        pending_transactions.show(host.pending());
         gate.set_cluster_version(host.cluster_version());
         let meta = purged.map(|id| SnapshotMeta { last_log_id: Some(id), ..progress.meta() });
         let persisted = Persisted(Arc::new(Mutex::new(meta)));
-        Ok(Applier { host, board, maps, gate, progress, since: Arc::new(since), persisted, ahead: None })
+        Ok(Applier {
+            host,
+            pending_transactions,
+            stores,
+            gate,
+            progress,
+            since: Arc::new(since),
+            persisted,
+            ahead: None,
+        })
     }
 
     pub(crate) fn since(&self) -> Arc<Since> {
@@ -127,11 +136,11 @@ impl Applier {
     /// Reads from another copy than `primary`, which could not be read, if that is still the one and there
     /// is another.
     pub(crate) async fn replace_primary(&self, primary: u128) {
-        if self.maps.primary().incarnation != primary {
+        if self.stores.primary().incarnation != primary {
             return;
         }
         let why = MetadataError::Stopped("it cannot be read or synced".to_owned());
-        if self.maps.promote(why).await.is_err() {
+        if self.stores.promote(why).await.is_err() {
             tracing::error!("the only metadata store replica cannot be read or synced");
         }
     }
@@ -139,7 +148,7 @@ impl Applier {
     /// Runs a batch that is likely to be the next entry. Where the map cannot be read, applying it finds that out again.
     pub(crate) fn run_ahead(&mut self, batch: Batch) {
         self.ahead =
-            Ahead::run(self.host.clone(), &self.maps.primary().map, self.progress.applied, batch).ok();
+            Ahead::run(self.host.clone(), &self.stores.primary().map, self.progress.applied, batch).ok();
     }
 
     async fn entry(&mut self, changes: &mut WriteSet, entry: &Entry) -> Result<Replies, MetadataError> {
@@ -166,7 +175,7 @@ impl Applier {
         command: &Command,
     ) -> Result<Result<Bytes, crate::Refused>, MetadataError> {
         loop {
-            let primary = self.maps.primary();
+            let primary = self.stores.primary();
             match execute::command(&mut self.host, &primary.map, changes, command) {
                 Ok(reply) => return Ok(reply),
                 Err(e) => match self.host.incompatibility(command) {
@@ -175,7 +184,7 @@ impl Applier {
                         let index = self.progress.applied.map_or(0, |id| id.index + 1);
                         return Err(MetadataError::Incompatible(format!("log entry {index}: {why}")));
                     }
-                    None => self.maps.promote(e.into()).await?,
+                    None => self.stores.promote(e.into()).await?,
                 },
             }
         }
@@ -184,24 +193,24 @@ impl Applier {
     /// Content and mark in one commit; only then does anybody hear of it.
     async fn commit(&self, changes: &mut WriteSet, answers: &mut Answers) -> Result<(), MetadataError> {
         let changes = Arc::new(std::mem::take(changes));
-        while let Err(e) = self.maps.primary().commit(&changes, &self.progress) {
-            self.maps.promote(e).await?;
+        while let Err(e) = self.stores.primary().commit(&changes, &self.progress) {
+            self.stores.promote(e).await?;
         }
-        self.board.show(self.host.pending());
+        self.pending_transactions.show(self.host.pending());
         self.gate.set_cluster_version(self.host.cluster_version());
         for (responder, replies) in answers.drain(..) {
             responder.send(replies);
         }
-        self.maps.feed(changes, &self.progress).await;
+        self.stores.feed(changes, &self.progress).await;
         Ok(())
     }
 
     /// Switches to a store that was received from the leader.
     async fn install(&mut self, received: Received) -> Result<(), MetadataError> {
-        let _exclusive = self.maps.exclusive.lock().await;
+        let _exclusive = self.stores.exclusive.lock().await;
         let (copy, host, progress) = received.complete().await?;
-        self.maps.replace(copy);
-        self.board.show(host.pending());
+        self.stores.replace(copy);
+        self.pending_transactions.show(host.pending());
         self.gate.set_cluster_version(host.cluster_version());
         self.persisted.set(progress.meta());
         (self.host, self.progress, self.ahead) = (host, progress, None);
@@ -250,7 +259,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
 
     async fn get_snapshot_builder(&mut self) -> Persist {
         Persist {
-            maps: self.maps.clone(),
+            stores: self.stores.clone(),
             gate: self.gate.clone(),
             progress: self.progress.clone(),
             commands: self.since.commands(),

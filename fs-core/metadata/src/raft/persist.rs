@@ -4,14 +4,14 @@ use super::machine::{Persisted, Since};
 use super::mark::Progress;
 use super::types::{Snapshot, SnapshotData, TypeConfig};
 use crate::gate::Gate;
-use crate::maps::Maps;
+use crate::stores::Stores;
 use openraft::storage::RaftSnapshotBuilder;
 use std::io;
 use std::sync::Arc;
 
 /// Makes the maps durable; the log is purged behind them, never before.
 pub(crate) struct Persist {
-    pub(super) maps: Arc<Maps>,
+    pub(super) stores: Arc<Stores>,
     pub(super) gate: Arc<Gate>,
     /// What the primary had, and the followers had been handed, when this began.
     pub(super) progress: Progress,
@@ -25,8 +25,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Persist {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let _exclusive = self.maps.exclusive.lock().await;
-        let meta = match self.maps.persist().await {
+        let _exclusive = self.stores.exclusive.lock().await;
+        let meta = match self.stores.persist().await {
             Ok(true) => {
                 self.since.settle(self.commands, self.bytes);
                 self.persisted.set(self.progress.meta());

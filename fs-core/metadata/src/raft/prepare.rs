@@ -5,10 +5,10 @@ use super::encode;
 use super::mark::{Mark as Marker, Progress};
 use super::snapshot::store_error;
 use super::types::{Entry, Membership, Vote, log_id};
-use crate::homes::{self, complete_mark};
-use crate::maps::Copy;
-use crate::roll::Roll;
-use crate::{Home, MapSeat, MetadataError, ShardConfig};
+use crate::log_replicas::{self, complete_mark};
+use crate::replica_status::StatusTable;
+use crate::stores::Copy;
+use crate::{LogReplica, MetadataError, ShardConfig, StoreReplica};
 use bytes::Bytes;
 use drive::log::{LogWrite, Mark, ShardLog};
 use map::WriteSet;
@@ -22,14 +22,14 @@ pub(crate) async fn prepare(
     fresh: bool,
     founders: &[u64],
 ) -> Result<bool, MetadataError> {
-    if config.home_count > 1 {
+    if config.log_count > 1 {
         // Opening compares the replicas, but would take blank ones for a new shard.
-        if config.homes.iter().any(|home| matches!(home.log.mark(Mark::Vote), Ok(Some(_)))) {
+        if config.log_replicas.iter().any(|home| matches!(home.log.mark(Mark::Vote), Ok(Some(_)))) {
             return Ok(false);
         }
         return Err(MetadataError::Damaged(format!("no drive has the log of shard {}", config.id.0)));
     }
-    let (shard, voter, log) = (config.id.0, config.voter, &config.homes[0].log);
+    let (shard, voter, log) = (config.id.0, config.voter, &config.log_replicas[0].log);
     let id = Bytes::copy_from_slice(&voter.to_be_bytes());
     let is_own = match log.mark(Mark::Voter)? {
         Some(owner) => owner == id,
@@ -55,7 +55,7 @@ pub(crate) async fn prepare(
     }
     // From here on the earlier voter cannot open what is left.
     erase_log(log).await?;
-    erase_store(config.id, &config.maps[0])?;
+    erase_store(config.id, &config.stores[0])?;
     let mut write = LogWrite::default();
     if founders.contains(&voter) {
         // What `Raft::initialize` writes, without the election that it starts.
@@ -68,7 +68,7 @@ pub(crate) async fn prepare(
         (Mark::Purged, Bytes::new()),
         (Mark::Snapshot, Bytes::new()),
         (Mark::Incomplete, Bytes::new()),
-        complete_mark(&config.homes[0]),
+        complete_mark(&config.log_replicas[0]),
         (Mark::Voter, id),
     ];
     log.write_durably(write).await?;
@@ -81,15 +81,20 @@ pub(crate) async fn prepare(
 /// # Errors
 /// Those of the logs, if `kept` or a quorum is unusable.
 #[env::boxed]
-pub async fn keep_one_log(config: &ShardConfig, kept: &Home, incarnation: u128) -> Result<(), MetadataError> {
-    let complete = complete_mark(&Home { log: kept.log.clone(), incarnation });
-    if kept.log.mark(Mark::Home)?.as_ref() == Some(&complete.1) {
+pub async fn keep_one_log(
+    config: &ShardConfig,
+    kept: &LogReplica,
+    incarnation: u128,
+) -> Result<(), MetadataError> {
+    let complete = complete_mark(&LogReplica { log: kept.log.clone(), incarnation });
+    if kept.log.mark(Mark::LogReplica)?.as_ref() == Some(&complete.1) {
         return Ok(());
     }
     prepare(config, false, &[]).await?;
-    let roll = Arc::new(Roll::new(config.id));
-    homes::recover(config, 1, roll.clone()).await?;
-    let is_filled = roll.watch().borrow().homes.iter().any(|home| home.incarnation == kept.incarnation);
+    let replica_status = Arc::new(StatusTable::new(config.id));
+    log_replicas::recover(config, 1, replica_status.clone()).await?;
+    let is_filled =
+        replica_status.watch().borrow().log_replicas.iter().any(|home| home.incarnation == kept.incarnation);
     if !is_filled {
         return Err(MetadataError::Damaged(format!("the log of shard {} cannot be completed", config.id.0)));
     }
@@ -102,7 +107,7 @@ pub async fn keep_one_log(config: &ShardConfig, kept: &Home, incarnation: u128) 
 /// # Errors
 /// Those of the log and the store.
 #[env::boxed]
-pub async fn erase_replica(log: &Home, store: &MapSeat) -> Result<(), MetadataError> {
+pub async fn erase_replica(log: &LogReplica, store: &StoreReplica) -> Result<(), MetadataError> {
     if log.log.mark(Mark::Voter)?.is_some_and(|voter| !voter.is_empty()) {
         // The mark goes last, so that an interrupted call is repeated.
         erase_store(log.log.shard(), store)?;
@@ -122,7 +127,7 @@ async fn erase_log(log: &ShardLog) -> Result<(), MetadataError> {
 
 /// Replaces the store, if there is one, with an empty one. That is marked complete, so it wins if a deleted
 /// generation is back after a power loss.
-fn erase_store(shard: ShardId, seat: &MapSeat) -> Result<(), MetadataError> {
+fn erase_store(shard: ShardId, seat: &StoreReplica) -> Result<(), MetadataError> {
     let Some(newest) = seat.map.generations(shard).into_iter().max() else { return Ok(()) };
     let map = seat.map.create(shard, newest + 1).map_err(store_error)?;
     let copy = Copy { map, incarnation: seat.incarnation };
@@ -132,7 +137,7 @@ fn erase_store(shard: ShardId, seat: &MapSeat) -> Result<(), MetadataError> {
 }
 
 async fn recover_transfer(config: &ShardConfig) -> Result<(), MetadataError> {
-    let (drive, log) = (&config.maps[0].map, &config.homes[0].log);
+    let (drive, log) = (&config.stores[0].map, &config.log_replicas[0].log);
     let applied = loop {
         let Some(newest) = drive.newest(config.id).map_err(store_error)? else { return Ok(()) };
         match newest.mark()?.map(|marker| Marker::decode(&marker)).transpose()? {

@@ -8,7 +8,7 @@ use super::wire::{Append, Position, Reply, ShardState, SnapshotStep, malformed};
 use super::{Applier, Peers, Raft, RaftLog};
 use crate::batch::{Batch, Replies};
 use crate::fence::Fence;
-use crate::maps::Maps;
+use crate::stores::Stores;
 use crate::{MetadataError, ShardConfig};
 use drive::log::Mark;
 use env::SpawnOn;
@@ -77,13 +77,13 @@ impl Replica {
         config: &ShardConfig,
         settings: Arc<Config>,
         peers: Arc<Peers>,
-        (log, applier, maps): (RaftLog, Applier, Arc<Maps>),
+        (log, applier, stores): (RaftLog, Applier, Arc<Stores>),
     ) -> Result<Arc<Replica>, MetadataError> {
         let (shard, voter) = (config.id, config.voter);
         let gap =
             log.incomplete()?.map(|why| Gap { is_tail: why == Mark::TAIL_DROPPED, ..Gap::default() }).into();
-        let sender = Arc::new(Sender::new(config, maps.clone()));
-        let receiver = Arc::new(Mutex::new(Receiver::new(config, maps, log.clone())));
+        let sender = Arc::new(Sender::new(config, stores.clone()));
+        let receiver = Arc::new(Mutex::new(Receiver::new(config, stores, log.clone())));
         let network = Network { shard, peers, snapshots: sender.clone() };
         let raft = Raft::new(voter, settings, network, log.clone(), applier).await.map_err(stopped)?;
         // The metrics are valid once the core has answered.

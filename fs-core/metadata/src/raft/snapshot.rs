@@ -11,7 +11,7 @@ use super::types::{Snapshot, Vote};
 use super::wire::{Position, Reply, Request, SnapshotStep, malformed};
 use super::{Raft, RaftLog};
 use crate::host::{Host, Hosting};
-use crate::maps::{Copy, Maps, read_part};
+use crate::stores::{Copy, Stores, read_part};
 use crate::{MetadataError, ShardConfig};
 use bytes::Bytes;
 use drive::map::{DriveMap, MapOpenError};
@@ -49,7 +49,7 @@ pub(super) fn store_error(error: MapOpenError) -> MetadataError {
 
 /// The leader's side.
 pub(super) struct Sender {
-    maps: Arc<Maps>,
+    stores: Arc<Stores>,
     workers: Workers,
     step_bytes: usize,
     transfers: AtomicU64,
@@ -57,9 +57,9 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(config: &ShardConfig, maps: Arc<Maps>) -> Sender {
+    pub(super) fn new(config: &ShardConfig, stores: Arc<Stores>) -> Sender {
         Sender {
-            maps,
+            stores,
             workers: config.workers.clone(),
             step_bytes: config.options.fill_bytes.clamp(1, STEP_BYTES_MAX),
             transfers: AtomicU64::new(0),
@@ -93,7 +93,8 @@ impl Sender {
             if is_last {
                 return Ok(vote);
             }
-            let view = Arc::clone(store.get_or_insert_with(|| Arc::new(self.maps.primary().map.snapshot())));
+            let view =
+                Arc::clone(store.get_or_insert_with(|| Arc::new(self.stores.primary().map.snapshot())));
             let bytes = self.step_bytes;
             let read = move || Ok((read_part(&*view, &from, bytes)?, view.mark()?));
             let ((part, next), marker) = blocking(&self.workers, read).await.map_err(io::Error::other)?;
@@ -112,7 +113,7 @@ pub(super) struct Receiver {
     drive: DriveMap,
     /// A snapshot would replace only one of them.
     has_drive_replicas: bool,
-    maps: Arc<Maps>,
+    stores: Arc<Stores>,
     log: RaftLog,
     workers: Workers,
     /// The highest store generation that was used.
@@ -131,14 +132,14 @@ struct Transfer {
 }
 
 impl Receiver {
-    pub(super) fn new(config: &ShardConfig, maps: Arc<Maps>, log: RaftLog) -> Receiver {
+    pub(super) fn new(config: &ShardConfig, stores: Arc<Stores>, log: RaftLog) -> Receiver {
         Receiver {
             hosting: config.hosting(),
-            drive: config.maps[0].map.clone(),
-            has_drive_replicas: config.home_count > 1,
+            drive: config.stores[0].map.clone(),
+            has_drive_replicas: config.log_count > 1,
             // `prepare` may have deleted the next one just now.
-            generation: maps.primary().map.generation() + 1,
-            maps,
+            generation: stores.primary().map.generation() + 1,
+            stores,
             log,
             workers: config.workers.clone(),
             transfer: None,
@@ -214,7 +215,7 @@ impl Receiver {
         if let Some(transfer) = &mut self.transfer {
             transfer.staged = None;
         }
-        let (drive, shard, current) = (self.drive.clone(), self.hosting.shard, self.maps.primary());
+        let (drive, shard, current) = (self.drive.clone(), self.hosting.shard, self.stores.primary());
         blocking(&self.workers, move || drive.keep_only(shard, Some(&current.map)).map_err(store_error)).await
     }
 
@@ -222,7 +223,7 @@ impl Receiver {
         self.delete_others().await?;
         self.generation += 1;
         let (drive, shard, generation) = (self.drive.clone(), self.hosting.shard, self.generation);
-        let current = self.maps.primary();
+        let current = self.stores.primary();
         let create = move || {
             let map = drive.create_alongside(shard, generation, &current.map).map_err(store_error)?;
             Ok(Copy { map, incarnation: current.incarnation })

@@ -3,9 +3,9 @@
 use super::types::TypeConfig;
 use super::{Applier, RaftLog, Since};
 use crate::gate::Gate;
-use crate::maps::{self, Maps};
-use crate::roll::Roll;
-use crate::{Home, MapSeat, MetadataError, ShardConfig, ShardOptions, homes};
+use crate::replica_status::StatusTable;
+use crate::stores::{self, Stores};
+use crate::{LogReplica, MetadataError, ShardConfig, ShardOptions, StoreReplica, log_replicas};
 use bytes::Bytes;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
@@ -31,11 +31,11 @@ struct Builder(usize);
 
 type Folders = (TempDir, Vec<DriveLog>, DriveMap);
 
-async fn fresh(home_count: usize) -> Result<(Folders, RaftLog, Applier), MetadataError> {
+async fn fresh(log_count: usize) -> Result<(Folders, RaftLog, Applier), MetadataError> {
     let dir = tempfile::tempdir().unwrap();
     let id = ShardId(0);
     let mut logs = Vec::new();
-    for home in 0..home_count {
+    for home in 0..log_count {
         logs.push(DriveLog::open(&dir.path().join(format!("log{home}")), LogOptions::default())?);
     }
     let map = DriveMap::open(&dir.path().join("map"), &MapOptions::default()).unwrap();
@@ -44,23 +44,24 @@ async fn fresh(home_count: usize) -> Result<(Folders, RaftLog, Applier), Metadat
         voter: 1,
         machine: Arc::new(Nothing),
         slots: Arc::new(SlotTable::even(1).unwrap()),
-        homes: logs.iter().map(|log| Home { log: log.shard(id), incarnation: 9 }).collect(),
-        home_count,
-        maps: vec![MapSeat { map: map.clone(), incarnation: 9 }],
+        log_replicas: logs.iter().map(|log| LogReplica { log: log.shard(id), incarnation: 9 }).collect(),
+        log_count,
+        stores: vec![StoreReplica { map: map.clone(), incarnation: 9 }],
         options: ShardOptions::default(),
         together: Arc::default(),
         workers: env::Workers::default(),
     };
     let gate = Arc::new(Gate::new(id));
-    let roll = Arc::new(Roll::new(id));
-    let log = RaftLog::open(homes::recover(&config, 1, roll.clone()).await?, gate.clone())?;
-    let opened = maps::open(&config, &log).await?;
+    let replica_status = Arc::new(StatusTable::new(id));
+    let log = RaftLog::open(log_replicas::recover(&config, 1, replica_status.clone()).await?, gate.clone())?;
+    let opened = stores::open(&config, &log).await?;
     let progress = opened.progress.clone();
-    let maps = Arc::new(Maps::start(opened, roll, config.options.fill_bytes, config.workers.clone()));
+    let stores =
+        Arc::new(Stores::start(opened, replica_status, config.options.fill_bytes, config.workers.clone()));
     let since = Since::new(Arc::default());
-    let host = config.hosting().over(&maps.primary().map)?;
+    let host = config.hosting().over(&stores.primary().map)?;
     let applier =
-        Applier::open((host, Arc::default()), maps, (progress, since), gate, log.ends().0, Some(1))?;
+        Applier::open((host, Arc::default()), stores, (progress, since), gate, log.ends().0, Some(1))?;
     Ok(((dir, logs, map), log, applier))
 }
 
@@ -72,10 +73,10 @@ impl StoreBuilder<TypeConfig, RaftLog, Applier, Folders> for Builder {
 
 #[test]
 fn our_storage_passes_the_librarys_own_suite_on_one_home_and_on_three() {
-    for home_count in [1, 3] {
+    for log_count in [1, 3] {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         // All pass but the last: sending a snapshot to a peer, which a lone voter does not have.
-        let end = runtime.block_on(Suite::test_all(Builder(home_count))).unwrap_err();
+        let end = runtime.block_on(Suite::test_all(Builder(log_count))).unwrap_err();
         assert!(
             end.to_string().contains("a single voter has no peer to copy the metadata store from"),
             "{end}"

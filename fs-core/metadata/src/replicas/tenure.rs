@@ -281,7 +281,7 @@ impl Member for LeaderShard {
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        let under_way = self.shard().board().under_way();
+        let under_way = self.shard().pending_transactions().under_way();
         self.tenure.check()?;
         Ok(under_way)
     }

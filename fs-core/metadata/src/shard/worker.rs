@@ -2,14 +2,14 @@
 
 use super::aside::Aside;
 use crate::batch::{Batch, COMMANDS_MAX, Replies};
-use crate::board::Board;
 use crate::command::Command;
 use crate::fence::{Fence, tenure_ended};
 use crate::gate::Gate;
-use crate::maps::{self, Maps, Shared};
+use crate::pending_transactions::PendingTransactions;
 use crate::raft::{Applier, NoPeers, Node, Peers, Raft, RaftLog, Replica, Since};
-use crate::roll::Roll;
-use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, homes, raft};
+use crate::replica_status::StatusTable;
+use crate::stores::{self, Shared, Stores};
+use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, log_replicas, raft};
 use bytes::Bytes;
 use env::answer_and_go_on;
 use futures_util::future::join;
@@ -125,7 +125,7 @@ struct Running {
     raft: Raft,
     log: RaftLog,
     since: Arc<Since>,
-    maps: Arc<Maps>,
+    stores: Arc<Stores>,
     options: ShardOptions,
     together: Arc<PersistBudget>,
     gate: Arc<Gate>,
@@ -149,17 +149,17 @@ impl Drop for Ending {
 pub(super) fn run(
     (config, mode): (ShardConfig, Mode),
     requests: mpsc::Receiver<Request>,
-    (gate, roll, board): (Arc<Gate>, Arc<Roll>, Arc<Board>),
+    (gate, replica_status, pending_transactions): (Arc<Gate>, Arc<StatusTable>, Arc<PendingTransactions>),
     opened: oneshot::Sender<Result<Started, MetadataError>>,
 ) -> impl Future<Output = ()> + Send {
     // Made here, so that it ends with a future that never ran, too.
     let ending = Ending(gate.clone());
     async move {
         let _ending = ending;
-        match start((config, mode), gate.clone(), (roll, board)).await {
+        match start((config, mode), gate.clone(), (replica_status, pending_transactions)).await {
             Ok(running) => {
                 gate.open();
-                let _ = opened.send(Ok((running.maps.shared(), running.replica.clone())));
+                let _ = opened.send(Ok((running.stores.shared(), running.replica.clone())));
                 running.serve(requests).await;
             }
             Err(e) => {
@@ -177,30 +177,31 @@ fn stopped(e: impl std::fmt::Display) -> MetadataError {
 async fn start(
     (config, mode): (ShardConfig, Mode),
     gate: Arc<Gate>,
-    (roll, board): (Arc<Roll>, Arc<Board>),
+    (replica_status, pending_transactions): (Arc<StatusTable>, Arc<PendingTransactions>),
 ) -> Result<Running, MetadataError> {
     let (needed, peers) = match mode {
         Mode::Lone { needed } => (needed, None),
-        Mode::Replicated(peers) => (crate::log_quorum(config.home_count), Some(peers)),
+        Mode::Replicated(peers) => (crate::log_quorum(config.log_count), Some(peers)),
     };
-    let homes = homes::recover(&config, needed, roll.clone()).await?;
-    let log = RaftLog::open(homes, gate.clone())?;
-    let opened = maps::open(&config, &log).await?;
+    let log_replicas = log_replicas::recover(&config, needed, replica_status.clone()).await?;
+    let log = RaftLog::open(log_replicas, gate.clone())?;
+    let opened = stores::open(&config, &log).await?;
     let progress = opened.progress.clone();
-    let maps = Arc::new(Maps::start(opened, roll, config.options.fill_bytes, config.workers.clone()));
+    let stores =
+        Arc::new(Stores::start(opened, replica_status, config.options.fill_bytes, config.workers.clone()));
     let settings = raft::config(peers.is_none()).map_err(stopped)?;
     let running = async {
-        let host = config.hosting().over(&maps.primary().map)?;
+        let host = config.hosting().over(&stores.primary().map)?;
         let purged = log.ends().0;
-        let host = (host, board);
+        let host = (host, pending_transactions);
         let progress = (progress, Since::new(config.together.clone()));
         let lone_voter = peers.is_none().then_some(config.voter);
-        let applier = Applier::open(host, maps.clone(), progress, gate.clone(), purged, lone_voter)?;
+        let applier = Applier::open(host, stores.clone(), progress, gate.clone(), purged, lone_voter)?;
         let since = applier.since();
         let (raft, replica) = match peers {
             Some(peers) => {
                 let replica =
-                    Replica::start(&config, settings, peers, (log.clone(), applier, maps.clone())).await?;
+                    Replica::start(&config, settings, peers, (log.clone(), applier, stores.clone())).await?;
                 (replica.raft(), Some(replica))
             }
             None => (
@@ -208,10 +209,10 @@ async fn start(
                 None,
             ),
         };
-        let (maps, gate, options) = (maps.clone(), gate.clone(), config.options);
-        let (together, has_drive_replicas) = (config.together.clone(), config.home_count > 1);
+        let (stores, gate, options) = (stores.clone(), gate.clone(), config.options);
+        let (together, has_drive_replicas) = (config.together.clone(), config.log_count > 1);
         let running =
-            Running { raft, log, since, maps, options, together, gate, replica, has_drive_replicas };
+            Running { raft, log, since, stores, options, together, gate, replica, has_drive_replicas };
         if running.replica.is_some() {
             return Ok(running);
         }
@@ -226,7 +227,7 @@ async fn start(
     };
     let running = running.await;
     if running.is_err() {
-        maps.end().await;
+        stores.end().await;
     }
     running
 }
@@ -274,7 +275,7 @@ impl Running {
                     }
                     continue;
                 }
-                primary = self.maps.suspected() => {
+                primary = self.stores.suspected() => {
                     if self.replica.is_some() && !self.has_drive_replicas {
                         // Another voter has a store that can be read.
                         self.gate.stop(&stopped("the metadata store cannot be read"));
@@ -430,12 +431,12 @@ impl Running {
         let persisted = match self.gate.check() {
             Ok(()) => {
                 // A snapshot may still be being installed.
-                let _exclusive = self.maps.exclusive.lock().await;
-                self.maps.persist().await.map(|_| ())
+                let _exclusive = self.stores.exclusive.lock().await;
+                self.stores.persist().await.map(|_| ())
             }
             Err(e) => Err(e),
         };
-        self.maps.end().await;
+        self.stores.end().await;
         if let Err(e) = &persisted {
             self.gate.stop(e);
         }

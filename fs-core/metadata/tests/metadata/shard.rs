@@ -5,10 +5,10 @@ mod cluster;
 mod counter;
 mod crashes;
 mod faults;
-mod homes;
 mod kills;
 mod lives;
-mod maps;
+mod log_replicas;
+mod stores;
 mod versions;
 
 use bytes::Bytes;

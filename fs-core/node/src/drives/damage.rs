@@ -5,7 +5,7 @@ use crate::bays::{Bay, BayError, Inspected};
 use crate::shards;
 use control::cluster_map::{ClusterLayout, ReplicaPlacement};
 use control::topology::drive_number;
-use metadata::{Home, MapSeat, MapState, Standing};
+use metadata::{LogReplica, ReplicaStatus, StoreReplica, StoreState};
 use std::collections::BTreeSet;
 use types::ShardId;
 
@@ -23,7 +23,7 @@ pub(super) fn check_repairable(layout: &ClusterLayout, bays: &[&Inspected]) -> R
     let is_recoverable = |shard: ShardId| {
         let logs = layout.log_replicas.iter().filter_map(|at| bay(at)?.log_replica(shard, at.since));
         let stores = layout.store_replicas.iter().filter_map(|at| bay(at)?.store_replica(at.since));
-        let (logs, stores): (Vec<Home>, Vec<MapSeat>) = (logs.collect(), stores.collect());
+        let (logs, stores): (Vec<LogReplica>, Vec<StoreReplica>) = (logs.collect(), stores.collect());
         metadata::is_recoverable(shard, layout.log_replicas.len(), &logs, &stores)
     };
     if damage.is_empty() || layout.slots.shards().into_iter().all(is_recoverable) {
@@ -54,14 +54,14 @@ impl DriveSet {
     }
 
     /// Whether a drive other than `bay` has a complete store of the shard in which no damage was found.
-    fn has_other_store(&self, bay: &Bay, shard: ShardId, status: &Standing) -> bool {
+    fn has_other_store(&self, bay: &Bay, shard: ShardId, status: &ReplicaStatus) -> bool {
         self.layout.store_replicas.iter().filter(|placement| placement.drive != bay.drive).any(|placement| {
             let Some(open) = self.placed_drive(placement).filter(|open| open.has_store()) else {
                 return false;
             };
             let incarnation = open.incarnation(placement.since);
-            let state = status.maps.iter().find(|map| map.incarnation == incarnation).map(|map| map.state);
-            matches!(state, Some(MapState::Primary | MapState::Whole))
+            let state = status.stores.iter().find(|map| map.incarnation == incarnation).map(|map| map.state);
+            matches!(state, Some(StoreState::Primary | StoreState::Whole))
                 && !open.map.damage().iter().any(|damage| damage.shard == shard && !damage.is_deleted)
         })
     }
@@ -89,7 +89,10 @@ impl DriveManager {
 
     /// Deletes each store in which a read has found damage, if another drive has an intact one, and reopens its
     /// shard, which refills it. `all` is the status of each shard. Returns whether any shard was reopened.
-    pub(super) async fn rebuild_damaged_stores(&self, all: &[Standing]) -> Result<bool, DriveChangeError> {
+    pub(super) async fn rebuild_damaged_stores(
+        &self,
+        all: &[ReplicaStatus],
+    ) -> Result<bool, DriveChangeError> {
         let current = self.current();
         let ids: Vec<ShardId> = self.shards.members().map(|(id, _)| id).collect();
         let mut deleted = BTreeSet::new();

@@ -10,7 +10,7 @@ use control::cluster_map::{ReplicaPlacement, weight};
 use control::snapshot::{CONTROL_SHARD, ControlMachine};
 use control::topology::Adopted;
 use control::topology::drive_replicas::DriveReplicas;
-use metadata::{MIRRORED_LOGS, MapState, Shard, ShardConfig, Standing};
+use metadata::{MIRRORED_LOGS, ReplicaStatus, Shard, ShardConfig, StoreState};
 use placement::SlotTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,12 +23,12 @@ fn union(old: &[ReplicaPlacement], new: &[ReplicaPlacement]) -> Vec<ReplicaPlace
 
 impl DriveSet {
     /// Whether a store replica is complete in all shards.
-    fn is_store_whole(&self, placement: &ReplicaPlacement, shards: &[Standing]) -> bool {
+    fn is_store_whole(&self, placement: &ReplicaPlacement, shards: &[ReplicaStatus]) -> bool {
         self.placed_drive(placement).filter(|open| open.has_store()).is_some_and(|open| {
             let incarnation = open.incarnation(placement.since);
-            let is_whole = |state| matches!(state, MapState::Primary | MapState::Whole);
+            let is_whole = |state| matches!(state, StoreState::Primary | StoreState::Whole);
             shards.iter().all(|shard| {
-                shard.maps.iter().any(|map| map.incarnation == incarnation && is_whole(map.state))
+                shard.stores.iter().any(|map| map.incarnation == incarnation && is_whole(map.state))
             })
         })
     }
@@ -110,7 +110,7 @@ impl DriveManager {
     /// the current replicas.
     async fn reopen_joint(&self, set: &DriveSet, old_count: usize) -> Result<(), DriveChangeError> {
         let mut configs = set.shard_configs().map_err(DriveChangeError::Shard)?;
-        configs.iter_mut().for_each(|config| config.home_count = old_count);
+        configs.iter_mut().for_each(|config| config.log_count = old_count);
         let Err(error) = shards::reopen_joint(&self.shards, configs).await else { return Ok(()) };
         let configs = self.current().shard_configs().map_err(DriveChangeError::Shard)?;
         shards::reopen(&self.shards, configs).await.map_err(DriveChangeError::Shard)?;
@@ -190,12 +190,12 @@ impl DriveManager {
             voter: 1,
             machine: Arc::new(ControlMachine),
             slots: Arc::new(SlotTable::single(CONTROL_SHARD)),
-            homes: open
+            log_replicas: open
                 .and_then(|open| open.log_replica(CONTROL_SHARD, adopted.log_since))
                 .into_iter()
                 .collect(),
-            home_count: 1,
-            maps: open.and_then(|open| open.store_replica(adopted.store_since)).into_iter().collect(),
+            log_count: 1,
+            stores: open.and_then(|open| open.store_replica(adopted.store_since)).into_iter().collect(),
             options: OPTIONS,
             together: Arc::default(),
             workers: env::Workers::default(),
@@ -206,8 +206,8 @@ impl DriveManager {
                 return Ok(());
             }
             // Filling works even if a drive is missing, or has the shard from an interrupted attempt.
-            let (homes, maps) = (current.log_replicas(CONTROL_SHARD), current.store_replicas());
-            Shard::open_joint(ShardConfig { homes, maps, ..config() }).await?.close().await
+            let (log_replicas, stores) = (current.log_replicas(CONTROL_SHARD), current.store_replicas());
+            Shard::open_joint(ShardConfig { log_replicas, stores, ..config() }).await?.close().await
         };
         created.await.map_err(|error| {
             DriveChangeError::Refused(format!("cannot create the control shard: {error}"))

@@ -59,14 +59,14 @@ struct Process {
 #[derive(Clone)]
 pub(crate) struct Drive {
     pub(crate) log: SimLog,
-    pub(crate) maps: SimMaps,
+    pub(crate) stores: SimMaps,
     pub(crate) random: Arc<SeededRandom>,
 }
 
 impl Drive {
     pub(crate) fn new(seed: u64) -> Drive {
         let random = Arc::new(SeededRandom::new(seed));
-        Drive { log: SimLog::new(random.clone()), maps: SimMaps::new(random.clone()), random }
+        Drive { log: SimLog::new(random.clone()), stores: SimMaps::new(random.clone()), random }
     }
 }
 
@@ -121,10 +121,10 @@ impl Cluster {
         let offset = Mutex::new(Duration::from_secs(self.random.below(1_000_000)));
         let clock = Arc::new(BootClock { running: SimClock::new(), offset });
         let workers = env::sim::workers(drive.random.clone());
-        let (log, maps) =
-            (drive.log.open(LogOptions::default(), &workers).unwrap(), drive.maps.open().unwrap());
+        let (log, stores) =
+            (drive.log.open(LogOptions::default(), &workers).unwrap(), drive.stores.open().unwrap());
         let config = ReplicaSetConfig {
-            shards: (self.configs)(voter, self.shards, (&log, &maps), &workers),
+            shards: (self.configs)(voter, self.shards, (&log, &stores), &workers),
             fresh,
             founders: self.founders.clone(),
             grouping: self.groupings.get(&voter).cloned().unwrap_or_default(),
@@ -152,7 +152,7 @@ impl Cluster {
     pub(crate) fn crash(&mut self, voter: u64) {
         let drive = &self.drives[&voter];
         drive.log.cut_power(self.random.below(2) == 0);
-        drive.maps.cut_power();
+        drive.stores.cut_power();
         let listener = self.network.lock().listeners.remove(&voter);
         // In an order that replays, unlike that in which a runtime drops its tasks.
         self.network.lock().calls.retain(|(to, _, _), _| *to != voter);

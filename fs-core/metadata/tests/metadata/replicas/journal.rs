@@ -6,7 +6,7 @@ use drive::log::DriveLog;
 use drive::map::DriveMap;
 use env::Workers;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
-use metadata::{Home, Locking, MapSeat, Member, MetadataError, ShardConfig, ShardOptions, Tenure};
+use metadata::{Locking, LogReplica, Member, MetadataError, ShardConfig, ShardOptions, StoreReplica, Tenure};
 use placement::SlotTable;
 use std::sync::Arc;
 use types::ShardId;
@@ -37,9 +37,9 @@ pub(crate) fn configs(
         voter,
         machine: Arc::new(Journal),
         slots: Arc::new(SlotTable::single(id)),
-        homes: vec![Home { log: log.shard(id), incarnation: 1 }],
-        home_count: 1,
-        maps: vec![MapSeat { map: map.clone(), incarnation: 1 }],
+        log_replicas: vec![LogReplica { log: log.shard(id), incarnation: 1 }],
+        log_count: 1,
+        stores: vec![StoreReplica { map: map.clone(), incarnation: 1 }],
         options: ShardOptions {
             persist_commands: PERSIST_COMMANDS,
             fill_bytes: 512,
@@ -95,19 +95,19 @@ impl Cluster {
 
     /// Deletes what an abandoned snapshot transfer has left beside the stores of a voter that was closed at rest.
     pub(crate) fn delete_staged_stores(&self, voter: u64) {
-        let maps = self.drives[&voter].maps.open().unwrap();
+        let stores = self.drives[&voter].stores.open().unwrap();
         for shard in (0..self.shards).map(ShardId) {
-            let generations = maps.generations(shard);
+            let generations = stores.generations(shard);
             if let [_, staged] = generations[..] {
-                maps.delete(shard, staged).unwrap();
+                stores.delete(shard, staged).unwrap();
             }
         }
     }
 
     /// The journal and the store generation of each shard of a voter that is not running.
     pub(crate) fn stored(&self, voter: u64) -> Vec<(Vec<u64>, u64)> {
-        let maps = self.drives[&voter].maps.open().unwrap();
-        let store = |shard| maps.newest(ShardId(shard)).unwrap().unwrap();
+        let stores = self.drives[&voter].stores.open().unwrap();
+        let store = |shard| stores.newest(ShardId(shard)).unwrap().unwrap();
         (0..self.shards).map(store).map(|store| (values(&store, &[1]), store.generation())).collect()
     }
 }

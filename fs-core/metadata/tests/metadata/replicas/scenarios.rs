@@ -273,7 +273,7 @@ fn a_voter_whose_drive_fails_stops_and_the_others_go_on() {
 fn a_leader_that_cannot_read_its_store_stops() {
     let mut cluster = Cluster::started(3, 2);
     let (old, tenure) = cluster.tenure();
-    cluster.drives[&old].maps.set_dead(true);
+    cluster.drives[&old].stores.set_dead(true);
     assert!(length(&tenure, 1).is_err());
     let set = cluster.set(old);
     cluster.run(old, async move { set.stopped().await });
@@ -289,7 +289,7 @@ fn the_log_and_store_of_a_lone_voter_become_those_of_a_single_founder() {
     runtime.unwrap().block_on(async {
         let workers = env::sim::workers(drive.random.clone());
         let log = drive.log.open(LogOptions::default(), &workers).unwrap();
-        for config in configs(1, 2, (&log, &drive.maps.open().unwrap()), &workers) {
+        for config in configs(1, 2, (&log, &drive.stores.open().unwrap()), &workers) {
             let shard = Shard::open(config).await.unwrap();
             shard.submit(Bytes::from_static(&[0; 8])).await.unwrap();
             shard.close().await.unwrap();
@@ -347,7 +347,7 @@ fn a_crash_at_any_point_of_a_snapshot_transfer_leaves_a_voter_that_opens() {
         write(&mut cluster, &owner, 0..length);
         cluster.step = SECOND / 10;
         cluster.wait(20 * SECOND);
-        let disk = cluster.drives[&follower].maps.open().unwrap();
+        let disk = cluster.drives[&follower].stores.open().unwrap();
         cluster.step = SECOND / 1000;
         cluster.start(follower, false).unwrap();
         cluster.drives[&follower].log.set_faults(|faults| faults.delay = SECOND / 100);

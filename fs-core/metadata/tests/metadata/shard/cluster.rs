@@ -5,7 +5,7 @@ use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::Machine;
-use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
+use metadata::{LogReplica, MetadataError, Shard, ShardConfig, ShardOptions, StoreReplica};
 use placement::SlotTable;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -87,20 +87,20 @@ impl Cluster {
         &self,
         present: &[usize],
     ) -> (Vec<DriveLog>, Vec<DriveMap>, Result<Shard, MetadataError>) {
-        let (mut logs, mut homes) = (Vec::new(), Vec::new());
-        let (mut maps, mut seats) = (Vec::new(), Vec::new());
+        let (mut logs, mut log_replicas) = (Vec::new(), Vec::new());
+        let (mut stores, mut seats) = (Vec::new(), Vec::new());
         for n in present {
             let drive = &self.drives[*n];
             let incarnation = drive.incarnation;
             // A drive whose power goes while its log is opened is away.
             if let Ok(log) = DriveLog::open_on(&drive.log, TINY, Arc::new(drive.files.clone())) {
-                homes.push(Home { log: log.shard(ID), incarnation });
+                log_replicas.push(LogReplica { log: log.shard(ID), incarnation });
                 logs.push(log);
             }
             if self.seats.contains(n) {
                 let map = self.map(*n);
-                seats.push(MapSeat { map: map.clone(), incarnation });
-                maps.push(map);
+                seats.push(StoreReplica { map: map.clone(), incarnation });
+                stores.push(map);
             }
         }
         let config = ShardConfig {
@@ -108,15 +108,15 @@ impl Cluster {
             voter: 1,
             machine: self.machine.clone(),
             slots: Arc::new(SlotTable::even(1).unwrap()),
-            homes,
-            home_count: self.drives.len(),
-            maps: seats,
+            log_replicas,
+            log_count: self.drives.len(),
+            stores: seats,
             options: self.options,
             together: Arc::default(),
             workers: env::Workers::default(),
         };
         let shard = Shard::open(config).await;
-        (logs, maps, shard)
+        (logs, stores, shard)
     }
 }
 
@@ -127,9 +127,10 @@ pub(crate) async fn close(logs: Vec<DriveLog>) {
 }
 
 /// Waits until all copies of the map that the shard was opened with are whole or out.
-pub(crate) async fn settled(shard: &Shard) -> metadata::Standing {
-    use metadata::MapState::{Filling, Joining};
-    let mut standing = shard.standing();
-    let all = |now: &metadata::Standing| now.maps.iter().all(|map| !matches!(map.state, Filling | Joining));
-    standing.wait_for(all).await.unwrap().clone()
+pub(crate) async fn settled(shard: &Shard) -> metadata::ReplicaStatus {
+    use metadata::StoreState::{Filling, Joining};
+    let mut status = shard.status();
+    let all =
+        |now: &metadata::ReplicaStatus| now.stores.iter().all(|map| !matches!(map.state, Filling | Joining));
+    status.wait_for(all).await.unwrap().clone()
 }

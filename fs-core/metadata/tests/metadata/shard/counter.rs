@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
-use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
+use metadata::{LogReplica, MetadataError, Shard, ShardConfig, ShardOptions, StoreReplica};
 use placement::SlotTable;
 use std::path::Path;
 use std::sync::Arc;
@@ -115,9 +115,9 @@ impl Drive {
             voter: 77,
             machine,
             slots: Arc::new(SlotTable::even(1).unwrap()),
-            homes: vec![Home { log: self.log.shard(id), incarnation: 1 }],
-            home_count: 1,
-            maps: vec![MapSeat { map: self.map.clone(), incarnation: 1 }],
+            log_replicas: vec![LogReplica { log: self.log.shard(id), incarnation: 1 }],
+            log_count: 1,
+            stores: vec![StoreReplica { map: self.map.clone(), incarnation: 1 }],
             options: ShardOptions::default(),
             together: Arc::default(),
             workers: env::Workers::default(),

@@ -6,7 +6,7 @@ use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use map::{Machine, MemoryMap, OrderedMap};
-use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
+use metadata::{LogReplica, MetadataError, Shard, ShardConfig, ShardOptions, StoreReplica};
 use placement::SlotTable;
 use std::path::Path;
 use std::sync::Arc;
@@ -69,9 +69,9 @@ impl Site {
             voter: 1,
             machine: Arc::new(Counter),
             slots: Arc::new(SlotTable::even(1).unwrap()),
-            homes: vec![Home { log: self.log.shard(ID), incarnation: 1 }],
-            home_count: 1,
-            maps: vec![MapSeat { map: self.map.clone(), incarnation: 1 }],
+            log_replicas: vec![LogReplica { log: self.log.shard(ID), incarnation: 1 }],
+            log_count: 1,
+            stores: vec![StoreReplica { map: self.map.clone(), incarnation: 1 }],
             options,
             together: Arc::default(),
             workers: env::Workers::default(),

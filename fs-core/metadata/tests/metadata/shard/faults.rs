@@ -98,7 +98,7 @@ async fn a_log_or_a_map_that_was_replaced_is_told() {
     foreign.voter = 78;
     assert!(matches!(Shard::open(foreign).await, Err(MetadataError::Config(_))));
     let mut other_life = drive.config(Arc::new(Counter));
-    other_life.homes[0].incarnation = 2;
+    other_life.log_replicas[0].incarnation = 2;
     assert!(matches!(Shard::open(other_life).await, Err(MetadataError::TooFewHomes { found: 0, needed: 1 })));
     let shard = drive.shard(Arc::new(Counter)).await.unwrap();
     assert_eq!(total(&shard.view().unwrap(), b"n"), 40);
@@ -109,7 +109,7 @@ async fn the_log_stays_short_under_a_long_life() {
     let dir = tempfile::tempdir().unwrap();
     let drive = Drive::open(dir.path());
     let mut config = drive.config(Arc::new(Counter));
-    let log = config.homes[0].log.clone();
+    let log = config.log_replicas[0].log.clone();
     config.options.persist_commands = 100;
     let shard = Shard::open(config).await.unwrap();
     let mut longest = 0;
@@ -141,7 +141,7 @@ async fn what_a_life_had_to_apply_again_the_next_one_has_not() {
     std::fs::remove_dir_all(dir.path().join("map")).unwrap();
     let drive = Drive::open(dir.path());
     let mut config = drive.config(Arc::new(Counter));
-    let log = config.homes[0].log.clone();
+    let log = config.log_replicas[0].log.clone();
     config.options.persist_commands = 400;
     let first = log.bounds().unwrap().first;
     let shard = Shard::open(config).await.unwrap();

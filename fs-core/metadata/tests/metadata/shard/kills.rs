@@ -6,7 +6,7 @@ use crate::shard::counter::{Counter, Drive, add_both, total};
 use crate::shard::crashes::stored;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
-use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions};
+use metadata::{LogReplica, Shard, ShardConfig, ShardOptions, StoreReplica};
 use placement::SlotTable;
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -29,18 +29,18 @@ fn drive_folder(folder: &Path, n: usize) -> PathBuf {
 
 /// The shard on three drives, two of them with a map.
 async fn on_three(folder: &Path, present: &[Present]) -> (Vec<DriveLog>, Vec<DriveMap>, Shard) {
-    let (mut logs, mut maps) = (Vec::new(), Vec::new());
-    let (mut homes, mut seats) = (Vec::new(), Vec::new());
+    let (mut logs, mut stores) = (Vec::new(), Vec::new());
+    let (mut log_replicas, mut seats) = (Vec::new(), Vec::new());
     for &(n, incarnation) in present {
         let dir = drive_folder(folder, n);
         std::fs::create_dir_all(&dir).unwrap();
         let log = DriveLog::open(&dir.join("log"), LogOptions::default()).unwrap();
-        homes.push(Home { log: log.shard(ID), incarnation });
+        log_replicas.push(LogReplica { log: log.shard(ID), incarnation });
         logs.push(log);
         if n < 2 {
             let map = DriveMap::open(&dir.join("map"), &MapOptions::default()).unwrap();
-            seats.push(MapSeat { map: map.clone(), incarnation });
-            maps.push(map);
+            seats.push(StoreReplica { map: map.clone(), incarnation });
+            stores.push(map);
         }
     }
     let config = ShardConfig {
@@ -48,15 +48,15 @@ async fn on_three(folder: &Path, present: &[Present]) -> (Vec<DriveLog>, Vec<Dri
         voter: 77,
         machine: Arc::new(Counter),
         slots: Arc::new(SlotTable::even(1).unwrap()),
-        homes,
-        home_count: 3,
-        maps: seats,
+        log_replicas,
+        log_count: 3,
+        stores: seats,
         options: ShardOptions { persist_commands: 64, fill_bytes: 100, ..ShardOptions::default() },
         together: Arc::default(),
         workers: env::Workers::default(),
     };
     let shard = Shard::open(config).await.unwrap();
-    (logs, maps, shard)
+    (logs, stores, shard)
 }
 
 fn say(line: &str) {
@@ -83,8 +83,8 @@ fn child() {
                 let shard = Arc::new(shard);
                 let of_task = shard.clone();
                 tokio::spawn(async move {
-                    let standing = settled(&of_task).await;
-                    if (standing.homes_in(), standing.maps_whole()) == (3, 2) {
+                    let status = settled(&of_task).await;
+                    if (status.homes_in(), status.maps_whole()) == (3, 2) {
                         say("whole");
                     }
                 });
@@ -238,12 +238,12 @@ async fn a_process_that_is_killed_while_maps_are_filled_and_drives_are_lost_lose
         let text: Vec<String> = present.iter().map(|(n, life)| format!("{n}:{life}")).collect();
         whole = heard.life(dir.path(), Some(&text.join(" ")), round * round * 11 % 150);
         if round % 6 == 5 {
-            let (logs, maps, shard) = on_three(dir.path(), &drives).await;
+            let (logs, stores, shard) = on_three(dir.path(), &drives).await;
             heard.check(&shard);
             assert_eq!(settled(&shard).await.maps_whole(), 2);
             shard.close().await.unwrap();
             drop(shard);
-            let [first, second] = [0, 1].map(|n: usize| stored(&maps[n].newest(ID).unwrap().unwrap()));
+            let [first, second] = [0, 1].map(|n: usize| stored(&stores[n].newest(ID).unwrap().unwrap()));
             assert!(first == second, "the copies differ in round {round}");
             for log in logs {
                 log.close().await;

@@ -44,7 +44,7 @@ async fn lives(seed: u64, parity: usize) {
         for at in some(&mut random, dying, present.len()) {
             cluster.drives[present[at]].files.crash_at(random.below(120));
         }
-        let (logs, maps, shard) = cluster.open(&present).await;
+        let (logs, stores, shard) = cluster.open(&present).await;
         let shard = shard.unwrap_or_else(|e| panic!("seed {seed}, life {lives}: {e}"));
         if random.below(2) == 0 {
             settled(&shard).await;
@@ -62,8 +62,8 @@ async fn lives(seed: u64, parity: usize) {
         if answered == 60 {
             assert_eq!(content(&shard.view().unwrap()), last, "seed {seed}");
         }
-        let standing = shard.standing().borrow().clone();
-        left = (standing.homes_in() - (parity + 1)).min(standing.maps_whole() - 1);
+        let status = shard.status().borrow().clone();
+        left = (status.homes_in() - (parity + 1)).min(status.maps_whole() - 1);
         // The power goes for all at once, with one more command on its way.
         for n in 0..count {
             let files = &cluster.drives[n].files;
@@ -75,8 +75,8 @@ async fn lives(seed: u64, parity: usize) {
         let _ = shard.close().await;
         drop(shard);
         close(logs).await;
-        maps.iter().filter(|_| random.below(2) == 0).for_each(write_tables);
-        drop(maps);
+        stores.iter().filter(|_| random.below(2) == 0).for_each(write_tables);
+        drop(stores);
         for n in 0..count {
             let fate = [Fate::Lost, Fate::Kept, Fate::Torn(random.below(1000))][random.below(3) as usize];
             cluster.power_cut(n, fate);
@@ -88,11 +88,11 @@ async fn lives(seed: u64, parity: usize) {
     assert!(lives > 2);
     // Once all is back and at rest, every copy is the whole map.
     let all: Vec<usize> = (0..count).collect();
-    let (logs, maps, shard) = cluster.open(&all).await;
+    let (logs, stores, shard) = cluster.open(&all).await;
     let shard = shard.unwrap_or_else(|e| panic!("seed {seed}, at the end: {e}"));
     assert_eq!(settled(&shard).await.maps_whole(), parity + 1, "seed {seed}");
     shard.close().await.unwrap();
-    for map in maps {
+    for map in stores {
         assert_eq!(stored(&map.newest(ID).unwrap().unwrap()), last, "seed {seed}");
     }
     close(logs).await;

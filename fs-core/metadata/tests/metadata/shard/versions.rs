@@ -57,19 +57,19 @@ async fn what_this_release_cannot_apply_is_not_logged() {
 async fn a_logged_command_that_does_not_decode_stops_the_shard_and_is_kept() {
     let mut cluster = Cluster::new(3, 1000);
     cluster.machine = Arc::new(AdmitsOnce(AtomicBool::new(true)));
-    let (logs, maps, shard) = cluster.open(&[0, 1, 2]).await;
+    let (logs, stores, shard) = cluster.open(&[0, 1, 2]).await;
     let shard = shard.unwrap();
     let error = shard.submit(add(b"new", 5)).await.unwrap_err().to_string();
     assert!(error.contains("log entry") && error.contains("unknown command"), "{error}");
     assert!(shard.close().await.is_err());
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
 
     cluster.machine = Arc::new(Release(1));
-    let (logs, maps, shard) = cluster.open(&[0, 1, 2]).await;
+    let (logs, stores, shard) = cluster.open(&[0, 1, 2]).await;
     let error = shard.err().unwrap().to_string();
     assert!(error.contains("unknown command"), "{error}");
-    drop(maps);
+    drop(stores);
     close(logs).await;
 
     cluster.machine = Arc::new(Release(2));

@@ -6,7 +6,8 @@ use env::{Random, SeededRandom};
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
 use metadata::sim::{MemoryShard, MemoryView};
 use metadata::{
-    Answer, Anywhere, Board, Locking, Member, MetadataError, Record, ShardSet, ShardSetConfig, TxId, UnderWay,
+    Answer, Anywhere, Locking, Member, MetadataError, PendingTransactions, Record, ShardSet, ShardSetConfig,
+    TxId, UnderWay,
 };
 use placement::SlotTable;
 
@@ -146,7 +147,7 @@ pub(crate) struct Rough {
     pub(crate) shard: MemoryShard,
     pub(crate) sky: Arc<Sky>,
     /// Where its executor sees what is held, if not as it is.
-    board: Option<Arc<Board>>,
+    pending_transactions: Option<Arc<PendingTransactions>>,
     /// How long its log takes, besides.
     pub(crate) slow: Duration,
 }
@@ -208,8 +209,8 @@ impl Member for Rough {
 }
 
 impl Rough {
-    fn shown(&self) -> Arc<Board> {
-        self.board.clone().unwrap_or_else(|| self.shard.board())
+    fn shown(&self) -> Arc<PendingTransactions> {
+        self.pending_transactions.clone().unwrap_or_else(|| self.shard.pending_transactions())
     }
 }
 
@@ -229,7 +230,7 @@ impl Site {
         let sky = Arc::new(Sky { random: SeededRandom::new(seed), trouble: Mutex::new(trouble) });
         let member = |shard: &ShardId| {
             let shard = MemoryShard::new(*shard, slots.clone(), Arc::new(Ledger)).unwrap();
-            Rough { shard, sky: sky.clone(), board: None, slow: Duration::ZERO }
+            Rough { shard, sky: sky.clone(), pending_transactions: None, slow: Duration::ZERO }
         };
         Site { members: slots.shards().iter().map(member).collect(), slots, sky, epoch: 0, far: false }
     }
@@ -285,7 +286,10 @@ impl Site {
     /// Another executor beside the one of this site, who is always so late to see that something is free.
     pub(crate) async fn open_late(&self, by: Duration) -> ShardSet<Anywhere<Rough>> {
         let late = |member: &Rough| {
-            self.seated(Rough { board: Some(member.shard.board_of_the_late(by)), ..member.clone() })
+            self.seated(Rough {
+                pending_transactions: Some(member.shard.board_of_the_late(by)),
+                ..member.clone()
+            })
         };
         let config = ShardSetConfig {
             slots: self.slots.clone(),
@@ -311,7 +315,7 @@ impl Site {
 
     pub(crate) fn nothing_is_left(&self) {
         for member in &self.members {
-            let pending = member.shard.board().now();
+            let pending = member.shard.pending_transactions().now();
             assert!(pending.is_empty(), "{pending:?}");
             member.shard.restart().unwrap();
         }

@@ -7,7 +7,7 @@ use super::ClusterNode;
 use control::cluster_map::ReplicaPlacement;
 use control::topology::drive_replicas::{DriveReplicas, IntactReplicas, REMAINING, STALE};
 use control::topology::{Topology, Voter, drive_number};
-use metadata::{MapState, MetadataError, ShardConfig};
+use metadata::{MetadataError, ShardConfig, StoreState};
 use placement::DriveState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,8 +66,8 @@ pub(super) async fn keep_own(
         let mut log = drive.log_replica(shard.id, log_since).ok_or_else(gone)?;
         metadata::keep_one_log(shard, &log, drive.incarnation(REMAINING)).await?;
         log.incarnation = drive.incarnation(REMAINING);
-        (shard.homes, shard.home_count) = (vec![log], 1);
-        shard.maps = vec![drive.store_replica(store_since).ok_or_else(gone)?];
+        (shard.log_replicas, shard.log_count) = (vec![log], 1);
+        shard.stores = vec![drive.store_replica(store_since).ok_or_else(gone)?];
     }
     Ok(())
 }
@@ -101,7 +101,10 @@ pub(crate) fn survey(node: &ClusterNode) -> IntactReplicas {
     for at in open.logs.iter().filter(|at| is_placed(at, &all.logs)) {
         let Some(drive) = node.local.drive(at.drive) else { continue };
         let own = drive.incarnation(at.since);
-        if shards.iter().all(|shard| shard.homes.iter().any(|log| log.incarnation == own && log.takes_part)) {
+        if shards
+            .iter()
+            .all(|shard| shard.log_replicas.iter().any(|log| log.incarnation == own && log.takes_part))
+        {
             intact.logs.insert(at.drive);
         } else {
             drive.mark_log_failed();
@@ -110,12 +113,12 @@ pub(crate) fn survey(node: &ClusterNode) -> IntactReplicas {
     for at in open.stores.iter().filter(|at| is_placed(at, &all.stores)) {
         let Some(drive) = node.local.drive(at.drive) else { continue };
         let own = drive.incarnation(at.since);
-        let stores = shards.iter().map(|shard| shard.maps.iter().find(|store| store.incarnation == own));
-        let states: Vec<MapState> =
-            stores.map(|store| store.map_or(MapState::Out, |store| store.state)).collect();
-        if states.contains(&MapState::Out) {
+        let stores = shards.iter().map(|shard| shard.stores.iter().find(|store| store.incarnation == own));
+        let states: Vec<StoreState> =
+            stores.map(|store| store.map_or(StoreState::Out, |store| store.state)).collect();
+        if states.contains(&StoreState::Out) {
             drive.mark_store_failed();
-        } else if states.iter().all(|state| matches!(state, MapState::Primary | MapState::Whole)) {
+        } else if states.iter().all(|state| matches!(state, StoreState::Primary | StoreState::Whole)) {
             intact.stores.insert(at.drive);
         }
     }

@@ -8,8 +8,8 @@ use env::{SeededRandom, Workers};
 use frontend::{Frontend, Options};
 use futures_util::future::join_all;
 use metadata::{
-    Home, LeaderShard, Locking, MapSeat, Member, MetadataError, ReplicaSet, ShardConfig, ShardOptions,
-    ShardSet, ShardSetConfig, Tenure,
+    LeaderShard, Locking, LogReplica, Member, MetadataError, ReplicaSet, ShardConfig, ShardOptions, ShardSet,
+    ShardSetConfig, StoreReplica, Tenure,
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
@@ -88,9 +88,9 @@ pub(crate) fn configs(
         voter,
         machine: Arc::new(Namespace),
         slots: Arc::new(slots()),
-        homes: vec![Home { log: log.shard(id), incarnation: 1 }],
-        home_count: 1,
-        maps: vec![MapSeat { map: map.clone(), incarnation: 1 }],
+        log_replicas: vec![LogReplica { log: log.shard(id), incarnation: 1 }],
+        log_count: 1,
+        stores: vec![StoreReplica { map: map.clone(), incarnation: 1 }],
         // Small, so that snapshots carry prepared transactions.
         options: ShardOptions { persist_commands: 8, fill_bytes: 4096, ..ShardOptions::default() },
         together: Arc::default(),

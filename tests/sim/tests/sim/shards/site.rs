@@ -6,7 +6,8 @@ use drive::map::{DriveMap, MapOpenError, MapOptions};
 use env::{SeededRandom, SystemClock};
 use frontend::{Frontend, Options};
 use metadata::{
-    Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
+    Locking, LogReplica, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
+    StoreReplica,
 };
 use namespace::Namespace;
 use placement::SlotTable;
@@ -98,9 +99,9 @@ impl Off {
                 voter: 1,
                 machine: Arc::new(Namespace),
                 slots: slots.clone(),
-                homes: vec![Home { log: log.shard(id), incarnation: 1 }],
-                home_count: 1,
-                maps: vec![MapSeat { map: map.clone(), incarnation: 1 }],
+                log_replicas: vec![LogReplica { log: log.shard(id), incarnation: 1 }],
+                log_count: 1,
+                stores: vec![StoreReplica { map: map.clone(), incarnation: 1 }],
                 options: ShardOptions::default(),
                 together: Arc::default(),
                 workers: env::Workers::default(),

@@ -10,7 +10,8 @@ use env::{Clock, Random, SeededRandom};
 use frontend::{DataPlane, Frontend, Options};
 use map::{Machine, MapError};
 use metadata::{
-    Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
+    Locking, LogReplica, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
+    StoreReplica,
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
@@ -282,13 +283,13 @@ impl Site {
                 logs.push((incarnation, drive.log.open(LOG, &workers).unwrap()));
             }
             if n < parity + 1 {
-                maps.push(MapSeat { map: drive.maps.open().unwrap(), incarnation });
+                maps.push(StoreReplica { map: drive.maps.open().unwrap(), incarnation });
             }
         }
         let slots = Arc::new(self.slots.clone());
         let mut opening = JoinSet::new();
         for id in slots.shards() {
-            let home = |(incarnation, log): &(u128, DriveLog)| Home {
+            let home = |(incarnation, log): &(u128, DriveLog)| LogReplica {
                 log: log.shard(id),
                 incarnation: *incarnation,
             };
@@ -297,9 +298,9 @@ impl Site {
                 voter: 1,
                 machine: self.machine(),
                 slots: slots.clone(),
-                homes: logs.iter().map(home).collect(),
-                home_count: 2 * parity + 1,
-                maps: maps.clone(),
+                log_replicas: logs.iter().map(home).collect(),
+                log_count: 2 * parity + 1,
+                stores: maps.clone(),
                 options: self.shards,
                 together: Arc::default(),
                 workers: workers.clone(),

@@ -8,25 +8,25 @@ use metadata::MetadataError;
 #[tokio::test]
 async fn too_few_homes_are_refused_and_an_empty_one_never_counts() {
     let mut cluster = Cluster::new(3, 100_000);
-    let (logs, maps, shard) = cluster.open(&[0, 1]).await;
+    let (logs, stores, shard) = cluster.open(&[0, 1]).await;
     assert!(matches!(shard.err(), Some(MetadataError::TooFewHomes { found: 0, needed: 2 })));
     close(logs).await;
-    drop(maps);
-    let (logs, maps, shard) = cluster.open(&[0, 1, 2]).await;
+    drop(stores);
+    let (logs, stores, shard) = cluster.open(&[0, 1, 2]).await;
     let shard = shard.unwrap();
     shard.submit(commands()[0].clone()).await.unwrap();
     shard.close().await.unwrap();
     drop(shard);
     close(logs).await;
-    drop(maps);
+    drop(stores);
     // Two drives come back blank: one says the other life, one even claims the old one.
     cluster.drives[0] = cluster.blank(0, 2);
     cluster.drives[1] = cluster.blank(1, 1);
     for present in [&[0, 1][..], &[0, 1, 2], &[1, 2]] {
-        let (logs, maps, shard) = cluster.open(present).await;
+        let (logs, stores, shard) = cluster.open(present).await;
         assert!(matches!(shard.err(), Some(MetadataError::TooFewHomes { .. })), "{present:?}");
         close(logs).await;
-        drop(maps);
+        drop(stores);
     }
 }
 
@@ -74,7 +74,7 @@ async fn outlives(dying: Dying, step: u64) -> bool {
     }
     let shard = shard.unwrap_or_else(|e| panic!("{dying:?}, step {step}: {e}"));
     assert_eq!(total(&shard.view().unwrap(), b"done"), done);
-    let outlived = shard.standing().borrow().homes_in() == 3;
+    let outlived = shard.status().borrow().homes_in() == 3;
     shard.submit(command(b'#', 1, b"")).await.unwrap();
     shard.close().await.unwrap();
     close(logs).await;

@@ -3,7 +3,7 @@
 use super::copy::Copy;
 use super::plan::{Fate, Found, Unfit, plan};
 use crate::raft::{LogId, Mark, Progress, RaftLog, catch_up};
-use crate::{MapSeat, MetadataError, ShardConfig};
+use crate::{MetadataError, ShardConfig, StoreReplica};
 use drive::map::ShardMap;
 
 /// The copies that the shard runs on.
@@ -33,7 +33,7 @@ struct Looked {
 pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, MetadataError> {
     let (purged, last) = log.ends();
     let mut looked = Vec::new();
-    for seat in &config.maps {
+    for seat in &config.stores {
         looked.push(look(config, seat, log)?);
     }
     let found: Vec<Found<LogId>> = looked.iter().map(|seat| seat.found).collect();
@@ -43,7 +43,7 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
     let generation = log.term().max(newest) + 1;
     let mut primary = None;
     let (mut followers, mut filling, mut out) = (Vec::new(), Vec::new(), Vec::new());
-    for ((seat, found), fate) in config.maps.iter().zip(looked).zip(fates) {
+    for ((seat, found), fate) in config.stores.iter().zip(looked).zip(fates) {
         let progress = found.progress.clone();
         match (make(config, seat, found, fate, generation), fate) {
             (Ok(copy), Fate::Primary) => primary = Some((copy, progress)),
@@ -62,7 +62,7 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
     Ok(Opened { primary, progress, followers, filling, out })
 }
 
-fn look(config: &ShardConfig, seat: &MapSeat, log: &RaftLog) -> Result<Looked, MetadataError> {
+fn look(config: &ShardConfig, seat: &StoreReplica, log: &RaftLog) -> Result<Looked, MetadataError> {
     let useless = |map, why: &dyn std::fmt::Display| {
         tracing::warn!(shard = config.id.0, %why, "a metadata store replica is unusable and will be rebuilt");
         Looked { found: Found::Useless, progress: Progress::default(), map }
@@ -110,7 +110,7 @@ fn misfit(unfit: Unfit<LogId>, purged: Option<LogId>, last: Option<LogId>) -> Me
 /// The copy of a seat: the one that was found or a new one, and the only one then.
 fn make(
     config: &ShardConfig,
-    seat: &MapSeat,
+    seat: &StoreReplica,
     found: Looked,
     fate: Fate,
     generation: u64,

@@ -11,14 +11,14 @@ use tokio::sync::Notify;
 
 /// The transactions of a shard that have not ended, as they are now.
 #[derive(Default)]
-pub struct Board {
+pub struct PendingTransactions {
     /// Whether anything is prepared: most of the time nothing is, and nobody needs to look.
     any: AtomicBool,
     pending: RwLock<Arc<Pending>>,
     changed: Notify,
 }
 
-impl Board {
+impl PendingTransactions {
     pub(crate) fn show(&self, pending: &Arc<Pending>) {
         {
             let mut shown = self.pending.write();
@@ -73,7 +73,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_waits_sees_every_change() {
-        let board = Arc::new(Board::default());
+        let pending_transactions = Arc::new(PendingTransactions::default());
         let decided = |numbers: &[u64]| {
             let decided = |number: &u64| {
                 let tx = TxId { executor: 1, epoch: 1, number: *number };
@@ -81,14 +81,14 @@ mod tests {
             };
             Arc::new(Pending { decided: numbers.iter().map(decided).collect(), ..Pending::default() })
         };
-        let of_task = board.clone();
+        let of_task = pending_transactions.clone();
         let waiting = tokio::spawn(async move { of_task.until(|pending| pending.decided.len() == 2).await });
         for numbers in [&[1][..], &[1, 2, 3], &[1, 3]] {
             tokio::task::yield_now().await;
             assert!(!waiting.is_finished());
-            board.show(&decided(numbers));
+            pending_transactions.show(&decided(numbers));
         }
         waiting.await.unwrap();
-        assert!(board.some().is_none(), "nothing is prepared");
+        assert!(pending_transactions.some().is_none(), "nothing is prepared");
     }
 }

@@ -8,7 +8,7 @@ use drive::log::{DriveLog, Mark};
 use drive::map::COPIES;
 use lsm_tree::{AbstractTree, SeqNo};
 use map::{Machine, MemoryMap};
-use metadata::{MapState, MetadataError, Shard};
+use metadata::{MetadataError, Shard, StoreState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,14 +39,14 @@ async fn ended(clients: Vec<tokio::task::JoinHandle<u64>>) -> u64 {
     sum
 }
 
-fn state(shard: &Shard, incarnation: u128) -> MapState {
-    let standing = shard.standing().borrow().clone();
-    standing.maps.iter().find(|map| map.incarnation == incarnation).unwrap().state
+fn state(shard: &Shard, incarnation: u128) -> StoreState {
+    let status = shard.status().borrow().clone();
+    status.stores.iter().find(|map| map.incarnation == incarnation).unwrap().state
 }
 
 async fn filled(cluster: &Cluster) -> (Vec<DriveLog>, Vec<drive::map::DriveMap>, Arc<Shard>) {
-    let (logs, maps, shard) = cluster.open(&[0, 1, 2, 3, 4]).await;
-    (logs, maps, Arc::new(shard.unwrap()))
+    let (logs, stores, shard) = cluster.open(&[0, 1, 2, 3, 4]).await;
+    (logs, stores, Arc::new(shard.unwrap()))
 }
 
 /// All copies of the map say the same, and the shard can be opened on each alone.
@@ -59,11 +59,11 @@ async fn all_equal(cluster: &mut Cluster) {
     }
     assert!(contents.windows(2).all(|two| two[0] == two[1]));
     for n in cluster.seats.clone() {
-        let (logs, maps, shard) = cluster.open(&[n, 3, 4]).await;
+        let (logs, stores, shard) = cluster.open(&[n, 3, 4]).await;
         let shard = shard.unwrap();
         assert_eq!(content(&shard.view().unwrap()), contents[0]);
         shard.close().await.unwrap();
-        drop((shard, maps));
+        drop((shard, stores));
         close(logs).await;
     }
 }
@@ -71,19 +71,19 @@ async fn all_equal(cluster: &mut Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_is_filled_while_the_shard_is_at_work_and_then_stands_alone() {
     let mut cluster = Cluster::new(5, 50);
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     for n in 0..600_u64 {
         shard.submit(add(&[&b"k"[..], &n.to_be_bytes()].concat(), n)).await.unwrap();
     }
     add_until_purged(&shard, &logs[0]).await;
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
     // Two drives are replaced: the log does not reach back far enough for their maps.
     for n in [0, 2] {
         cluster.drives[n] = cluster.blank(n, 2);
     }
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     let stop = Arc::new(AtomicBool::new(false));
     let clients = load(&shard, &stop).await;
     assert_eq!(settled(&shard).await.maps_whole(), 3);
@@ -91,7 +91,7 @@ async fn a_copy_is_filled_while_the_shard_is_at_work_and_then_stands_alone() {
     let done = ended(clients).await;
     assert_eq!(total(&shard.view().unwrap(), b"done"), done);
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
     all_equal(&mut cluster).await;
 }
@@ -105,26 +105,26 @@ fn break_map(cluster: &Cluster, n: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maps_fail_one_after_the_other_and_no_client_notices_until_the_last() {
     let cluster = Cluster::new(5, 40);
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     let [first, second, third] = [0, 1, 2].map(|n| cluster.drives[n].incarnation);
     assert_eq!(
         [first, second, third].map(|i| state(&shard, i)),
-        [MapState::Primary, MapState::Whole, MapState::Whole]
+        [StoreState::Primary, StoreState::Whole, StoreState::Whole]
     );
     let stop = Arc::new(AtomicBool::new(false));
     let clients = load(&shard, &stop).await;
-    let mut standing = shard.standing();
+    let mut status = shard.status();
     break_map(&cluster, 0);
-    standing.wait_for(|now| now.maps_whole() == 2).await.unwrap();
+    status.wait_for(|now| now.maps_whole() == 2).await.unwrap();
     assert_eq!(
         [first, second, third].map(|i| state(&shard, i)),
-        [MapState::Out, MapState::Primary, MapState::Whole]
+        [StoreState::Out, StoreState::Primary, StoreState::Whole]
     );
     break_map(&cluster, 2);
-    standing.wait_for(|now| now.maps_whole() == 1).await.unwrap();
+    status.wait_for(|now| now.maps_whole() == 1).await.unwrap();
     assert_eq!(
         [first, second, third].map(|i| state(&shard, i)),
-        [MapState::Out, MapState::Primary, MapState::Out]
+        [StoreState::Out, StoreState::Primary, StoreState::Out]
     );
     stop.store(true, Ordering::Relaxed);
     let done = ended(clients).await;
@@ -139,38 +139,38 @@ async fn maps_fail_one_after_the_other_and_no_client_notices_until_the_last() {
     assert!(matches!(last, MetadataError::Stopped(_)), "{last}");
     assert!(shard.view().is_err() && shard.close().await.is_err());
     assert!(!before.is_empty());
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_that_cannot_be_read_is_read_no_more() {
     let cluster = Cluster::new(5, 100_000);
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     for n in 0..200_u64 {
         shard.submit(add(&[&b"k"[..], &n.to_be_bytes()].concat(), n + 1)).await.unwrap();
     }
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
     change_value(&cluster, 0, None);
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     let [first, second] = [0, 1].map(|n| cluster.drives[n].incarnation);
-    assert_eq!(state(&shard, first), MapState::Primary);
+    assert_eq!(state(&shard, first), StoreState::Primary);
     let mut all = 0;
     let read = map::OrderedMap::scan(&shard.view().unwrap(), b"k", b"l", &mut |_, _| {
         all += 1;
         true
     });
     assert!(read.is_err(), "{all} read over a wrong value");
-    let mut standing = shard.standing();
-    standing.wait_for(|now| now.maps_whole() == 2).await.unwrap();
-    assert_eq!([first, second].map(|i| state(&shard, i)), [MapState::Out, MapState::Primary]);
+    let mut status = shard.status();
+    status.wait_for(|now| now.maps_whole() == 2).await.unwrap();
+    assert_eq!([first, second].map(|i| state(&shard, i)), [StoreState::Out, StoreState::Primary]);
     for n in 0..200_u64 {
         assert_eq!(total(&shard.view().unwrap(), &[&b"k"[..], &n.to_be_bytes()].concat()), n + 1);
     }
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
 }
 
@@ -178,12 +178,12 @@ async fn a_copy_that_cannot_be_read_is_read_no_more() {
 async fn a_copy_whose_transactions_cannot_be_read_keeps_no_shard_from_opening() {
     let cluster = Cluster::new(5, 100_000);
     for life in 1..=2 {
-        let (logs, maps, shard) = filled(&cluster).await;
+        let (logs, stores, shard) = filled(&cluster).await;
         shard.submit(add(b"n", 1)).await.unwrap();
         assert_eq!(total(&shard.view().unwrap(), b"n"), life);
-        shard.standing().wait_for(|now| now.maps_whole() == 3).await.unwrap();
+        shard.status().wait_for(|now| now.maps_whole() == 3).await.unwrap();
         shard.close().await.unwrap();
-        drop((shard, maps));
+        drop((shard, stores));
         close(logs).await;
         // The record of the oldest transaction that waits.
         let cells = cells(&cluster, 0);
@@ -229,23 +229,23 @@ fn change_value(cluster: &Cluster, n: usize, cell: Option<Vec<u8>>) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_filled_stale_and_foreign_copies_open_nothing() {
     let mut cluster = Cluster::new(5, 20);
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     for n in 0..100_u64 {
         shard.submit(add(&[&b"k"[..], &n.to_be_bytes()].concat(), 1)).await.unwrap();
     }
     let before = add_until_purged(&shard, &logs[0]).await;
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
     // The third drive is another one; it cannot be filled to the end, because no copy can be read to the end.
     let kept = [0, 1].map(|n| change_value(&cluster, n, None));
     cluster.drives[2] = cluster.blank(2, 2);
-    let (logs, maps, shard) = filled(&cluster).await;
-    let mut standing = shard.standing();
-    standing.wait_for(|now| now.maps[0].state == MapState::Out).await.unwrap();
+    let (logs, stores, shard) = filled(&cluster).await;
+    let mut status = shard.status();
+    status.wait_for(|now| now.stores[0].state == StoreState::Out).await.unwrap();
     shard.close().await.unwrap();
-    assert_eq!(state(&shard, cluster.drives[2].incarnation), MapState::Filling);
-    drop((shard, maps));
+    assert_eq!(state(&shard, cluster.drives[2].incarnation), StoreState::Filling);
+    drop((shard, stores));
     close(logs).await;
     for (n, cell) in kept.into_iter().enumerate() {
         change_value(&cluster, n, Some(cell));
@@ -254,35 +254,35 @@ async fn half_filled_stale_and_foreign_copies_open_nothing() {
         Some(MetadataError::Damaged(why)) => assert!(why.contains("the log begins after"), "{why}"),
         other => panic!("{other:?}"),
     };
-    let (logs, maps, shard) = cluster.open(&[2, 3, 4]).await;
+    let (logs, stores, shard) = cluster.open(&[2, 3, 4]).await;
     behind(shard);
-    drop(maps);
+    drop(stores);
     close(logs).await;
     // The others go on without the first, which is stale then; made for another seat, it does not count either.
-    let (logs, maps, shard) = cluster.open(&[1, 2, 3, 4]).await;
+    let (logs, stores, shard) = cluster.open(&[1, 2, 3, 4]).await;
     let shard = shard.unwrap();
     settled(&shard).await;
     let sum = add_until_purged(&shard, &logs[0]).await;
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
-    let (logs, maps, shard) = cluster.open(&[0, 3, 4]).await;
+    let (logs, stores, shard) = cluster.open(&[0, 3, 4]).await;
     behind(shard);
-    drop(maps);
+    drop(stores);
     close(logs).await;
     cluster.drives[1].incarnation ^= 1 << 100;
     cluster.seats = vec![1];
-    let (logs, maps, shard) = cluster.open(&[0, 1, 2, 3, 4]).await;
+    let (logs, stores, shard) = cluster.open(&[0, 1, 2, 3, 4]).await;
     behind(shard);
-    drop(maps);
+    drop(stores);
     close(logs).await;
     cluster.drives[1].incarnation ^= 1 << 100;
     cluster.seats = vec![0, 1, 2];
-    let (logs, maps, shard) = filled(&cluster).await;
+    let (logs, stores, shard) = filled(&cluster).await;
     assert_eq!(settled(&shard).await.maps_whole(), 3);
     assert_eq!(total(&shard.view().unwrap(), b"n"), before + sum);
     shard.close().await.unwrap();
-    drop((shard, maps));
+    drop((shard, stores));
     close(logs).await;
     all_equal(&mut cluster).await;
 }
@@ -290,7 +290,7 @@ async fn half_filled_stale_and_foreign_copies_open_nothing() {
 #[tokio::test]
 async fn the_same_commands_on_any_copy_give_the_same_map() {
     let cluster = Cluster::new(3, 10);
-    let (logs, maps, shard) = cluster.open(&[0, 1, 2]).await;
+    let (logs, stores, shard) = cluster.open(&[0, 1, 2]).await;
     let shard = shard.unwrap();
     let mut model = MemoryMap::default();
     for n in 0..100_u64 {
@@ -300,7 +300,7 @@ async fn the_same_commands_on_any_copy_give_the_same_map() {
     }
     shard.close().await.unwrap();
     drop(shard);
-    for map in maps {
+    for map in stores {
         assert_eq!(stored(&map.newest(ID).unwrap().unwrap()), content(&model));
     }
     close(logs).await;

@@ -1,9 +1,9 @@
 //! Carries the plan out: reads the homes, makes all of them equal, hands them to Raft.
 
-use super::Homes;
+use super::LogReplicas;
 use super::plan::{Ballot, Common, Found, Place, Plan, plan};
-use crate::roll::Roll;
-use crate::{Home, MetadataError, ShardConfig};
+use crate::replica_status::StatusTable;
+use crate::{LogReplica, MetadataError, ShardConfig};
 use bytes::{Buf, BufMut, Bytes};
 use drive::log::{LogError, LogRecord, LogWrite, Mark, ShardLog};
 use std::sync::Arc;
@@ -23,11 +23,11 @@ fn home_mark(incarnation: u128, state: u8) -> (Mark, Bytes) {
     let mut value = Vec::with_capacity(17);
     value.put_u128(incarnation);
     value.put_u8(state);
-    (Mark::Home, value.into())
+    (Mark::LogReplica, value.into())
 }
 
 /// The mark of a complete log replica.
-pub(crate) fn complete_mark(home: &Home) -> (Mark, Bytes) {
+pub(crate) fn complete_mark(home: &LogReplica) -> (Mark, Bytes) {
     home_mark(home.incarnation, WHOLE)
 }
 
@@ -63,8 +63,8 @@ fn forgotten(purged: Place) -> (Mark, Bytes) {
 
 /// Reads what `home` has; every entry is checked on the way, so that a home that cannot give
 /// what it claims does not count.
-fn find(home: &Home) -> Result<Found, MetadataError> {
-    let counts = home.log.mark(Mark::Home)? == Some(home_mark(home.incarnation, WHOLE).1);
+fn find(home: &LogReplica) -> Result<Found, MetadataError> {
+    let counts = home.log.mark(Mark::LogReplica)? == Some(home_mark(home.incarnation, WHOLE).1);
     let ballot = home.log.mark(Mark::Vote)?.map(ballot).transpose()?;
     let purged = home.log.mark(Mark::Purged)?.filter(|id| !id.is_empty()).map(place).transpose()?;
     let mut last = purged;
@@ -98,10 +98,10 @@ fn find(home: &Home) -> Result<Found, MetadataError> {
     Ok(Found { counts, ballot, last, purged })
 }
 
-/// The index at which the log would begin after recovery from `homes`; `None` if too few of them count.
-pub(crate) fn first_index(home_count: usize, homes: &[Home]) -> Option<u64> {
-    let found: Vec<Found> = homes.iter().filter_map(|home| find(home).ok()).collect();
-    let Plan::Recover(common) = plan(home_count, &found).ok()? else { return None };
+/// The index at which the log would begin after recovery from `log_replicas`; `None` if too few of them count.
+pub(crate) fn first_index(log_count: usize, log_replicas: &[LogReplica]) -> Option<u64> {
+    let found: Vec<Found> = log_replicas.iter().filter_map(|home| find(home).ok()).collect();
+    let Plan::Recover(common) = plan(log_count, &found).ok()? else { return None };
     Some(common.purged.map_or(0, |purged| purged.index + 1))
 }
 
@@ -128,26 +128,26 @@ impl Failed {
 pub(crate) async fn recover(
     config: &ShardConfig,
     needed: usize,
-    roll: Arc<Roll>,
-) -> Result<Homes, MetadataError> {
-    let mut homes: Vec<&Home> = config.homes.iter().collect();
+    replica_status: Arc<StatusTable>,
+) -> Result<LogReplicas, MetadataError> {
+    let mut log_replicas: Vec<&LogReplica> = config.log_replicas.iter().collect();
     let mut failed = Failed { shard: config.id, first: None };
     loop {
         let mut found = Vec::new();
-        homes.retain(|home| {
+        log_replicas.retain(|home| {
             let state = find(home).map_err(|e| failed.note(e));
             found.extend(state.as_ref().ok());
             state.is_ok()
         });
-        let decided = match plan(config.home_count, &found) {
+        let decided = match plan(config.log_count, &found) {
             Ok(decided) => decided,
             Err(too_few) => return Err(failed.or(too_few)),
         };
         let equal = match decided {
-            Plan::Create => begun(&homes, &mut failed).await,
+            Plan::Create => begun(&log_replicas, &mut failed).await,
             Plan::Recover(common) => {
-                let Some(equal) = equalized(&homes, &found, common, &mut failed).await else {
-                    homes.remove(common.source);
+                let Some(equal) = equalized(&log_replicas, &found, common, &mut failed).await else {
+                    log_replicas.remove(common.source);
                     continue;
                 };
                 equal
@@ -156,18 +156,18 @@ pub(crate) async fn recover(
         if equal.len() < needed {
             return Err(failed.or(MetadataError::TooFewHomes { found: equal.len(), needed }));
         }
-        let homes = Homes::new(&equal, needed, roll);
-        if config.home_count == crate::MIRRORED_LOGS && needed == 1 {
-            homes.mirror();
+        let log_replicas = LogReplicas::new(&equal, needed, replica_status);
+        if config.log_count == crate::MIRRORED_LOGS && needed == 1 {
+            log_replicas.mirror();
         }
-        return Ok(homes);
+        return Ok(log_replicas);
     }
 }
 
 /// Marks empty homes as whole; those that took it.
-async fn begun<'a>(homes: &[&'a Home], failed: &mut Failed) -> Vec<&'a Home> {
+async fn begun<'a>(log_replicas: &[&'a LogReplica], failed: &mut Failed) -> Vec<&'a LogReplica> {
     let mut begun = Vec::new();
-    for home in homes {
+    for home in log_replicas {
         let marks = vec![home_mark(home.incarnation, WHOLE)];
         match home.log.write_durably(LogWrite { marks, ..LogWrite::default() }).await {
             Ok(()) => begun.push(*home),
@@ -179,15 +179,15 @@ async fn begun<'a>(homes: &[&'a Home], failed: &mut Failed) -> Vec<&'a Home> {
 
 /// Gives all homes what they are to have in common; those that took it, or nothing if the source cannot be read.
 async fn equalized<'a>(
-    homes: &[&'a Home],
+    log_replicas: &[&'a LogReplica],
     found: &[Found],
     Common { source, ballot, purged }: Common,
     failed: &mut Failed,
-) -> Option<Vec<&'a Home>> {
+) -> Option<Vec<&'a LogReplica>> {
     let mut equal = Vec::new();
-    for (home, state) in homes.iter().zip(found) {
+    for (home, state) in log_replicas.iter().zip(found) {
         let same = state.counts && state.last == found[source].last;
-        let filled = if same { Ok(()) } else { fill(&homes[source].log, home, *state).await };
+        let filled = if same { Ok(()) } else { fill(&log_replicas[source].log, home, *state).await };
         let written = match filled {
             Ok(()) if same && state.ballot == ballot && state.purged == purged => Ok(()),
             Ok(()) => {
@@ -230,7 +230,7 @@ impl Broken {
 
 /// Makes the entries of `target` those of `source`. Of a home that counts, only what `source`
 /// has not is taken away, so it goes on counting if this is cut short.
-async fn fill(source: &ShardLog, target: &Home, found: Found) -> Result<(), Broken> {
+async fn fill(source: &ShardLog, target: &LogReplica, found: Found) -> Result<(), Broken> {
     let purged = source.mark(Mark::Purged).map_err(Broken::source)?;
     let purged_to = purged.clone().map(place).transpose().map_err(Broken::source)?;
     let Some(bounds) = source.bounds() else {
@@ -265,7 +265,7 @@ async fn fill(source: &ShardLog, target: &Home, found: Found) -> Result<(), Brok
 }
 
 /// Empties `target` up to where the source's log begins.
-async fn replace(target: &Home, found: Found, purged: Option<Bytes>) -> Result<(), Broken> {
+async fn replace(target: &LogReplica, found: Found, purged: Option<Bytes>) -> Result<(), Broken> {
     let mut marks: Vec<(Mark, Bytes)> = purged.map(|p| (Mark::Purged, p)).into_iter().collect();
     if !found.counts {
         marks.push(home_mark(target.incarnation, FILLING));

@@ -11,7 +11,7 @@ use super::copy::Copy;
 use super::feed::Step;
 use crate::MetadataError;
 use crate::raft::{Mark, Progress};
-use crate::roll::MapState;
+use crate::replica_status::StoreState;
 use bytes::Bytes;
 use map::{MapError, OrderedMap, WriteSet};
 use std::time::Duration;
@@ -73,7 +73,7 @@ pub(super) async fn fill(
         return Ok(false);
     }
     // From here on the log is purged only behind this copy; what was purged before is in the primary now.
-    shared.roll.set_map(copy.incarnation, MapState::Joining);
+    shared.replica_status.set_map(copy.incarnation, StoreState::Joining);
     if !filling.catch_up(&shared.progress()?, steps).await? {
         return Ok(false);
     }

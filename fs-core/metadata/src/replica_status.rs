@@ -5,8 +5,8 @@ use types::ShardId;
 
 /// A home of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HomeStanding {
-    /// Of [`crate::Home`].
+pub struct LogStatus {
+    /// Of [`crate::LogReplica`].
     pub incarnation: u128,
     /// It has everything that was acknowledged, and gets what is to come.
     pub takes_part: bool,
@@ -14,7 +14,7 @@ pub struct HomeStanding {
 
 /// What a copy of the map is to the shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MapState {
+pub enum StoreState {
     /// Commands are applied to it, reads come from it.
     Primary,
     /// It follows the primary, and the log is purged only behind it.
@@ -29,63 +29,63 @@ pub enum MapState {
 
 /// A copy of the map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MapStanding {
-    /// Of [`crate::MapSeat`].
+pub struct StoreStatus {
+    /// Of [`crate::StoreReplica`].
     pub incarnation: u128,
     /// What it is.
-    pub state: MapState,
+    pub state: StoreState,
 }
 
 /// The copies that the shard was opened with.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Standing {
+pub struct ReplicaStatus {
     /// Of the log.
-    pub homes: Vec<HomeStanding>,
+    pub log_replicas: Vec<LogStatus>,
     /// Of the map.
-    pub maps: Vec<MapStanding>,
+    pub stores: Vec<StoreStatus>,
 }
 
-impl Standing {
+impl ReplicaStatus {
     /// Homes that take part.
     #[must_use]
     pub fn homes_in(&self) -> usize {
-        self.homes.iter().filter(|home| home.takes_part).count()
+        self.log_replicas.iter().filter(|home| home.takes_part).count()
     }
 
     /// Copies of the map from which, with the log, the shard can be opened.
     #[must_use]
     pub fn maps_whole(&self) -> usize {
-        self.maps.iter().filter(|map| matches!(map.state, MapState::Primary | MapState::Whole)).count()
+        self.stores.iter().filter(|map| matches!(map.state, StoreState::Primary | StoreState::Whole)).count()
     }
 }
 
 /// Kept by those who find out.
-pub(crate) struct Roll {
+pub(crate) struct StatusTable {
     shard: ShardId,
-    now: watch::Sender<Standing>,
+    now: watch::Sender<ReplicaStatus>,
 }
 
-impl Roll {
-    pub(crate) fn new(shard: ShardId) -> Roll {
-        Roll { shard, now: watch::Sender::new(Standing::default()) }
+impl StatusTable {
+    pub(crate) fn new(shard: ShardId) -> StatusTable {
+        StatusTable { shard, now: watch::Sender::new(ReplicaStatus::default()) }
     }
 
-    pub(crate) fn watch(&self) -> watch::Receiver<Standing> {
+    pub(crate) fn watch(&self) -> watch::Receiver<ReplicaStatus> {
         self.now.subscribe()
     }
 
-    pub(crate) fn set_homes(&self, homes: Vec<HomeStanding>) {
-        self.now.send_modify(|now| now.homes = homes);
+    pub(crate) fn set_homes(&self, log_replicas: Vec<LogStatus>) {
+        self.now.send_modify(|now| now.log_replicas = log_replicas);
     }
 
-    pub(crate) fn set_maps(&self, maps: Vec<MapStanding>) {
-        self.now.send_modify(|now| now.maps = maps);
+    pub(crate) fn set_maps(&self, stores: Vec<StoreStatus>) {
+        self.now.send_modify(|now| now.stores = stores);
     }
 
     /// A home is out, until the shard is opened again.
     pub(crate) fn home_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
         let lost = self.now.send_if_modified(|now| {
-            let home = now.homes.iter_mut().find(|home| home.incarnation == incarnation);
+            let home = now.log_replicas.iter_mut().find(|home| home.incarnation == incarnation);
             home.is_some_and(|home| std::mem::take(&mut home.takes_part))
         });
         if lost {
@@ -93,22 +93,22 @@ impl Roll {
         }
     }
 
-    /// See [`Standing::maps_whole`].
+    /// See [`ReplicaStatus::maps_whole`].
     pub(crate) fn maps_whole(&self) -> usize {
         self.now.borrow().maps_whole()
     }
 
     /// What a copy of the map is.
-    pub(crate) fn map(&self, incarnation: u128) -> Option<MapState> {
+    pub(crate) fn map(&self, incarnation: u128) -> Option<StoreState> {
         let now = self.now.borrow();
-        now.maps.iter().find(|map| map.incarnation == incarnation).map(|map| map.state)
+        now.stores.iter().find(|map| map.incarnation == incarnation).map(|map| map.state)
     }
 
     /// A copy of the map has become something else. One that is out stays out.
-    pub(crate) fn set_map(&self, incarnation: u128, state: MapState) {
+    pub(crate) fn set_map(&self, incarnation: u128, state: StoreState) {
         self.now.send_if_modified(|now| {
-            let map = now.maps.iter_mut().find(|map| map.incarnation == incarnation);
-            map.filter(|map| map.state != MapState::Out).is_some_and(|map| {
+            let map = now.stores.iter_mut().find(|map| map.incarnation == incarnation);
+            map.filter(|map| map.state != StoreState::Out).is_some_and(|map| {
                 let before = std::mem::replace(&mut map.state, state);
                 before != state
             })
@@ -117,10 +117,10 @@ impl Roll {
 
     /// A copy of the map is out, if it is not out already.
     pub(crate) fn map_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
-        if self.map(incarnation).is_none_or(|state| state == MapState::Out) {
+        if self.map(incarnation).is_none_or(|state| state == StoreState::Out) {
             return;
         }
-        self.set_map(incarnation, MapState::Out);
+        self.set_map(incarnation, StoreState::Out);
         tracing::error!(shard = self.shard.0, map = %format_args!("{incarnation:032x}"), %why, "a metadata store replica is out of service");
     }
 }
@@ -131,25 +131,29 @@ mod tests {
 
     #[test]
     fn what_is_out_stays_out_and_what_is_filled_does_not_count() {
-        let roll = Roll::new(ShardId(0));
-        let mut watch = roll.watch();
-        let home = |incarnation| HomeStanding { incarnation, takes_part: true };
-        roll.set_homes(vec![home(1), home(2), home(3)]);
-        let map = |incarnation, state| MapStanding { incarnation, state };
-        roll.set_maps(vec![map(1, MapState::Primary), map(2, MapState::Filling), map(3, MapState::Whole)]);
+        let replica_status = StatusTable::new(ShardId(0));
+        let mut watch = replica_status.watch();
+        let home = |incarnation| LogStatus { incarnation, takes_part: true };
+        replica_status.set_homes(vec![home(1), home(2), home(3)]);
+        let map = |incarnation, state| StoreStatus { incarnation, state };
+        replica_status.set_maps(vec![
+            map(1, StoreState::Primary),
+            map(2, StoreState::Filling),
+            map(3, StoreState::Whole),
+        ]);
         watch.mark_unchanged();
-        roll.home_out(2, &"gone");
-        roll.map_out(3, &"gone");
-        roll.set_map(3, MapState::Whole);
+        replica_status.home_out(2, &"gone");
+        replica_status.map_out(3, &"gone");
+        replica_status.set_map(3, StoreState::Whole);
         assert!(watch.has_changed().unwrap());
         let now = watch.borrow_and_update().clone();
         assert_eq!((now.homes_in(), now.maps_whole()), (2, 1));
-        roll.home_out(2, &"again");
-        roll.map_out(3, &"again");
+        replica_status.home_out(2, &"again");
+        replica_status.map_out(3, &"again");
         assert!(!watch.has_changed().unwrap());
-        roll.set_map(2, MapState::Joining);
+        replica_status.set_map(2, StoreState::Joining);
         assert_eq!(watch.borrow_and_update().maps_whole(), 1);
-        roll.set_map(2, MapState::Whole);
+        replica_status.set_map(2, StoreState::Whole);
         assert_eq!(watch.borrow().maps_whole(), 2);
     }
 }

@@ -55,11 +55,11 @@ pub(super) struct Common {
     pub(super) purged: Option<Place>,
 }
 
-/// Decides from the reachable homes of `home_count`.
-pub(super) fn plan(home_count: usize, found: &[Found]) -> Result<Plan, MetadataError> {
-    let needed = crate::log_quorum(home_count);
+/// Decides from the reachable homes of `log_count`.
+pub(super) fn plan(log_count: usize, found: &[Found]) -> Result<Plan, MetadataError> {
+    let needed = crate::log_quorum(log_count);
     // Only when all are there and empty can none of the missing ones have anything.
-    if found.len() == home_count && found.iter().all(Found::is_blank) {
+    if found.len() == log_count && found.iter().all(Found::is_blank) {
         return Ok(Plan::Create);
     }
     let counting = || found.iter().enumerate().filter(|(_, home)| home.counts);

@@ -17,7 +17,7 @@ pub(crate) use open::{Opened, open};
 
 use crate::MetadataError;
 use crate::raft::{Mark, Progress};
-use crate::roll::{MapStanding, MapState, Roll};
+use crate::replica_status::{StatusTable, StoreState, StoreStatus};
 use drive::map::MapSnapshot;
 use env::Workers;
 use feed::{Feed, Work};
@@ -36,7 +36,7 @@ const PERSISTED: Duration = Duration::from_secs(120);
 /// What all who use the map share.
 pub(crate) struct Shared {
     primary: RwLock<Copy>,
-    roll: Arc<Roll>,
+    replica_status: Arc<StatusTable>,
     /// A primary that could not be read.
     suspect: Mutex<Option<u128>>,
     suspected: Notify,
@@ -66,31 +66,36 @@ impl Shared {
     pub(crate) fn suspect(&self, incarnation: u128) -> bool {
         *self.suspect.lock().unwrap_or_else(PoisonError::into_inner) = Some(incarnation);
         self.suspected.notify_one();
-        self.primary().incarnation != incarnation || self.roll.maps_whole() > 1
+        self.primary().incarnation != incarnation || self.replica_status.maps_whole() > 1
     }
 }
 
 /// All copies, for those who write to them.
-pub(crate) struct Maps {
+pub(crate) struct Stores {
     shared: Arc<Shared>,
     feeds: Mutex<Vec<Feed>>,
     /// Held while syncing and while installing a snapshot, which deletes the store that it replaces.
     pub(crate) exclusive: tokio::sync::Mutex<()>,
 }
 
-impl Maps {
+impl Stores {
     /// Starts the followers of `opened`, `fill_bytes` at once to those that are filled.
-    pub(crate) fn start(opened: Opened, roll: Arc<Roll>, fill_bytes: usize, workers: Workers) -> Maps {
+    pub(crate) fn start(
+        opened: Opened,
+        replica_status: Arc<StatusTable>,
+        fill_bytes: usize,
+        workers: Workers,
+    ) -> Stores {
         let Opened { primary, progress, followers, filling, out } = opened;
-        let standing = |copy: &Copy, state| MapStanding { incarnation: copy.incarnation, state };
-        let mut maps = vec![standing(&primary, MapState::Primary)];
-        maps.extend(followers.iter().map(|copy| standing(copy, MapState::Whole)));
-        maps.extend(filling.iter().map(|copy| standing(copy, MapState::Filling)));
-        maps.extend(out.iter().map(|&incarnation| MapStanding { incarnation, state: MapState::Out }));
-        roll.set_maps(maps);
+        let status = |copy: &Copy, state| StoreStatus { incarnation: copy.incarnation, state };
+        let mut stores = vec![status(&primary, StoreState::Primary)];
+        stores.extend(followers.iter().map(|copy| status(copy, StoreState::Whole)));
+        stores.extend(filling.iter().map(|copy| status(copy, StoreState::Filling)));
+        stores.extend(out.iter().map(|&incarnation| StoreStatus { incarnation, state: StoreState::Out }));
+        replica_status.set_maps(stores);
         let primary = RwLock::new(primary);
         let (suspect, suspected) = (Mutex::default(), Notify::new());
-        let shared = Arc::new(Shared { primary, roll, suspect, suspected, fill_bytes, workers });
+        let shared = Arc::new(Shared { primary, replica_status, suspect, suspected, fill_bytes, workers });
         let works = followers.into_iter().map(|copy| (copy, Work::Follow));
         let works = works.chain(filling.into_iter().map(|copy| (copy, Work::Fill(progress.clone()))));
         let mut feeds = Vec::new();
@@ -98,10 +103,10 @@ impl Maps {
             let incarnation = copy.incarnation;
             match Feed::start(shared.clone(), copy, work) {
                 Ok(feed) => feeds.push(feed),
-                Err(e) => shared.roll.map_out(incarnation, &e),
+                Err(e) => shared.replica_status.map_out(incarnation, &e),
             }
         }
-        Maps { shared, feeds: Mutex::new(feeds), exclusive: tokio::sync::Mutex::default() }
+        Stores { shared, feeds: Mutex::new(feeds), exclusive: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn shared(&self) -> Arc<Shared> {
@@ -142,7 +147,7 @@ impl Maps {
     fn drop_follower(&self, incarnation: u128, why: &MetadataError) {
         self.feeds().retain(|feed| feed.incarnation != incarnation);
         if self.primary().incarnation != incarnation {
-            self.shared.roll.map_out(incarnation, why);
+            self.shared.replica_status.map_out(incarnation, why);
         }
     }
 
@@ -156,7 +161,8 @@ impl Maps {
         loop {
             let next = {
                 let mut feeds = self.feeds();
-                let whole = |feed: &Feed| self.shared.roll.map(feed.incarnation) == Some(MapState::Whole);
+                let whole =
+                    |feed: &Feed| self.shared.replica_status.map(feed.incarnation) == Some(StoreState::Whole);
                 feeds.iter().position(whole).map(|at| feeds.remove(at))
             };
             let Some(feed) = next else { return Err(why) };
@@ -164,11 +170,11 @@ impl Maps {
             match feed.hand_over().await {
                 Ok(copy) => {
                     *self.shared.primary.write().unwrap_or_else(PoisonError::into_inner) = copy;
-                    self.shared.roll.set_map(incarnation, MapState::Primary);
-                    self.shared.roll.map_out(failed, &why);
+                    self.shared.replica_status.set_map(incarnation, StoreState::Primary);
+                    self.shared.replica_status.map_out(failed, &why);
                     return Ok(());
                 }
-                Err(e) => self.shared.roll.map_out(incarnation, &e),
+                Err(e) => self.shared.replica_status.map_out(incarnation, &e),
             }
         }
     }
@@ -191,8 +197,8 @@ impl Maps {
     /// [`MetadataError`]: it is durable in none.
     pub(crate) async fn persist(&self) -> Result<bool, MetadataError> {
         let takes_part = |feed: &Feed| {
-            let state = self.shared.roll.map(feed.incarnation);
-            matches!(state, Some(MapState::Whole | MapState::Joining))
+            let state = self.shared.replica_status.map(feed.incarnation);
+            matches!(state, Some(StoreState::Whole | StoreState::Joining))
         };
         let feeds: Vec<Feed> = self.feeds().iter().filter(|feed| takes_part(feed)).cloned().collect();
         let mut asked = Vec::new();

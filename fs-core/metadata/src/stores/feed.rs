@@ -5,7 +5,7 @@ use super::fill::fill;
 use super::{STALLED, Shared};
 use crate::MetadataError;
 use crate::raft::Progress;
-use crate::roll::MapState;
+use crate::replica_status::StoreState;
 use env::Running;
 use map::WriteSet;
 use std::sync::Arc;
@@ -130,13 +130,13 @@ async fn within<T, E>(waiting: impl Future<Output = Result<T, E>>) -> Result<T, 
 async fn run(shared: Arc<Shared>, copy: Copy, work: Work, mut steps: mpsc::Receiver<Step>) {
     if let Work::Fill(progress) = work {
         match fill(&shared, &copy, progress, &mut steps).await {
-            Ok(true) => shared.roll.set_map(copy.incarnation, MapState::Whole),
+            Ok(true) => shared.replica_status.set_map(copy.incarnation, StoreState::Whole),
             Ok(false) => return,
-            Err(e) => return shared.roll.map_out(copy.incarnation, &e),
+            Err(e) => return shared.replica_status.map_out(copy.incarnation, &e),
         }
     }
     if let Err(e) = follow(&shared, &copy, &mut steps).await {
-        shared.roll.map_out(copy.incarnation, &e);
+        shared.replica_status.map_out(copy.incarnation, &e);
     }
 }
 

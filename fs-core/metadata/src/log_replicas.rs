@@ -17,8 +17,8 @@ mod tests;
 
 pub(crate) use recover::{complete_mark, first_index, recover};
 
-use crate::Home;
-use crate::roll::{HomeStanding, Roll};
+use crate::LogReplica;
+use crate::replica_status::{LogStatus, StatusTable};
 use bytes::Bytes;
 use drive::log::{Done, LogError, LogRecord, LogWrite, Mark, ShardLog};
 use later::Later;
@@ -30,12 +30,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 /// How long homes that nobody waits for are behind, at most.
-const LATER: Duration = Duration::from_millis(50);
+const LAG_MAX: Duration = Duration::from_millis(50);
 /// How long a write waits for the first homes alone.
-const PATIENCE: Duration = Duration::from_millis(5);
+const HEDGE_DELAY: Duration = Duration::from_millis(5);
 
 /// The reachable homes of one voter, all with the same log.
-pub(crate) struct Homes(Arc<Inner>);
+pub(crate) struct LogReplicas(Arc<Inner>);
 
 struct Inner {
     logs: Vec<ShardLog>,
@@ -51,7 +51,7 @@ struct Ledger {
     /// Whether somebody will give it to them.
     promised: bool,
     incarnations: Vec<u128>,
-    roll: Arc<Roll>,
+    replica_status: Arc<StatusTable>,
     /// Why a home fell out, the last time one did.
     reason: Option<LogError>,
 }
@@ -61,12 +61,12 @@ fn locked(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
     ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Homes {
-    fn new(homes: &[&Home], needed: usize, roll: Arc<Roll>) -> Homes {
-        let logs: Vec<ShardLog> = homes.iter().map(|home| home.log.clone()).collect();
-        let incarnations: Vec<u128> = homes.iter().map(|home| home.incarnation).collect();
-        let standing = |&incarnation| HomeStanding { incarnation, takes_part: true };
-        roll.set_homes(incarnations.iter().map(standing).collect());
+impl LogReplicas {
+    fn new(log_replicas: &[&LogReplica], needed: usize, replica_status: Arc<StatusTable>) -> LogReplicas {
+        let logs: Vec<ShardLog> = log_replicas.iter().map(|home| home.log.clone()).collect();
+        let incarnations: Vec<u128> = log_replicas.iter().map(|home| home.incarnation).collect();
+        let status = |&incarnation| LogStatus { incarnation, takes_part: true };
+        replica_status.set_homes(incarnations.iter().map(status).collect());
         // Shards have their homes on the same drives, and each begins with another one.
         let first = logs.first().map_or(0, |log| usize::from(log.shard().0));
         let ledger = Ledger {
@@ -75,10 +75,10 @@ impl Homes {
             later: logs.iter().map(|_| Later::default()).collect(),
             promised: false,
             incarnations,
-            roll,
+            replica_status,
             reason: None,
         };
-        Homes(Arc::new(Inner { logs, ledger: Arc::new(Mutex::new(ledger)) }))
+        LogReplicas(Arc::new(Inner { logs, ledger: Arc::new(Mutex::new(ledger)) }))
     }
 
     /// Makes every write wait for all replicas that take part. Call it before the first write.
@@ -89,27 +89,27 @@ impl Homes {
     /// Writes to all homes that take part; `done` hears when enough have it, or never will.
     /// Writes become durable in their order. Only for the thread of the shard.
     pub(crate) fn write(&self, write: LogWrite, done: Done) {
-        let homes = {
+        let log_replicas = {
             let mut ledger = locked(&self.0.ledger);
             let sequence = ledger.quorum.begin();
             ledger.waiting.insert(sequence, (Instant::now(), done));
-            let mut homes = ledger.quorum.current();
-            for (home, now) in &mut homes {
+            let mut log_replicas = ledger.quorum.current();
+            for (home, now) in &mut log_replicas {
                 let later = &mut ledger.later[*home];
                 later.add(sequence, &write);
                 *now |= later.is_full();
             }
-            homes
+            log_replicas
         };
-        if homes.is_empty() {
+        if log_replicas.is_empty() {
             settle(&self.0.ledger, None);
         }
-        for (home, now) in &homes {
+        for (home, now) in &log_replicas {
             if *now {
                 self.0.catch_up(*home);
             }
         }
-        if homes.iter().any(|(_, now)| !now) {
+        if log_replicas.iter().any(|(_, now)| !now) {
             self.promise();
         }
     }
@@ -119,23 +119,23 @@ impl Homes {
         if std::mem::replace(&mut locked(&self.0.ledger).promised, true) {
             return;
         }
-        let homes = Arc::downgrade(&self.0);
-        let (mut next, latest) = (Instant::now() + PATIENCE, Instant::now() + LATER);
+        let log_replicas = Arc::downgrade(&self.0);
+        let (mut next, latest) = (Instant::now() + HEDGE_DELAY, Instant::now() + LAG_MAX);
         env::spawn(async move {
             loop {
                 sleep_until(next).await;
-                let Some(homes) = homes.upgrade() else { return };
+                let Some(log_replicas) = log_replicas.upgrade() else { return };
                 let now = Instant::now();
-                next = latest.min(homes.waited_for_since().unwrap_or(now) + PATIENCE);
+                next = latest.min(log_replicas.waited_for_since().unwrap_or(now) + HEDGE_DELAY);
                 if next <= now {
-                    locked(&homes.ledger).promised = false;
-                    return homes.catch_all_up();
+                    locked(&log_replicas.ledger).promised = false;
+                    return log_replicas.catch_all_up();
                 }
             }
         });
     }
 
-    /// [`Homes::write`], waiting for it.
+    /// [`LogReplicas::write`], waiting for it.
     pub(crate) async fn write_durably(&self, write: LogWrite) -> Result<(), LogError> {
         let (sender, receiver) = oneshot::channel();
         self.write(write, Box::new(move |result| drop(sender.send(result))));
@@ -149,9 +149,9 @@ impl Homes {
 
     /// Entries `from..to`, which are durable, from a home that has them. Blocks on a disk.
     pub(crate) fn read(&self, from: u64, to: u64, bytes: usize) -> Result<Vec<LogRecord>, LogError> {
-        let homes = locked(&self.0.ledger).quorum.complete();
+        let log_replicas = locked(&self.0.ledger).quorum.complete();
         let mut error = LogError::Closed;
-        for home in homes {
+        for home in log_replicas {
             match self.0.logs[home].read(from, to, bytes) {
                 Ok(records) => return Ok(records),
                 Err(e) => {
@@ -224,7 +224,7 @@ fn settle(ledger: &Mutex<Ledger>, word: Option<(usize, u64, Result<(), LogError>
             Some((home, sequence, Ok(()))) => ledger.quorum.acknowledged(home, sequence),
             Some((home, _, Err(e))) => {
                 if ledger.quorum.failed(home) {
-                    ledger.roll.home_out(ledger.incarnations[home], &e);
+                    ledger.replica_status.home_out(ledger.incarnations[home], &e);
                 }
                 ledger.reason = Some(e);
             }

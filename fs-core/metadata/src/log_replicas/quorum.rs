@@ -6,7 +6,7 @@
 pub(super) struct Quorum {
     needed: usize,
     /// The last write that each home has; none for a home that is out.
-    homes: Vec<Option<u64>>,
+    log_replicas: Vec<Option<u64>>,
     /// Those that are written to at once: as many as are needed, while there are so many.
     prompt: Vec<usize>,
     last: u64,
@@ -16,15 +16,22 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
-    /// `homes` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
-    pub(super) fn new(homes: usize, needed: usize, first: usize) -> Quorum {
-        let prompt = (0..needed.min(homes)).map(|next| (first + next) % homes).collect();
-        Quorum { needed, homes: vec![Some(0); homes], prompt, last: 0, durable: 0, is_mirror: false }
+    /// `log_replicas` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
+    pub(super) fn new(log_replicas: usize, needed: usize, first: usize) -> Quorum {
+        let prompt = (0..needed.min(log_replicas)).map(|next| (first + next) % log_replicas).collect();
+        Quorum {
+            needed,
+            log_replicas: vec![Some(0); log_replicas],
+            prompt,
+            last: 0,
+            durable: 0,
+            is_mirror: false,
+        }
     }
 
-    /// `homes` with equal logs, of which all that take part make a write durable.
-    pub(super) fn mirror(homes: usize) -> Quorum {
-        Quorum { is_mirror: true, ..Quorum::new(homes, homes, 0) }
+    /// `log_replicas` with equal logs, of which all that take part make a write durable.
+    pub(super) fn mirror(log_replicas: usize) -> Quorum {
+        Quorum { is_mirror: true, ..Quorum::new(log_replicas, log_replicas, 0) }
     }
 
     /// The next write's number.
@@ -35,31 +42,31 @@ impl Quorum {
 
     /// Whether `home` takes part.
     pub(super) fn takes_part(&self, home: usize) -> bool {
-        self.homes.get(home).is_some_and(Option::is_some)
+        self.log_replicas.get(home).is_some_and(Option::is_some)
     }
 
     /// The homes that take part, and whether each is waited for; those first.
     pub(super) fn current(&self) -> Vec<(usize, bool)> {
-        let others =
-            (0..self.homes.len()).filter(|home| self.homes[*home].is_some() && !self.prompt.contains(home));
+        let others = (0..self.log_replicas.len())
+            .filter(|home| self.log_replicas[*home].is_some() && !self.prompt.contains(home));
         self.prompt.iter().map(|home| (*home, true)).chain(others.map(|home| (home, false))).collect()
     }
 
     /// The homes that have all that is durable.
     pub(super) fn complete(&self) -> Vec<usize> {
-        (0..self.homes.len()).filter(|home| self.homes[*home] >= Some(self.durable)).collect()
+        (0..self.log_replicas.len()).filter(|home| self.log_replicas[*home] >= Some(self.durable)).collect()
     }
 
     /// `home` has everything up to `write`.
     pub(super) fn acknowledged(&mut self, home: usize, write: u64) {
-        if let Some(Some(has)) = self.homes.get_mut(home) {
+        if let Some(Some(has)) = self.log_replicas.get_mut(home) {
             *has = write.max(*has);
         }
         self.count();
     }
 
     fn count(&mut self) {
-        let mut has: Vec<u64> = self.homes.iter().filter_map(|h| *h).collect();
+        let mut has: Vec<u64> = self.log_replicas.iter().filter_map(|h| *h).collect();
         has.sort_unstable_by(|a, b| b.cmp(a));
         if let Some(enough) = self.needed.checked_sub(1).and_then(|n| has.get(n)) {
             self.durable = self.durable.max(*enough);
@@ -69,9 +76,9 @@ impl Quorum {
 
     /// `home` is out, until the voter is opened again; whether it was in.
     pub(super) fn failed(&mut self, home: usize) -> bool {
-        let was_in = self.homes.get_mut(home).is_some_and(|has| has.take().is_some());
+        let was_in = self.log_replicas.get_mut(home).is_some_and(|has| has.take().is_some());
         if self.is_mirror {
-            self.needed = self.homes.iter().flatten().count().max(1);
+            self.needed = self.log_replicas.iter().flatten().count().max(1);
         }
         self.count();
         was_in
@@ -80,14 +87,16 @@ impl Quorum {
     /// Puts others in the place of those that are out, or that were overtaken by homes that nobody waits for.
     fn choose(&mut self) {
         for at in (0..self.prompt.len()).rev() {
-            let has = self.homes[self.prompt[at]];
+            let has = self.log_replicas[self.prompt[at]];
             if has.is_some_and(|has| has >= self.durable) {
                 continue;
             }
-            let others = (0..self.homes.len()).filter(|home| !self.prompt.contains(home));
-            let best = others.filter(|home| self.homes[*home] > has).max_by_key(|home| self.homes[*home]);
+            let others = (0..self.log_replicas.len()).filter(|home| !self.prompt.contains(home));
+            let best = others
+                .filter(|home| self.log_replicas[*home] > has)
+                .max_by_key(|home| self.log_replicas[*home]);
             match best {
-                Some(best) if has.is_none() || self.homes[best] >= Some(self.durable) => {
+                Some(best) if has.is_none() || self.log_replicas[best] >= Some(self.durable) => {
                     self.prompt[at] = best
                 }
                 None if has.is_none() => drop(self.prompt.remove(at)),
@@ -103,7 +112,7 @@ impl Quorum {
 
     /// Whether nothing more can become durable.
     pub(super) fn is_lost(&self) -> bool {
-        self.homes.iter().flatten().count() < self.needed
+        self.log_replicas.iter().flatten().count() < self.needed
     }
 }
 
