@@ -66,7 +66,7 @@ pub(crate) fn is_temporary(name: &Name) -> bool {
 pub(crate) fn has_same_content(stat: &Stat, attr: &Attr) -> bool {
     let is_same = match stat.kind {
         FileKind::File => stat.size == attr.size,
-        FileKind::CharDevice | FileKind::BlockDevice => stat.device == attr.rdev(),
+        FileKind::CharDevice | FileKind::BlockDevice => stat.device == attr.device,
         _ => true,
     };
     is_same && stat.kind == attr.kind && stat.mtime == Some(attr.mtime)

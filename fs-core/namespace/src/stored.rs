@@ -49,6 +49,7 @@ fn command_version(is_extended: bool, windows_rules: bool) -> u8 {
 pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
     let Command { now, cred, request, fs, action, appends, places, keeps_parents, windows_rules, earliest } =
         command;
+    let action = permissions::pack(action);
     let is_extended = *keeps_parents || *windows_rules || earliest.is_some() || action.is_extended();
     let mut out = vec![command_version(is_extended, *windows_rules)];
     if let Some(earliest) = earliest {
@@ -61,7 +62,7 @@ pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
     fs.write(&mut out);
     action.write(&mut out);
     if is_extended {
-        permissions::write_action_tail(action, &mut out);
+        permissions::write_action_tail(&action, &mut out);
     }
     let has_places = *places != [Place::Whole; 2];
     if has_places || !appends.is_empty() {
@@ -88,6 +89,10 @@ pub(crate) fn decode_command(bytes: &[u8]) -> Decoded<Command> {
             permissions::read_action_tail(&mut action, input)?;
         } else if action.is_extended() {
             return Err("it needs version 4".into());
+        }
+        // In an older command, the mark of a Windows change time is an unknown flag.
+        if windows_rules && let Action::SetAttr { set, if_ctime, .. } = &mut action {
+            set.unpack(if_ctime);
         }
         let appends: Vec<Append> = if input.is_empty() { Vec::new() } else { Stored::read(input)? };
         let places =

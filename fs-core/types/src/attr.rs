@@ -2,6 +2,7 @@
 
 use crate::{Acl, AclChange, FileId, FlagChange, Flags, Time};
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// What an inode is.
@@ -23,6 +24,14 @@ pub enum FileKind {
     BlockDevice,
 }
 
+impl FileKind {
+    /// Whether an inode of this kind has device numbers.
+    #[must_use]
+    pub fn is_device(self) -> bool {
+        matches!(self, FileKind::CharDevice | FileKind::BlockDevice)
+    }
+}
+
 /// Permission bits with setuid (0o4000), setgid (0o2000) and sticky (0o1000): 12 bits, no file type.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Mode(pub u16);
@@ -38,6 +47,7 @@ pub struct Device {
 
 /// All attributes of an inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Attr {
     /// Which inode.
     pub file: FileId,
@@ -51,7 +61,7 @@ pub struct Attr {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Holds [`Attr::rdev`] or [`Attr::windows_ctime`].
+    /// The numbers of a device node; zero for other inodes.
     pub device: Device,
     /// Bytes; of a symlink the length of its target, of a directory the number of its entries.
     pub size: u64,
@@ -63,6 +73,9 @@ pub struct Attr {
     pub mtime: Time,
     /// Last change of anything.
     pub ctime: Time,
+    /// The change time that an SMB client has set, in units of 100 ns since 1601. See [`Attr::windows_ctime`].
+    #[serde(skip)]
+    pub windows_ctime_ticks: Option<NonZeroU64>,
     /// Creation.
     pub btime: Time,
     /// Grows with every change of content, attributes or (of a directory) entries ([`Time::next_change`]).
@@ -103,6 +116,9 @@ pub struct SetAttr {
     pub mtime: Option<SetTime>,
     /// New creation time.
     pub btime: Option<Time>,
+    /// New change time for SMB clients. Only in a setattr without `if_ctime`: no other request can encode it.
+    #[serde(skip)]
+    pub windows_ctime: Option<Time>,
     /// Flags to set and clear.
     pub flags: Option<FlagChange>,
     /// New project; for the superuser only.
@@ -124,6 +140,7 @@ impl SetAttr {
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.flags.is_some()
+            || self.windows_ctime.is_some()
             || self.project.is_some()
             || self.acl.is_some()
             || self.mode_before_umask.is_some()

@@ -195,7 +195,7 @@ pub(crate) fn of_file(
         numlinks: Some(attr.links),
         owner: Some(decimal(attr.uid)),
         owner_group: Some(decimal(attr.gid)),
-        rawdev: Some(SpecData { major: attr.rdev().major, minor: attr.rdev().minor }),
+        rawdev: Some(SpecData { major: attr.device.major, minor: attr.device.minor }),
         space_used: Some(attr.used),
         time_access: Some(time(attr.atime)),
         time_create: Some(time(attr.btime)),

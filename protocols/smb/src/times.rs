@@ -214,7 +214,7 @@ pub(crate) async fn keep_ctime(call: &Call<'_>, open: &Open) {
     }
 }
 
-/// Sets times and flags that a handle's rights allow, together with the change time. Before cluster version 7 it
+/// Sets times and flags that a handle's rights allow, together with the change time. Without Windows rules it
 /// changes nothing and returns false.
 pub(crate) async fn set_with_ctime(
     server: &Server,
@@ -223,7 +223,8 @@ pub(crate) async fn set_with_ctime(
     set: SetAttr,
     ctime: Time,
 ) -> FsResult<bool> {
-    let change = SetAttrOf { file, open: None, set: set.with_windows_ctime(), if_ctime: Some(ctime) };
+    let set = SetAttr { windows_ctime: Some(ctime), ..set };
+    let change = SetAttrOf { file, open: None, set, if_ctime: None };
     match change_granted(&*server.vfs, ctx, change).await {
         Err(FsError::NotSupported | FsError::Busy | FsError::Invalid) => Ok(false),
         result => result.map(|()| true),

@@ -44,7 +44,7 @@ impl State {
 /// Checks everything, then changes everything. The right to change the size is the caller's to ask.
 pub(crate) fn apply(cred: &Cred, inode: &mut Inode, set: &SetAttr, now: Time) -> FsResult<()> {
     // Like cluster version 1.
-    if set.acl.is_some() || set.flags.is_some() || set.project.is_some() {
+    if set.acl.is_some() || set.flags.is_some() || set.project.is_some() || set.windows_ctime.is_some() {
         return Err(FsError::NotSupported);
     }
     check(cred, inode, set)?;

@@ -116,6 +116,7 @@ impl Inode {
             atime: self.atime,
             mtime: self.mtime,
             ctime: self.ctime,
+            windows_ctime_ticks: None,
             btime: self.btime,
             change: self.change,
             content: self.content,

@@ -115,13 +115,12 @@ async fn change(
     let is_ahead = matches!(set.mtime, Some(SetTime::At(mtime)) if mtime > fe.clock.now());
     // Dirty data is reserved in the quotas of the old owners.
     let moves_quota = (set.uid.is_some() || set.gid.is_some()) && fe.quotas().apply_to(active.file.fs);
-    let guard = if_ctime.filter(|_| !set.sets_windows_ctime());
     // A guarded truncate must be able to remove data whose write-back fails.
-    if let Some(seen) = guard.filter(|_| size.is_some() && !(settles || is_ahead || moves_quota))
+    if let Some(seen) = if_ctime.filter(|_| size.is_some() && !(settles || is_ahead || moves_quota))
         && let Some(stored) = Box::pin(stored_ctime(fe, active, seen)).await
     {
         if_ctime = Some(stored);
-    } else if guard.is_some() || settles || is_ahead {
+    } else if if_ctime.is_some() || settles || is_ahead {
         fe.write_back().flush_held(active).await?;
     }
     if if_ctime.is_none() && has_already(fe, ctx, active, &set).await? {
@@ -143,7 +142,7 @@ async fn change(
             Ok(_) if active.state.lock().is_doubted(&request) => {
                 ctx.request = None;
                 // The first attempt has passed the guard, and has moved the ctime.
-                if_ctime = if_ctime.filter(|_| guard.is_none());
+                if_ctime = None;
             }
             // The dirty data was written after the first attempt.
             first => return first.map(|first| fe.with_dirty_data(first.attr)),
@@ -214,4 +213,42 @@ async fn has_already(fe: &Frontend, ctx: &Ctx, active: &Held, set: &SetAttr) -> 
     state.dirty.touched = Some(now);
     state.changes_at(now, inode.change);
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{Device, FlagChange, FsId, InodeId};
+
+    const TIME: Time = Time { seconds: -3, nanoseconds: 100 };
+
+    #[test]
+    fn the_wire_bytes_of_a_request_with_a_windows_change_time_are_frozen() {
+        let frozen = |flags, windows_ctime, if_ctime, flag_bytes: &[u8]| {
+            let set = SetAttr { flags, windows_ctime, ..SetAttr::default() };
+            let request =
+                SetAttrOf { file: FileId { fs: FsId(1), ino: InodeId(2) }, open: None, set, if_ctime };
+            let bytes = [&[1, 2][..], &[0; 8], flag_bytes, &[0, 0, 0, 1, 5, 100]].concat();
+            assert_eq!(postcard::to_stdvec(&request).unwrap(), bytes);
+            assert_eq!(postcard::from_bytes::<SetAttrOf>(&bytes).unwrap(), request);
+        };
+        let hidden = Some(FlagChange::of(Flags::HIDDEN, true));
+        frozen(None, Some(TIME), None, &[1, 0x80, 0x80, 0x80, 0x80, 8, 0]);
+        frozen(hidden, Some(TIME), None, &[1, 0x82, 0x80, 0x80, 0x80, 8, 2]);
+        frozen(hidden, None, Some(TIME), &[1, 2, 2]);
+    }
+
+    #[test]
+    fn the_wire_bytes_of_attributes_with_a_windows_change_time_are_frozen() {
+        let decoded = |kind: u8| {
+            let numbers = [0xde, 0xe3, 0xf6, 0xc, 0x81, 0xf9, 0xd2, 0x9b, 0xd];
+            let bytes = [&[1, 2, kind, 0, 1, 0, 0][..], &numbers, &[0; 15]].concat();
+            let attr: Attr = postcard::from_bytes(&bytes).unwrap();
+            assert_eq!(postcard::to_stdvec(&attr).unwrap(), bytes);
+            (attr.kind, attr.device, attr.windows_ctime())
+        };
+        assert_eq!(decoded(0), (FileKind::File, Device::default(), TIME));
+        let device = Device { major: 27_111_902, minor: 3_547_643_009 };
+        assert_eq!(decoded(5), (FileKind::CharDevice, device, Time::default()));
+    }
 }

@@ -20,24 +20,9 @@ pub(crate) fn setattr(
     may_write: bool,
     if_ctime: Option<Time>,
 ) -> Step<Reply> {
-    if let Some(time) = if_ctime.filter(|_| work.windows_rules && set.sets_windows_ctime()) {
-        // It needs the rights that setting the creation time needs, and counts as a change like that.
-        let btime = Some(set.btime.unwrap_or(work.read().inode(ino)?.btime));
-        let set = SetAttr { btime, flags: set.flag_change(), ..set.clone() };
-        return change(work, ino, &set, may_write, None, Some(time));
-    }
-    change(work, ino, set, may_write, if_ctime, None)
-}
-
-fn change(
-    work: &mut Work<'_>,
-    ino: InodeId,
-    set: &SetAttr,
-    may_write: bool,
-    if_ctime: Option<Time>,
-    windows_ctime: Option<Time>,
-) -> Step<Reply> {
     let mut inode = work.read().inode(ino)?;
+    // A Windows change time needs the rights that setting the creation time needs, and counts as a change like that.
+    let set = &SetAttr { btime: set.btime.or(set.windows_ctime.and(Some(inode.btime))), ..set.clone() };
     let before = inode.change;
     if set.size.is_some() {
         inode.as_file()?;
@@ -73,7 +58,7 @@ fn change(
         apply(work, &mut inode, set)?;
         inode.touch(work.now);
         work.tell_parts(ino, &mut inode, set.mtime.is_some())?;
-        inode.extension.windows_ctime = windows_ctime;
+        inode.extension.windows_ctime = set.windows_ctime;
         if set.size.is_some() {
             inode.mark_content();
             // The archive attribute that comes with the new size counts.

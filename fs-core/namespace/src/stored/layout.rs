@@ -36,17 +36,24 @@ macro_rules! numbers {
 }
 
 /// The fields in the order given. The pattern names all of them, so that a new one does not compile. Those after
-/// `later` are stored by `permissions.rs`, which lists the actions and replies that have them.
+/// `later` are stored by `permissions.rs`, which lists the actions and replies that have them. A type that is
+/// marked `as pack, unpack` is converted by these methods.
 macro_rules! structs {
-    ($($name:ident { $($field:ident: $type:ty),* $(,)? $(; later $($later:ident),*)? })*) => {$(
+    ($(
+        $name:ident $(as $pack:ident, $unpack:ident)?
+        { $($field:ident: $type:ty),* $(,)? $(; later $($later:ident),*)? }
+    )*) => {$(
         impl Stored for $name {
             fn write(&self, out: &mut Vec<u8>) {
-                let $name { $($field,)* $($($later: _),*)? } = self;
+                let value = self;
+                $(let packed = value.$pack(); let value = &*packed;)?
+                let $name { $($field,)* $($($later: _),*)? } = value;
                 $(<$type as Stored>::write($field, out);)*
             }
 
             fn read(input: &mut &[u8]) -> Decoded<Self> {
-                Ok($name { $($field: <$type as Stored>::read(input)?,)* $($($later: Default::default()),*)? })
+                Ok($name { $($field: <$type as Stored>::read(input)?,)* $($($later: Default::default()),*)? }
+                    $(.$unpack())?)
             }
         }
     )*};
@@ -100,7 +107,7 @@ structs! {
     RequestId { client: u128, channel: u32, sequence: u64, step: u16 }
     FileId { fs: FsId, ino: InodeId }
     Device { major: u32, minor: u32 }
-    Attr {
+    Attr as pack, unpack {
         file: FileId,
         kind: FileKind,
         mode: Mode,
@@ -116,7 +123,7 @@ structs! {
         btime: Time,
         change: u64,
         content: u64;
-        later flags, project, acl
+        later flags, project, acl, windows_ctime_ticks
     }
     SetAttr {
         mode: Option<Mode>,
@@ -126,7 +133,7 @@ structs! {
         atime: Option<SetTime>,
         mtime: Option<SetTime>,
         btime: Option<Time>;
-        later flags, project, acl, mode_before_umask
+        later flags, project, acl, mode_before_umask, windows_ctime
     }
     ByteRange { offset: u64, end: u64 }
     Retention { until: i64, compliance: bool, hold: bool }

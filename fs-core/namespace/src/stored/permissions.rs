@@ -6,6 +6,7 @@
 use super::{Decoded, Stored};
 use crate::command::{Action, Create, Exists};
 use crate::outcome::{Outcome, Reply};
+use std::borrow::Cow;
 use std::sync::Arc;
 use types::{Ace, Acl, AclChange, Attr, FlagChange, Flags, SetAttr, Sid, Who};
 
@@ -14,7 +15,7 @@ impl Action {
     #[must_use]
     pub fn needs_windows_rules(&self) -> bool {
         set_of(self)
-            .is_some_and(|set| set.sets_windows_ctime() || set.new_acl().is_some_and(Acl::is_extended))
+            .is_some_and(|set| set.windows_ctime.is_some() || set.new_acl().is_some_and(Acl::is_extended))
     }
 
     /// Whether it has fields or values that only a command of version 4 can carry.
@@ -29,6 +30,17 @@ fn set_of(action: &Action) -> Option<&SetAttr> {
         Action::Create(Create { set, .. }) | Action::SetAttr { set, .. } => Some(set),
         _ => None,
     }
+}
+
+/// The action as it is logged ([`SetAttr::pack`]).
+pub(super) fn pack(action: &Action) -> Cow<'_, Action> {
+    let mut action = Cow::Borrowed(action);
+    if set_of(&action).is_some_and(|set| set.windows_ctime.is_some())
+        && let Action::SetAttr { set, if_ctime, .. } = action.to_mut()
+    {
+        set.pack(if_ctime);
+    }
+    action
 }
 
 pub(super) fn write_action_tail(action: &Action, out: &mut Vec<u8>) {

@@ -3,7 +3,7 @@
 use crate::GetAttrReply;
 use crate::OpenId;
 use crate::operation::prelude::*;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{FileId, SetAttr, Time};
 
 /// All changes take effect together or none does. Rules of chmod, chown, truncate and utimensat
@@ -11,6 +11,7 @@ use types::{FileId, SetAttr, Time};
 /// somebody other than the superuser changes the size; times are set by the owner, or to the present
 /// by who may write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct SetAttrOf {
     /// The inode.
     pub file: FileId,
@@ -19,8 +20,25 @@ pub struct SetAttrOf {
     /// What to change.
     pub set: SetAttr,
     /// Change only while the status change time is this one, else [`types::FsError::Busy`] (the guard
-    /// of NFSv3 SETATTR). [`SetAttr::with_windows_ctime`] gives it another meaning.
+    /// of NFSv3 SETATTR).
     pub if_ctime: Option<Time>,
+}
+
+// `remote = "Self"` derives the inherent functions that these two call.
+impl Serialize for SetAttrOf {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut packed = self.clone();
+        packed.set.pack(&mut packed.if_ctime);
+        SetAttrOf::serialize(&packed, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for SetAttrOf {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SetAttrOf, D::Error> {
+        let mut request = SetAttrOf::deserialize(deserializer)?;
+        request.set.unpack(&mut request.if_ctime);
+        Ok(request)
+    }
 }
 
 operation! {
@@ -53,10 +71,10 @@ fn describe(set: &SetAttr) -> String {
         set.size.map(|size| format!("size={size}")),
         named(
             "times",
-            set.atime.is_some() || set.mtime.is_some() || set.btime.is_some() || set.sets_windows_ctime(),
+            set.atime.is_some() || set.mtime.is_some() || set.btime.is_some() || set.windows_ctime.is_some(),
         ),
         named("acl", set.acl.is_some()),
-        named("flags", set.flag_change().is_some()),
+        named("flags", set.flags.is_some()),
         set.project.map(|project| format!("project={project}")),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")

@@ -23,7 +23,7 @@ pub(super) fn fattr(via: &FileRef, attr: &types::Attr) -> Fattr {
         gid: attr.gid,
         size: attr.size,
         used: attr.used,
-        rdev: SpecData { major: attr.rdev().major, minor: attr.rdev().minor },
+        rdev: SpecData { major: attr.device.major, minor: attr.device.minor },
         // Each export is a file system of its own, as in NFSv4.
         fsid: (u64::from(via.root.dir.fs.0) + 1) << 32 | u64::from(via.export.id),
         fileid: via.fileid(attr.file),

@@ -191,8 +191,8 @@ fn outcome_of(map: &mut MemoryMap, command: &Command) -> Outcome {
 #[test]
 fn a_windows_change_time_lasts_until_the_next_change_and_its_bytes_are_frozen() {
     let (mut map, ino, time) = (filesystem(), InodeId::ROOT, types::Time { seconds: -3, nanoseconds: 100 });
-    let marked = SetAttr::default().with_windows_ctime();
-    let action = Action::SetAttr { ino, set: marked, may_write: false, if_ctime: Some(time) };
+    let set = SetAttr { windows_ctime: Some(time), ..SetAttr::default() };
+    let action = Action::SetAttr { ino, set, may_write: false, if_ctime: None };
     assert_eq!(run_as(&mut map, 0, action.clone()), Err(FsError::Busy.into()));
     assert_eq!(outcome_of(&mut map, &logged_in_version_7(Cred::user(5, 5), action.clone())), REFUSED);
 
@@ -201,7 +201,7 @@ fn a_windows_change_time_lasts_until_the_next_change_and_its_bytes_are_frozen() 
     assert_eq!(hex::encode(logged.encode().unwrap()), expected.replace(' ', ""));
     let Ok(Reply::Attr { attr, .. }) = outcome_of(&mut map, &logged) else { panic!("refused") };
     assert_eq!((attr.windows_ctime(), attr.ctime, attr.flags), (time, logged.now, Flags(0)));
-    assert!(attr.change > before && attr.rdev() == types::Device::default());
+    assert!(attr.change > before && attr.device == types::Device::default());
     assert!(hex::encode(inode(&map, ino).encode()).ends_with("0103020564"));
 
     made(run_as(&mut map, 0, create(name("f"), NodeSpec::File)));
