@@ -106,7 +106,7 @@ mod tests {
         let (map, action) =
             (&mut MemoryMap::default(), Action::Quota(crate::quotas::QuotaAction::SkipProjects));
         assert!(encoded(action.clone()).ends_with(&[120, 7]));
-        assert_eq!(action.required_version(), crate::VERSION_7);
+        assert_eq!(action.required_version(), 7);
         run(map, action);
         let stored = map.get(&hex::decode("0000000000000000000096ffffffff").unwrap()).unwrap().unwrap();
         assert_eq!(hex::encode(stored), "018080c08004");

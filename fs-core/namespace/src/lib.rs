@@ -47,7 +47,3 @@ pub use fold::fold;
 pub use machine::{Applied, Namespace, appended, applied, first_answer, progress, reply_of};
 pub use outcome::{DirChange, Failure, Outcome, Removed, Reply};
 pub use split::{Place, entries_of_split, whole_of};
-pub use version::{
-    NEWEST_VERSION, VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6, VERSION_7, VERSION_8,
-    VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
-};

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut, Overlay, WriteSet};
 use std::cmp::Ordering;
 use types::limits::COMMAND_BYTES_MAX;
-use types::{FileId, FsError, InodeId, RequestId, Slot};
+use types::{Feature, FileId, FsError, InodeId, RequestId, Slot};
 
 /// The file system as a deterministic machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -177,22 +177,20 @@ pub fn reply_of(encoded: &[u8]) -> Result<Outcome, MapError> {
 
 impl Machine for Namespace {
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
-        stored::decode_command(command).map(|command| {
-            let least = if command.keeps_parents { crate::VERSION_2 } else { crate::VERSION_1 };
-            let is_recorded = !command.appends.is_empty() && changes_range(&command.action);
-            let least = if is_recorded { crate::VERSION_6 } else { least };
-            command.action.required_version().max(if command.earliest.is_some() {
-                crate::VERSION_13
-            } else if command.windows_rules {
-                crate::VERSION_7
-            } else {
-                least
-            })
-        })
+        let command = stored::decode_command(command)?;
+        let features = [
+            (command.keeps_parents, Feature::ParentLinks),
+            (!command.appends.is_empty() && changes_range(&command.action), Feature::ProgressRecords),
+            (command.windows_rules, Feature::WindowsRules),
+            (command.earliest.is_some(), Feature::SteadyTime),
+        ];
+        let versions =
+            features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature.version()));
+        Ok(versions.fold(command.action.required_version(), u32::max))
     }
 
     fn newest_version(&self) -> u32 {
-        crate::NEWEST_VERSION
+        types::NEWEST_VERSION
     }
 
     fn is_shared(&self, key: &[u8]) -> bool {

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod docs;
+pub mod features;
 pub mod methods;
 pub mod packages;
 pub mod repository;

@@ -49,7 +49,7 @@ fn has_tests(file: &Path, directory: &Path, read: &dyn Fn(&Path) -> Option<Strin
 #[must_use]
 pub fn newest_format(source: &str) -> Option<u32> {
     let (_, rest) = source.split_once("const NEWEST_VERSION: u32 = ")?;
-    let version: u32 = rest.split_once(';')?.0.trim_start_matches("VERSION_").parse().ok()?;
+    let version: u32 = rest.split_once(';')?.0.parse().ok()?;
     Some(version + 1)
 }
 
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_format_without_a_killed_fixture_is_refused() {
-        assert_eq!(newest_format("pub const NEWEST_VERSION: u32 = VERSION_12;"), Some(13));
+        assert_eq!(newest_format("pub const NEWEST_VERSION: u32 = 12;"), Some(13));
         let test = "#[test]\nfn f() {\n    check(\"format-1/a-killed\");\n}\n";
         assert_eq!(fixture_complaints(1, test).len(), 0);
         assert_eq!(fixture_complaints(2, test).len(), 1);

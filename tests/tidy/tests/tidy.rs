@@ -1,7 +1,7 @@
 //! Runs every rule over the repository.
 
 use std::path::PathBuf;
-use tidy::{docs, methods, packages, repository, rings, sources, testing};
+use tidy::{docs, features, methods, packages, repository, rings, sources, testing};
 
 fn files() -> (PathBuf, Vec<(String, String)>) {
     let root = repository::root();
@@ -80,8 +80,13 @@ fn no_needless_test_program_is_linked() {
 
 #[test]
 fn every_format_has_a_killed_fixture_in_make_test() {
-    let newest = testing::newest_format(&read("fs-core/namespace/src/version.rs")).expect("NEWEST_VERSION");
+    let newest = testing::newest_format(&read(features::TABLE)).expect("NEWEST_VERSION");
     none(testing::fixture_complaints(newest, &read("tests/e2e/tests/local/fixtures.rs")));
+}
+
+#[test]
+fn code_names_features_instead_of_cluster_versions() {
+    none(features::complaints(&files().1));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::records::{Extent, Record, Source};
 use crate::snapshots::SnapshotAction;
 use crate::{
     Action, Changed, Command, Create, Exists, Failure, Move, Namespace, NewStripe, NodeSpec, Outcome, Reply,
-    Seen, VERSION_5, reply_of,
+    Seen, reply_of,
 };
 use map::{Machine, MemoryMap};
 use types::{ByteRange, Cred, FsError, FsId, GroupId, InodeId, Mode, Name, SetAttr, StripeId, Time};
@@ -49,7 +49,7 @@ fn records_and_commands_are_frozen() {
         (Action::Arrival(ArrivalAction::Holes { ino, ranges }), "b0010202010506".to_owned()),
         (fill(StripeId(9), None, ino, &[3]), format!("13{}09000102030a0203", "00".repeat(16))),
     ] {
-        assert_eq!(action.required_version(), VERSION_5);
+        assert_eq!(action.required_version(), 5);
         let bytes = Command::new(Time::default(), Cred::root(), FS, action).encode().unwrap();
         assert_eq!(hex::encode(&bytes), format!("0300000000000001{expected}"));
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::records::Account;
-use crate::{Command, Failure, Namespace, Outcome, VERSION_3, reply_of};
+use crate::{Command, Failure, Namespace, Outcome, reply_of};
 use map::{Machine, MemoryMap};
 use types::{Cred, GroupId, Time};
 
@@ -42,7 +42,7 @@ fn records_and_commands_are_frozen() {
     let restripe = command(Action::Restripe { from: GroupId(0), new });
     assert!(restripe.ends_with(&[&b"\x03\x01\x00\xff\x02\x01\x07\x09"[..], tail].concat()));
     for logged in [set, restripe] {
-        assert_eq!(Namespace.required_version(&logged), Ok(VERSION_3));
+        assert_eq!(Namespace.required_version(&logged), Ok(3));
     }
 }
 

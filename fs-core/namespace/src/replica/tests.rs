@@ -31,7 +31,7 @@ fn a_missing_range_is_frozen_and_needs_cluster_version_13() {
     let bytes = b"\x13replication.missing\x01\0\x05\x01\x01\x09\x01\x03\x09\x09\x01\x03";
     assert!(postcard::to_stdvec(&changes).unwrap().ends_with(bytes));
     let action = ReplicaAction::Apply { slot: Slot(0), changes, position: None };
-    assert_eq!(Action::Replica { epoch: 4, action }.required_version(), crate::VERSION_13);
+    assert_eq!(Action::Replica { epoch: 4, action }.required_version(), 13);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use types::{Ace, Acl, AclChange, Attr, FlagChange, Flags, SetAttr, Sid, Who};
 
 impl Action {
-    /// Whether it sets an ACL or a time that needs cluster version 7.
+    /// Whether it sets an ACL or a time that needs [`types::Feature::WindowsRules`].
     #[must_use]
     pub fn needs_windows_rules(&self) -> bool {
         set_of(self)

@@ -564,7 +564,7 @@ fn the_earliest_time_is_frozen_and_needs_cluster_version_13() {
     let bytes = encode_command(&command);
     assert_eq!(bytes, [&[13, 3, 5], &plain[1..]].concat());
     assert_eq!(decode_command(&bytes).unwrap().earliest, command.earliest);
-    assert_eq!(crate::Namespace.required_version(&bytes.into()), Ok(crate::VERSION_13));
+    assert_eq!(crate::Namespace.required_version(&bytes.into()), Ok(13));
 }
 
 #[test]
@@ -585,5 +585,5 @@ fn the_progress_of_a_punch_is_frozen_and_needs_cluster_version_6() {
     let appends = vec![Append { request, done: Appended { offset: 0, bytes: 9, whole: true } }];
     let recorded = encode_command(&Command { appends, ..plain.clone() });
     assert_eq!(recorded, [encode_command(&plain), vec![1, 1, 2, 3, 4, 0, 9, 1]].concat());
-    assert_eq!(crate::Namespace.required_version(&recorded.into()), Ok(crate::VERSION_6));
+    assert_eq!(crate::Namespace.required_version(&recorded.into()), Ok(6));
 }

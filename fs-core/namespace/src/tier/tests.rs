@@ -64,7 +64,7 @@ fn commands_are_frozen() {
         let command = command(action);
         let bytes = command.encode().unwrap();
         assert!(hex::encode(&bytes).contains(&format!("9401{expected}")), "{}", hex::encode(&bytes));
-        assert_eq!(Namespace.required_version(&bytes), Ok(crate::VERSION_3));
+        assert_eq!(Namespace.required_version(&bytes), Ok(3));
         assert_eq!(Command::decode(&bytes).unwrap().encode().unwrap(), bytes);
     }
 }

@@ -10,7 +10,7 @@ fn the_recycle_bin_is_frozen() {
     let (dir, seen, index, disposal) = (InodeId(7), InodeId(8), InodeId(9), Disposal::Prune);
     let recycle =
         Recycle { dir, name: name("a").unwrap(), directory: true, seen, keep: false, index, disposal };
-    assert_eq!(Action::Recycle(recycle.clone()).required_version(), crate::VERSION_7);
+    assert_eq!(Action::Recycle(recycle.clone()).required_version(), 7);
     frozen(Action::Recycle(recycle), "d8010701610108000901");
     frozen(Action::RefreshBin { index, dir }, "d9010907");
     frozen(Disposal::Keep { bin: Some(seen) }, "000108");
