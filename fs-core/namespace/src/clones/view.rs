@@ -4,15 +4,14 @@ use super::keys;
 use super::queries::bases;
 use super::records::Base;
 use crate::keys::{kind, parse_fs, parse_slot};
-use crate::records::Record;
 use crate::snapshots::keys::{PLACE_BYTES, is_preserved, kind_of};
 use crate::snapshots::queries::first_copy;
-use crate::snapshots::records::Preserved;
-use crate::snapshots::view::{FIRST_PAGE, PAGE_MAX, Page, copies, get_beside_copies, in_filesystem, scan};
+use crate::snapshots::view::{
+    Page, Values, get_beside_copies, in_filesystem, live, preserved, scan, visit_pages,
+};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use types::{FsId, Slot};
 
@@ -29,8 +28,6 @@ pub(super) struct Merger {
 pub(super) fn clone_of(key: &[u8]) -> Option<FsId> {
     parse_fs(key).filter(|fs| fs.is_clone())
 }
-
-type Values = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 impl Merger {
     pub(super) fn at(home: Slot) -> Merger {
@@ -88,26 +85,13 @@ impl Merger {
             return scan(map, from, to, ascending, visit);
         };
         let bases = self.bases(map, from)?;
-        let end = [place, &[kind::REPLAY]].concat();
-        let (mut from, mut to, mut limit) = (from.to_vec(), to.min(&end).to_vec(), FIRST_PAGE);
-        while from < to && !bases.is_empty() {
-            let mut page = Page { from: from.clone(), to: to.clone(), ascending, limit };
-            let values = read_page(map, fs, &bases, &mut page)?;
-            let mut keys = values.range(page.from.clone()..page.to.clone());
-            let mut emit = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
-                value.as_ref().filter(|_| is_preserved(key)).is_none_or(|value| visit(key, value))
-            };
-            if !(if ascending { keys.all(&mut emit) } else { keys.rev().all(&mut emit) }) {
-                break;
-            }
-            if ascending {
-                from = page.to;
-            } else {
-                to = page.from;
-            }
-            limit = PAGE_MAX.min(limit * 4);
+        if bases.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let end = [place, &[kind::REPLAY]].concat();
+        let range = (from.to_vec(), to.min(&end).to_vec());
+        let mut visit_preserved = |key: &[u8], value: &[u8]| !is_preserved(key) || visit(key, value);
+        visit_pages(range, ascending, &mut visit_preserved, |page| read_page(map, fs, &bases, page))
     }
 }
 
@@ -141,28 +125,10 @@ fn read_page(map: &dyn OrderedMap, fs: FsId, bases: &[Base], page: &mut Page) ->
     for base in bases {
         lay_under(whiteouts(map, page)?);
         page.move_to(base.fs);
-        let mut preserved = Values::new();
-        for (key, copy) in copies(map, base.number, page)? {
-            if let Some((_, copy)) = copy {
-                preserved.insert(key, Preserved::decode(&copy)?.value);
-            }
-        }
-        lay_under(preserved);
+        lay_under(preserved(map, base.number, page)?);
         lay_under(live(map, page)?);
     }
     page.move_to(fs);
-    Ok(values)
-}
-
-fn live(map: &dyn OrderedMap, page: &mut Page) -> Result<Values, MapError> {
-    let mut values = Values::new();
-    scan(map, &page.from, &page.to, page.ascending, &mut |key, value| {
-        values.insert(key.to_vec(), Some(Bytes::copy_from_slice(value)));
-        values.len() < page.limit
-    })?;
-    if values.len() == page.limit {
-        page.end_with(&values);
-    }
     Ok(values)
 }
 

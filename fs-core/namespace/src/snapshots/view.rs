@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use types::{FsId, Slot, Time};
 
 /// Keys merged at once. The first page is short, because many scans need only one key.
-pub(crate) const FIRST_PAGE: usize = 4;
-pub(crate) const PAGE_MAX: usize = 256;
+const FIRST_PAGE: usize = 4;
+const PAGE_MAX: usize = 256;
 
 /// The live filesystem behind a snapshot or a `.snapshots` directory.
 #[derive(Clone, Copy, Debug)]
@@ -138,42 +138,65 @@ impl<'a> SnapshotView<'a> {
     fn merge(
         &self,
         number: u32,
-        (mut from, mut to): (Vec<u8>, Vec<u8>),
+        range: (Vec<u8>, Vec<u8>),
         ascending: bool,
         visit: &mut Visit<'_>,
     ) -> Result<(), MapError> {
-        let mut limit = FIRST_PAGE;
-        while from < to {
-            let mut page = Page { from: from.clone(), to: to.clone(), ascending, limit };
-            let mut values = BTreeMap::new();
-            scan(self.map, &page.from, &page.to, ascending, &mut |key, value| {
-                values.insert(key.to_vec(), Some(Bytes::copy_from_slice(value)));
-                values.len() < limit
-            })?;
-            if values.len() == limit {
-                page.end_with(&values);
-            }
-            for (key, copy) in copies(self.map, number, &mut page)? {
-                if let Some((_, copy)) = copy {
-                    values.insert(key, Preserved::decode(&copy)?.value);
-                }
-            }
-            let mut keys = values.range(page.from.clone()..page.to.clone());
-            let mut emit = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
-                value.as_ref().is_none_or(|value| visit(key, value))
-            };
-            if !(if ascending { keys.all(&mut emit) } else { keys.rev().all(&mut emit) }) {
-                break;
-            }
-            if ascending {
-                from = page.to;
-            } else {
-                to = page.from;
-            }
-            limit = PAGE_MAX.min(limit * 4);
-        }
-        Ok(())
+        visit_pages(range, ascending, visit, |page| {
+            let mut values = live(self.map, page)?;
+            values.extend(preserved(self.map, number, page)?);
+            Ok(values)
+        })
     }
+}
+
+/// The keys of a page. `None` hides the key in the layers below.
+pub(crate) type Values = BTreeMap<Vec<u8>, Option<Bytes>>;
+
+/// Visits a range page by page. `read` may shorten the page.
+pub(crate) fn visit_pages(
+    (mut from, mut to): (Vec<u8>, Vec<u8>),
+    ascending: bool,
+    visit: &mut Visit<'_>,
+    read: impl Fn(&mut Page) -> Result<Values, MapError>,
+) -> Result<(), MapError> {
+    let mut limit = FIRST_PAGE;
+    while from < to {
+        let mut page = Page { from: from.clone(), to: to.clone(), ascending, limit };
+        let values = read(&mut page)?;
+        let mut keys = values.range(page.from.clone()..page.to.clone());
+        let mut emit =
+            |(key, value): (&Vec<u8>, &Option<Bytes>)| value.as_ref().is_none_or(|value| visit(key, value));
+        if !(if ascending { keys.all(&mut emit) } else { keys.rev().all(&mut emit) }) {
+            break;
+        }
+        if ascending {
+            from = page.to;
+        } else {
+            to = page.from;
+        }
+        limit = PAGE_MAX.min(limit * 4);
+    }
+    Ok(())
+}
+
+/// The live keys of a page. Shortens the page if there are too many.
+pub(crate) fn live(map: &dyn OrderedMap, page: &mut Page) -> Result<Values, MapError> {
+    let mut values = Values::new();
+    scan(map, &page.from, &page.to, page.ascending, &mut |key, value| {
+        values.insert(key.to_vec(), Some(Bytes::copy_from_slice(value)));
+        values.len() < page.limit
+    })?;
+    if values.len() == page.limit {
+        page.end_with(&values);
+    }
+    Ok(values)
+}
+
+/// The values that the [`copies`] of a page preserve for snapshot `number`.
+pub(crate) fn preserved(map: &dyn OrderedMap, number: u32, page: &mut Page) -> Result<Values, MapError> {
+    let found = copies(map, number, page)?.into_iter().filter_map(|(key, copy)| Some((key, copy?.1)));
+    found.map(|(key, copy)| Preserved::decode(&copy).map(|copy| (key, copy.value))).collect()
 }
 
 /// The keys of a page that have any copy, each with its first one from `number` on. Shortens the page if
