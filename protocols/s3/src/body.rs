@@ -4,6 +4,7 @@ use crate::budget::{Budget, Room, SMALL_STEP};
 use crate::error::{custom, from_fs, from_staged};
 use crate::files::{FILE_MODE, Files, Held};
 use crate::hasher::{Awaited, Hasher};
+use crate::head::Head;
 use crate::sse::customer::Encryptor;
 use crate::sums::{Claimed, Sum, Summing, decode, encode};
 use bytes::{Bytes, BytesMut};
@@ -28,9 +29,6 @@ pub(crate) struct Expected {
     /// To compute whether it is claimed or not.
     pub(crate) algorithm: Option<crate::sums::Algorithm>,
     pub(crate) trailers: Option<TrailingHeaders>,
-    pub(crate) patience: Duration,
-    pub(crate) budget: Budget,
-    pub(crate) hasher: Hasher,
     /// With a customer's key.
     pub(crate) encryptor: Option<Encryptor>,
 }
@@ -97,6 +95,7 @@ impl Received {
 /// # Errors
 /// `BadDigest`, `InvalidDigest`, `IncompleteBody`, `RequestTimeout`, `EntityTooLarge` and those of the file system.
 pub(crate) async fn receive(
+    head: &Head,
     files: &Files,
     near: FileId,
     body: Option<StreamingBlob>,
@@ -117,17 +116,17 @@ pub(crate) async fn receive(
     let mut intake = Intake {
         files,
         near,
-        budget: expected.budget,
+        budget: head.0.budget.clone(),
         room: None,
         waiting: BytesMut::new(),
         staged: None,
         size: 0,
-        hasher: expected.hasher,
+        hasher: head.0.hasher.clone(),
         digest: Digest::Here(Md5::default()),
         encryptor: expected.encryptor.as_ref(),
     };
     if let Some(mut body) = body {
-        while let Some(data) = next_chunk(&mut body, expected.patience).await? {
+        while let Some(data) = next_chunk(&mut body, head.0.config.patience).await? {
             telemetry::S3.wrote(data.len());
             summing.update(&data);
             intake.take(data).await?;

@@ -28,6 +28,20 @@ macro_rules! summed {
 }
 pub(crate) use summed;
 
+/// The checksums that an input claims, each got by `take` or `clone`.
+macro_rules! claimed {
+    ($input:ident, $get:ident) => {
+        $crate::sums::Claimed::new([
+            $input.checksum_crc32.$get(),
+            $input.checksum_crc32c.$get(),
+            $input.checksum_crc64nvme.$get(),
+            $input.checksum_sha1.$get(),
+            $input.checksum_sha256.$get(),
+        ])
+    };
+}
+pub(crate) use claimed;
+
 /// One of the algorithms.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Algorithm {
@@ -109,14 +123,8 @@ impl Sum {
 pub(crate) struct Claimed(pub(crate) Vec<(Algorithm, String)>);
 
 impl Claimed {
-    pub(crate) fn new(
-        crc32: Option<String>,
-        crc32c: Option<String>,
-        crc64nvme: Option<String>,
-        sha1: Option<String>,
-        sha256: Option<String>,
-    ) -> Claimed {
-        let all = [crc32, crc32c, crc64nvme, sha1, sha256];
+    /// `all` is in the order of [`Algorithm::ALL`].
+    pub(crate) fn new(all: [Option<String>; 5]) -> Claimed {
         let claimed =
             Algorithm::ALL.into_iter().zip(all).filter_map(|(algorithm, sum)| Some((algorithm, sum?)));
         Claimed(claimed.collect())

@@ -132,8 +132,8 @@ pub(crate) fn shown(text: &str, url: bool) -> String {
 }
 
 fn objects(
+    head: &Head,
     bucket: &Bucket,
-    head_owner: impl Fn(&str) -> Owner,
     listed: Vec<(Found, Option<ObjectRecord>)>,
     url: bool,
     owners: bool,
@@ -153,7 +153,7 @@ fn objects(
                 size: i64::try_from(size).ok(),
                 e_tag: Some(ETag::Strong(etag_of(attr, own))),
                 last_modified: Some(timestamp(attr.mtime)),
-                owner: owners.then(|| head_owner(owner.unwrap_or(&bucket.record.owner))),
+                owner: owners.then(|| head.owner(bucket, owner.unwrap_or(&bucket.record.owner))),
                 storage_class: Some(class.unwrap_or_else(|| "STANDARD".to_owned()).into()),
                 checksum_algorithm: own
                     .map(|record| record.sums.iter().map(|sum| sum.algorithm.dto()).collect())
@@ -204,7 +204,7 @@ pub(crate) async fn list_objects(
         is_truncated: Some(listed.next.is_some()),
         next_marker: show(next),
         delimiter: show(input.delimiter).filter(|delimiter| !delimiter.is_empty()),
-        contents: Some(objects(&bucket, |id| head.owner(&bucket, id), listed.objects, url, true)),
+        contents: Some(objects(head, &bucket, listed.objects, url, true)),
         common_prefixes: Some(prefixes(listed.prefixes, url)),
         encoding_type: input.encoding_type,
         request_charged: None,
@@ -241,7 +241,7 @@ pub(crate) async fn list_objects_v2(
         next_continuation_token: listed.next.as_deref().map(token),
         start_after: show(input.start_after),
         delimiter: show(input.delimiter).filter(|delimiter| !delimiter.is_empty()),
-        contents: Some(objects(&bucket, |id| head.owner(&bucket, id), listed.objects, url, owners)),
+        contents: Some(objects(head, &bucket, listed.objects, url, owners)),
         common_prefixes: Some(prefixes(listed.prefixes, url)),
         encoding_type: input.encoding_type,
         request_charged: None,

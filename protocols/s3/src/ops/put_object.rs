@@ -9,7 +9,7 @@ use crate::object::etag_of;
 use crate::ops::{Request, parts, reply_with};
 use crate::place::{Conditions, New};
 use crate::records::ObjectRecord;
-use crate::sums::{Algorithm, Claimed, dto, summed};
+use crate::sums::{Algorithm, claimed, dto, summed};
 use s3s::dto::{ETag, PutObjectInput, PutObjectOutput};
 use s3s::{S3Response, S3Result, s3_error};
 
@@ -40,21 +40,12 @@ pub(crate) async fn put_object(
     let expected = Expected {
         length: input.content_length,
         md5: input.content_md5.take(),
-        claimed: Claimed::new(
-            input.checksum_crc32.take(),
-            input.checksum_crc32c.take(),
-            input.checksum_crc64nvme.take(),
-            input.checksum_sha1.take(),
-            input.checksum_sha256.take(),
-        ),
+        claimed: claimed!(input, take),
         algorithm: algorithm_of(input.checksum_algorithm.as_ref().map(|name| name.as_str()), &parts.headers)?,
         trailers: parts.context.trailers.clone(),
-        patience: head.0.config.patience,
-        budget: head.0.budget.clone(),
-        hasher: head.0.hasher.clone(),
         encryptor: encryption.key.as_ref().map(|key| key.encryptor(None)),
     };
-    let received = receive(&files, bucket.dir, input.body.take(), expected).await?;
+    let received = receive(head, &files, bucket.dir, input.body.take(), expected).await?;
     let content = if path.file.is_none() { received.of_directory()? } else { Vec::new() };
     encryption.check_directory(&content)?;
     let record = ObjectRecord {

@@ -11,7 +11,7 @@ use crate::ops::put_object::algorithm_of;
 use crate::ops::{Request, parts, reply_with};
 use crate::permit::Act;
 use crate::records::{ObjectRecord, PartRecord, UploadRecord, encode, name, of_object, of_upload};
-use crate::sums::{Algorithm, Claimed, dto, hex};
+use crate::sums::{Algorithm, claimed, dto, hex};
 use crate::uploads::{Upload, part_name};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
@@ -121,22 +121,13 @@ pub(crate) async fn upload_part(
     let expected = Expected {
         length: input.content_length,
         md5: input.content_md5.take(),
-        claimed: Claimed::new(
-            input.checksum_crc32.take(),
-            input.checksum_crc32c.take(),
-            input.checksum_crc64nvme.take(),
-            input.checksum_sha1.take(),
-            input.checksum_sha256.take(),
-        ),
+        claimed: claimed!(input, take),
         algorithm: upload.record.algorithm.or(asked),
         trailers: parts.context.trailers.clone(),
-        patience: head.0.config.patience,
-        budget: head.0.budget.clone(),
-        hasher: head.0.hasher.clone(),
         encryptor: encryption.key.as_ref().map(|key| key.encryptor(Some(input.part_number))),
     };
     let root = head.files(Cred::root());
-    let received = receive(&root, bucket.dir, input.body.take(), expected).await?;
+    let received = receive(head, &root, bucket.dir, input.body.take(), expected).await?;
     let record = keep_part(&root, &upload, input.part_number, &received).await?;
     head.join_soon(&bucket, upload, input.part_number);
     let sums = dto(&record.sums);

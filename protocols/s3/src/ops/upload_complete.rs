@@ -7,7 +7,7 @@ use crate::object::etag_of;
 use crate::ops::{Request, parts, reply_with};
 use crate::place::{Conditions, New};
 use crate::records::{DoneRecord, ObjectRecord, PartOf};
-use crate::sums::{Algorithm, Claimed, Sum, decode, dto, hex, joined, md5_of_md5s, of_sums, summed};
+use crate::sums::{Algorithm, Sum, claimed, decode, dto, hex, joined, md5_of_md5s, of_sums, summed};
 use crate::uploads::{Part, Upload};
 use bytes::Bytes;
 use s3s::dto::*;
@@ -66,13 +66,7 @@ pub(crate) async fn complete(
             "The provided 'x-amz-mp-object-size' header does not match what was computed"
         ));
     }
-    let claimed = Claimed::new(
-        input.checksum_crc32.take(),
-        input.checksum_crc32c.take(),
-        input.checksum_crc64nvme.take(),
-        input.checksum_sha1.take(),
-        input.checksum_sha256.take(),
-    );
+    let claimed = claimed!(input, take);
     let sums = sum_of(&upload, &chosen)?;
     let own_type = crate::ops::upload::type_of(upload.record.full_object);
     if upload.record.algorithm.is_some()
@@ -177,13 +171,7 @@ async fn choose(head: &Head, upload: &Upload, asked: &[CompletedPart]) -> S3Resu
         if part.e_tag.as_ref().is_some_and(|etag| etag.value() != hex(&own.record.md5)) {
             return Err(invalid());
         }
-        let claimed = Claimed::new(
-            part.checksum_crc32.clone(),
-            part.checksum_crc32c.clone(),
-            part.checksum_crc64nvme.clone(),
-            part.checksum_sha1.clone(),
-            part.checksum_sha256.clone(),
-        );
+        let claimed = claimed!(part, clone);
         for (algorithm, value) in &claimed.0 {
             let sum = own.record.sums.iter().find(|sum| sum.algorithm == *algorithm);
             if sum.is_some_and(|sum| sum.value != *value) {

@@ -260,12 +260,9 @@ impl Head {
             claimed: Claimed(Vec::new()),
             algorithm,
             trailers: None,
-            patience: self.0.config.patience,
-            budget: self.0.budget.clone(),
-            hasher: self.0.hasher.clone(),
             encryptor,
         };
-        let received = receive(to, near, Some(body), expected).await?;
+        let received = receive(self, to, near, Some(body), expected).await?;
         let now = from.object_of(object.attr.file).await?;
         if !object.is_directory() && now.is_some_and(|now| now.attr.content != object.attr.content) {
             return Err(s3_error!(ServiceUnavailable, "The source was changed meanwhile. Please try again."));
