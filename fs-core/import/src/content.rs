@@ -86,7 +86,7 @@ impl Content<'_> {
             }
             let verifiers: Vec<Verifier> = try_join_all(copies).await?.concat();
             if !verifiers.is_empty() {
-                let committed = vfs.commit(ctx, Commit { file, range: ByteRange::new(0, u64::MAX) }).await?;
+                let committed = vfs.commit(ctx, Commit { file, range: ByteRange::ALL }).await?;
                 if verifiers.iter().any(|verifier| *verifier != committed.verifier) {
                     return Err(FsError::Uncertain.into());
                 }

@@ -93,7 +93,7 @@ impl Pass {
             let mut old = old.clone();
             if old.kind == FileKind::File && !origin.as_ref().is_some_and(|it| it.is_untouched(&old)) {
                 // The content version of a file changes once more when its dirty data are written back.
-                vfs.commit(ctx, Commit { file: old.file, range: ByteRange::new(0, u64::MAX) }).await?;
+                vfs.commit(ctx, Commit { file: old.file, range: ByteRange::ALL }).await?;
                 old.content = self.target.attr(old.file).await?.content;
             }
             let (written, old) = (copy.is_none().then_some(old.content), &old);

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Flags of an inode. The values are stored. Those below 0x10000 have the values of the DOS attributes
-/// (MS-FSCC 2.6).
+/// (MS-FSCC 2.6). 0x100000 and 0x200000 are reserved for streams.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Flags(pub u32);
 
@@ -32,10 +32,6 @@ impl Flags {
     pub const APPEND_ONLY: Flags = Flags(0x4_0000);
     /// Excluded from backups (`chattr +d`).
     pub const NO_DUMP: Flags = Flags(0x8_0000);
-    /// Reserved: the inode is a named stream.
-    pub const STREAM: Flags = Flags(0x10_0000);
-    /// Reserved: the inode has named streams.
-    pub const HAS_STREAMS: Flags = Flags(0x20_0000);
 
     /// The flags that only the superuser changes.
     pub const PROTECTING: Flags = Flags::IMMUTABLE.union(Flags::APPEND_ONLY);

@@ -578,7 +578,7 @@ mod tests {
         let lock = table.locked_first(owner, &open, FILE, ByteRange::new(0, 100)).unwrap();
         let lock = table.locked(&lock, ByteRange::new(10, 10), false).unwrap();
         assert_eq!(table.free(&lock), Err(Status::LocksHeld));
-        let lock = table.locked(&lock, ByteRange { offset: 0, end: u64::MAX }, false).unwrap();
+        let lock = table.locked(&lock, ByteRange::ALL, false).unwrap();
         assert_eq!(table.free(&lock), Ok(()));
         assert_eq!(table.known_lock_owner(&name), None);
         assert_eq!(table.closed(&open, FILE).unwrap().lock_owners, Vec::<u64>::new());

@@ -146,7 +146,7 @@ impl Files {
 
     /// Makes a staged file's writes durable. Fails with `SlowDown` if a fail-over has lost some.
     pub(crate) async fn commit(&self, held: &Held) -> S3Result<()> {
-        let request = Commit { file: held.file, range: types::ByteRange { offset: 0, end: u64::MAX } };
+        let request = Commit { file: held.file, range: types::ByteRange::ALL };
         let reply = self.vfs.commit(&self.ctx, request).await.map_err(from_staged)?;
         match held.first_write.get() {
             Some(verifier) if *verifier != reply.verifier => Err(slow_down()),

@@ -93,7 +93,7 @@ impl Open {
     /// Makes the file's data durable; fails if writes through this open were lost.
     pub(crate) async fn flush(&self, vfs: &dyn Vfs) -> SmbResult<()> {
         let written = self.state.lock().verifier;
-        let commit = Commit { file: self.file, range: ByteRange::new(0, u64::MAX) };
+        let commit = Commit { file: self.file, range: ByteRange::ALL };
         let committed = vfs.commit(&self.ctx, commit).await.map_err(status)?.verifier;
         if written.is_some_and(|written| written != committed) {
             Err(Status::UNEXPECTED_IO_ERROR)

@@ -437,7 +437,7 @@ impl Vfs for Model {
             // Every change is made in one step.
             let mut state = self.state();
             state.replay.first::<WriteReply>(id).map(drop).or_else(|_| state.replay.first::<()>(id))?;
-            let all = Commit { file: request.file, range: types::ByteRange::new(0, u64::MAX) };
+            let all = Commit { file: request.file, range: types::ByteRange::ALL };
             let verifier = state.commit(&all)?.verifier;
             return Ok(WriteReply { offset: u64::MAX, durability: Durability::File, verifier });
         }

@@ -437,7 +437,7 @@ impl<A: Vfs, B: Vfs> Comparison<'_, A, B> {
                 .await;
             }
             _ => {
-                let range = ByteRange { offset: 0, end: u64::MAX };
+                let range = ByteRange::ALL;
                 self.both(ctx, |c, side| Commit { file: c.file(file, side), range }.into()).await;
             }
         }

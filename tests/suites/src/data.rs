@@ -34,7 +34,7 @@ async fn writes(desk: &Desk<'_>) {
     let big: Vec<u8> = (0..IO_BYTES_MAX).map(|i| (i / 7) as u8).collect();
     must("the largest write", desk.write(file, 12_345, &big).await);
     assert!(must("the largest read", desk.read(file, 12_345, IO_BYTES_MAX as u32).await) == big[..]);
-    let commit = Commit { file, range: ByteRange { offset: 0, end: u64::MAX } };
+    let commit = Commit { file, range: ByteRange::ALL };
     must("commit", desk.vfs.commit(&desk.ctx, commit).await);
     let dir = desk.sub("d").await;
     refused("read of a directory", desk.read(dir.dir, 0, 1).await, FsError::IsDirectory);

@@ -165,7 +165,7 @@ async fn system_attributes_are_apart(desk: &Desk<'_>) {
     assert_eq!(values(desk, file).await, [tag(true)], "the content is the same");
     write(desk, file, None, b"2").await;
     assert_eq!(values(desk, file).await, [tag(false)], "before it is durable");
-    let range = ByteRange { offset: 0, end: u64::MAX };
+    let range = ByteRange::ALL;
     must("commit", desk.vfs.commit(&desk.ctx, Commit { file, range }).await);
     assert_eq!(values(desk, file).await, [tag(false)], "and after");
 

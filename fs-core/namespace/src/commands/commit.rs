@@ -67,7 +67,7 @@ fn keep_inline(work: &mut Work<'_>, ino: InodeId, inode: &mut Inode, content: By
     let others = match inode.as_file()?.inline.as_ref().map(Bytes::len) {
         Some(old) => less(inode.used, old as u64)?,
         None => {
-            work.punch(ino, inode, ByteRange { offset: 0, end: u64::MAX }, EXTENTS_PER_COMMAND)?;
+            work.punch(ino, inode, ByteRange::ALL, EXTENTS_PER_COMMAND)?;
             inode.used
         }
     };

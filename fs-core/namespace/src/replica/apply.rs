@@ -244,7 +244,7 @@ impl Receiver<'_, '_> {
         if let Some(old) = old.as_mut().filter(|old| old.kind == FileKind::File) {
             if new.as_ref().is_some_and(Inode::may_have_extents) {
                 self.work.spill_inline(ino, old)?;
-            } else if old.may_have_extents() && !self.punch(ino, old, ByteRange::new(0, u64::MAX))? {
+            } else if old.may_have_extents() && !self.punch(ino, old, ByteRange::ALL)? {
                 self.work.put_inode(ino, old);
                 return Ok(false);
             }

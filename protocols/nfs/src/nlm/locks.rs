@@ -164,7 +164,7 @@ impl Shared {
             // The file has been removed.
             Err(FsError::Stale) => {
                 self.vfs.release_owner(&ctx, ReleaseOwner { file: target.file, owner }).await.or_status()?;
-                ByteRange::new(0, u64::MAX)
+                ByteRange::ALL
             }
             outcome => outcome.map(|()| target.range).or_status()?,
         };
