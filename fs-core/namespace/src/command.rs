@@ -15,7 +15,7 @@ use types::{
 };
 
 /// A change of one filesystem on behalf of somebody.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct Command {
     /// The present, as the proposer saw it.
     pub now: Time,
@@ -29,21 +29,16 @@ pub struct Command {
     pub action: Action,
     /// The progress that it makes for clients' requests, at most [`APPENDS_PER_COMMAND`]. Only with [`Action::Commit`],
     /// [`Action::Space`] and [`Action::CloneRange`].
-    #[serde(skip)]
     pub appends: Vec<Append>,
     /// Where the proposer has seen that the [names](Action::names) belong.
-    #[serde(skip)]
     pub places: [Place; 2],
     /// Whether the cluster is at version 2. The command is then logged in version 4, and records primary parents.
-    #[serde(skip)]
     pub keeps_parents: bool,
     /// Whether the cluster is at version 7. The command is then logged in version 7, keeps system ACLs, and follows
     /// the newer rules for inheritance and chmod.
-    #[serde(skip)]
     pub windows_rules: bool,
     /// The time by which locks and retention end, if `now` may be ahead. The command is then logged in version 13,
     /// which implies `windows_rules`.
-    #[serde(skip)]
     pub earliest: Option<Time>,
 }
 
@@ -90,7 +85,7 @@ pub struct Appended {
 }
 
 /// What to change.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub enum Action {
     /// Makes a filesystem with its root; the identity of an existing one of that name comes back.
     MakeFilesystem {

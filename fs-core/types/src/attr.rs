@@ -136,7 +136,7 @@ impl SetAttr {
         self.acl.as_ref()?.acl.as_deref()
     }
 
-    /// Whether it has fields that need [`crate::Feature::ParentLinks`], which came with their stored form.
+    /// Whether it has fields that cannot be logged before [`crate::Feature::ParentLinks`].
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.flags.is_some()

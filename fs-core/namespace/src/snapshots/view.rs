@@ -201,7 +201,7 @@ pub(crate) fn preserved(map: &dyn OrderedMap, number: u32, page: &mut Page) -> R
 
 /// The keys of a page that have any copy, each with its first one from `number` on. Shortens the page if
 /// there are too many.
-pub(crate) fn copies(map: &dyn OrderedMap, number: u32, page: &mut Page) -> Result<Copies, MapError> {
+fn copies(map: &dyn OrderedMap, number: u32, page: &mut Page) -> Result<Copies, MapError> {
     let (mut copies, mut is_full, mut is_broken) = (Copies::new(), false, false);
     let (from, to) = keys::copies_between(&page.from, &page.to);
     scan(map, &from, &to, page.ascending, &mut |copy, value| {
@@ -230,7 +230,7 @@ pub(crate) fn copies(map: &dyn OrderedMap, number: u32, page: &mut Page) -> Resu
     Ok(copies)
 }
 
-pub(crate) type Copies = BTreeMap<Vec<u8>, Option<(u32, Bytes)>>;
+type Copies = BTreeMap<Vec<u8>, Option<(u32, Bytes)>>;
 
 /// The part of a range that one step of a merge covers.
 pub(crate) struct Page {
