@@ -1,10 +1,11 @@
 //! What the cluster knows of damage in an archive. Verifications, restores and uploads add to it.
 
+use crate::Result;
 use crate::record::{self, Archive, Place, Record};
-use crate::{ArchiveError, Result};
 use frontend::Frontend;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use types::Feature;
 
 /// The snapshots that an alert names.
 const NAMES_MAX: usize = 10;
@@ -73,7 +74,7 @@ impl Archive {
 
 /// An older release would drop the record of damage, and use the blocks again.
 pub(crate) fn can_record(files: &Frontend) -> bool {
-    files.cluster_version() >= namespace::VERSION_7
+    files.supports(Feature::ArchiveDamage)
 }
 
 /// Records a verdict, if `place` is the archive of one of this cluster's filesystems.
@@ -94,10 +95,7 @@ pub(crate) async fn remember(
         if !change(&mut record)? {
             continue;
         }
-        if !can_record(files) {
-            let why = "that needs cluster version 7: run `plexus upgrade finish`, and verify again";
-            return Err(ArchiveError::Conflict(why.to_owned()));
-        }
+        files.require(Feature::ArchiveDamage)?;
         record::update(files, fs, change).await?;
     }
     Ok(())

@@ -47,7 +47,7 @@ pub use verify::Verification;
 
 use objects::StoreError;
 use std::sync::atomic::{AtomicU64, Ordering};
-use types::FsError;
+use types::{FsError, NeedsUpgrade};
 
 /// Why an operation or a job failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -83,6 +83,12 @@ impl ArchiveError {
     fn is_of_object(&self) -> bool {
         matches!(self, ArchiveError::Damaged(_))
             || matches!(self, ArchiveError::Store(error) if error.is_cold())
+    }
+}
+
+impl From<NeedsUpgrade> for ArchiveError {
+    fn from(refusal: NeedsUpgrade) -> ArchiveError {
+        ArchiveError::Conflict(refusal.to_string())
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{ArchiveError, Result};
 use crypto::Key;
 use frontend::Frontend;
 use serde::{Deserialize, Serialize};
-use types::{FsError, FsId};
+use types::{Feature, FsError, FsId};
 
 /// Snapshots in one archive.
 pub(crate) const SNAPSHOTS_MAX: usize = 1000;
@@ -142,10 +142,7 @@ pub(crate) async fn update<T>(
         let changed = change(&mut record)?;
         match files.snapshots().set_archive_record(fs, revision, record.to_bytes()?.into()).await {
             Err(FsError::Busy) => {}
-            Err(FsError::NotSupported) => {
-                let why = "archives need cluster version 3: run `plexus upgrade finish`";
-                return Err(ArchiveError::Conflict(why.to_owned()));
-            }
+            Err(FsError::NotSupported) => return Err(types::NeedsUpgrade(Feature::Archives).into()),
             written => return Ok(written.map(|()| changed)?),
         }
     }

@@ -15,7 +15,7 @@ use frontend::{Frontend, QuotaTarget, SnapshotInfo, TENANT_QUOTAS, run_to_comple
 use message::{Request, Response};
 use server::Coherent;
 use std::sync::Arc;
-use types::{FsError, FsId};
+use types::{Feature, FsError, FsId};
 
 /// How the copy keeps a snapshot that it receives. The sender has no say in this.
 #[derive(Clone, Debug, Default)]
@@ -61,11 +61,6 @@ impl Replicator {
         Replicator { files: files.clone(), shared: shared.clone() }
     }
 
-    fn require_version(&self) -> Result<()> {
-        let why = "replication needs cluster version 10: run `plexus upgrade finish`";
-        self.files.require_version(namespace::VERSION_10).map_err(|_| ArchiveError::Conflict(why.to_owned()))
-    }
-
     /// `None` if the filesystem is writable.
     ///
     /// # Errors
@@ -83,7 +78,7 @@ impl Replicator {
     /// Those of [`frontend::Snapshots::make_replica`].
     #[env::boxed]
     pub async fn make_copy(&self, fs: FsId, keep_as: Option<&str>) -> Result<()> {
-        self.require_version()?;
+        self.files.require(Feature::Replication)?;
         let (Replicator { files, shared }, name) = (self.clone(), keep_as.map(str::to_owned));
         let made = run_to_completion(async move {
             shared.recall_filesystem(fs).await?;
@@ -160,9 +155,7 @@ impl Replicator {
             Request::Incoming => {
                 Ok(Response::Incoming(snapshots.replica_state(fs).await?.and_then(|it| it.incoming)))
             }
-            Request::Missing if self.files.cluster_version() < namespace::VERSION_13 => {
-                Ok(Response::Missing(None))
-            }
+            Request::Missing if !self.files.supports(Feature::MissingBlocks) => Ok(Response::Missing(None)),
             Request::Missing => Ok(Response::Missing(Some(snapshots.missing_ranges(fs, true).await?))),
             Request::Offer(offer) => {
                 let key = crate::format::digest_of(crypto::Key::generate().as_bytes());

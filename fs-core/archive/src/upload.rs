@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use types::limits::INLINE_FILE_BYTES_MAX;
-use types::{ByteRange, Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
+use types::{ByteRange, Cookie, Cred, Feature, FileId, FileKind, FsError, FsId, InodeId};
 use vfs::{Ctx, SeekWhat, Vfs};
 
 /// A list up to this long stays in its node.
@@ -321,7 +321,7 @@ impl Upload<'_> {
     async fn note_unreadable(&mut self, file: FileId, index: u64) -> Result<()> {
         let block = ByteRange::new(index * BLOCK_BYTES, BLOCK_BYTES);
         // During an outage of the block's store, each further read would wait in vain.
-        let may_skip = self.files.cluster_version() >= namespace::VERSION_13
+        let may_skip = self.files.supports(Feature::MissingBlocks)
             && !self.files.snapshots().awaits_store(file, block).await?;
         let is_new = self.unreadable.last().is_none_or(|(last, _)| *last != file);
         if !may_skip || (is_new && self.unreadable.len() < NAMES_MAX) {

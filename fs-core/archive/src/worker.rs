@@ -14,7 +14,7 @@ use objects::Stores;
 use server::{Coherent, Routed};
 use std::sync::Arc;
 use std::time::Duration;
-use types::{FsError, FsId};
+use types::{Feature, FsError, FsId};
 
 /// An upload is abandoned when a request has failed for this long.
 const UPLOAD_RETRY_TIMEOUT: Duration = Duration::from_secs(150);
@@ -212,8 +212,7 @@ impl Worker {
         let (pages, highest) = (base.pages.len(), rank.map_or(0, |rank| rank.highest));
         base.pages.retain(|page| page.packs.iter().all(|(upload, _)| *upload > archive.damage.distrusted));
         let number = info.id.snapshot_number().unwrap_or_default();
-        // Owners of earlier releases cannot compare snapshots.
-        let has_diff = self.files.cluster_version() >= namespace::VERSION_10;
+        let has_diff = self.files.supports(Feature::SnapshotDiff);
         let old = rank
             .map(|rank| rank.number)
             .filter(|old| has_diff && *old <= number && pages > 0 && pages == base.pages.len());

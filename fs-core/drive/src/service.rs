@@ -113,7 +113,7 @@ pub enum DriveRequest {
         /// Which chunk.
         key: ChunkKey,
     },
-    /// Like `List`, but only the chunks of the stripes in some slots. From cluster version 9.
+    /// Like `List`, but only the chunks of the stripes in some slots. Needs `Feature::ShardGroups`.
     ListSlots {
         /// The first key to list.
         from: ChunkKey,

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use types::{ByteRange, Cred, FileId, FsError, FsId, InodeId, Slot};
+use types::{ByteRange, Cred, Feature, FileId, FsError, FsId, InodeId, Slot};
 use vfs::Ctx;
 
 crate::core::service! {
@@ -112,7 +112,7 @@ impl ArchiveRestore<'_> {
     /// Whether a restore may leave data in the archive and serve them from there.
     #[must_use]
     pub fn serves_archives(self) -> bool {
-        self.core.options.open_archive.is_some() && self.core.cluster_version() >= namespace::VERSION_5
+        self.core.options.open_archive.is_some() && self.core.supports(Feature::ServedRestore)
     }
 
     /// How far such a restore is.

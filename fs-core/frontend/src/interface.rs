@@ -4,7 +4,7 @@ use crate::owners::holds::under;
 use crate::propose::run_to_completion;
 use crate::{Frontend, activity, audit, ops};
 use std::any::Any;
-use types::{DelegationId, FileId, FileKind, FsError, Name};
+use types::{DelegationId, Feature, FileId, FileKind, FsError, Name};
 use vfs::*;
 
 /// The function in [`ops`] that executes a request.
@@ -91,7 +91,7 @@ impl Backend for Frontend {
     }
 
     async fn accepts_batches(&self, root: Option<FileId>) -> bool {
-        self.cluster_version() >= namespace::VERSION_5
+        self.supports(Feature::WriteBehind)
             && match root {
                 Some(root) => self.may_buffer(root).await,
                 None => true,

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use types::{Cred, FileId, FsError, FsId};
+use types::{Cred, Feature, FileId, FsError, FsId};
 use vfs::{Ctx, GetAttrReply};
 
 /// Maximum number of times a command is proposed when concurrent changes invalidate it.
@@ -81,18 +81,18 @@ impl Frontend {
         if let Some(request) = &request {
             self.reclaim().settled(request).await?;
         }
-        let keeps_parents = self.cluster_version() >= namespace::VERSION_2;
+        let keeps_parents = self.supports(Feature::ParentLinks);
         if let (Action::Create(create), false) = (&mut action, keeps_parents) {
             // No directory has inheritable entries yet.
             create.set.mode_before_umask = None;
         }
-        let windows_rules = self.cluster_version() >= namespace::VERSION_7;
+        let windows_rules = self.supports(Feature::WindowsRules);
         if !windows_rules && action.needs_windows_rules() {
             return Err(FsError::NotSupported);
         }
         let now = self.clock.now();
         let earliest = Some(types::Time { seconds: env::steady::earliest(now.seconds), ..now })
-            .filter(|earliest| *earliest != now && self.cluster_version() >= namespace::VERSION_13);
+            .filter(|earliest| *earliest != now && self.supports(Feature::SteadyTime));
         let command = Command {
             request,
             appends,

@@ -26,7 +26,7 @@ use namespace::{Action, Create, Exists, NodeSpec, Reply};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use types::{Cred, FileId, FsError, FsId, InodeId, Mode, SetAttr};
+use types::{Cred, Feature, FileId, FsError, FsId, InodeId, Mode, SetAttr};
 use vfs::audit::Protocol;
 use vfs::{Ctx, RemoveIf};
 
@@ -142,10 +142,10 @@ impl RecycleBins<'_> {
     /// Stores the settings. On return all owners use them.
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] before cluster version 7, and any error of the shards.
+    /// [`FsError::NotSupported`] without [`Feature::RecycleBin`], and any error of the shards.
     #[env::boxed]
     pub async fn set(&self, fs: FsId, settings: BinSettings) -> Result<(), FsError> {
-        self.core.require_version(namespace::VERSION_7)?;
+        self.core.require(Feature::RecycleBin)?;
         let this = self.core.clone();
         run_to_completion(async move {
             let bins = this.recycle_bins();
@@ -179,7 +179,7 @@ impl RecycleBins<'_> {
 
     /// Has this owner read a filesystem's settings again, and the others soon.
     pub fn reload(&self, fs: FsId) {
-        if self.core.cluster_version() >= namespace::VERSION_7 {
+        if self.core.supports(Feature::RecycleBin) {
             self.state.invalidate(fs);
             self.core.peers().post(Notice::RecycleBin(fs));
         }

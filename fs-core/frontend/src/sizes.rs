@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use types::{AccessMask, Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId, Name, XattrName};
+use types::{AccessMask, Cookie, Cred, Feature, FileId, FileKind, FsError, FsId, InodeId, Name, XattrName};
 use vfs::{FsResult, OwnerId};
 
 /// The most marks that wait for a round. A sweep stands in for further ones.
@@ -77,7 +77,7 @@ struct Work {
     sweeps: BTreeSet<FsId>,
 }
 
-/// Needs cluster version 12. Only the reply to `Measure` has a meaning.
+/// Needs [`Feature::DirectorySizes`]. Only the reply to `Measure` has a meaning.
 #[derive(Serialize, Deserialize)]
 enum SizeCall {
     /// Sums up entries that lead to inodes of the receiver.
@@ -151,7 +151,7 @@ async fn count_page(fe: &Frontend, dir: FileId, after: Cookie) -> FsResult<(Size
 
 impl Sizes<'_> {
     fn are_kept(self) -> bool {
-        !self.core.options.size_period.is_zero() && self.core.cluster_version() >= namespace::VERSION_12
+        !self.core.options.size_period.is_zero() && self.core.supports(Feature::DirectorySizes)
     }
 
     fn mark(self, file: FileId, mark: Mark) {
@@ -194,7 +194,7 @@ impl Sizes<'_> {
     /// The size of a directory, as it was last counted.
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] in a snapshot and before cluster version 12; [`FsError::NotDirectory`];
+    /// [`FsError::NotSupported`] in a snapshot and without `DirectorySizes`; [`FsError::NotDirectory`];
     /// [`FsError::AccessDenied`] unless `cred` may list the directory.
     #[env::boxed]
     pub async fn of(&self, cred: &Cred, dir: FileId) -> FsResult<Size> {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{FileId, Slot};
+use types::{Feature, FileId, Slot};
 use vfs::{OwnerId, OwnerMap};
 
 const SLOTS: usize = 1 << 16;
@@ -73,7 +73,7 @@ impl Spread {
 
 /// Whether this cluster spreads its trees and directories. A sole owner would gain nothing.
 pub(crate) fn applies(fe: &Frontend) -> bool {
-    !fe.owners().is_alone() && fe.cluster_version() >= namespace::VERSION_12
+    !fe.owners().is_alone() && fe.supports(Feature::Spreading)
 }
 
 /// A subdirectory that is being created. Concurrent ones count for each other.

@@ -40,7 +40,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore};
-use types::{Cred, FsError, FsId, StripeId};
+use types::{Cred, Feature, FsError, FsId, StripeId};
 
 crate::core::service! {
     /// The object tier.
@@ -293,10 +293,10 @@ impl<'a> Tier<'a> {
     /// Sets or removes a filesystem's policy. Data that have moved stay where they are.
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] below cluster version 3; [`FsError::NotFound`]; any error from the shards.
+    /// [`FsError::NotSupported`] without [`Feature::Tier`]; [`FsError::NotFound`]; any error from the shards.
     #[env::boxed]
     pub async fn set_tier_policy(&self, fs: FsId, policy: Option<TierPolicy>) -> Result<(), FsError> {
-        self.core.require_version(namespace::VERSION_3)?;
+        self.core.require(Feature::Tier)?;
         let _one = self.state.changing.lock().await;
         let set = self.propose_tier(TierAction::SetPolicy { fs, policy }).await;
         let own = self.load_tier_policies().await;

@@ -1,7 +1,7 @@
 //! The cluster version, which decides whether the features of a newer format may be used.
 
 use crate::Frontend;
-use types::FsError;
+use types::{Feature, NeedsUpgrade};
 
 impl Frontend {
     /// The cluster version that all shards have. It never falls. Costs one atomic load.
@@ -10,11 +10,17 @@ impl Frontend {
         self.shards.cluster_version()
     }
 
-    /// Checks that the features of cluster version `version` are switched on.
+    /// Whether the cluster version allows `feature`.
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.cluster_version())
+    }
+
+    /// Refuses a feature that the cluster version does not allow.
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] until the upgrade is finished.
-    pub fn require_version(&self, version: u32) -> Result<(), FsError> {
-        if self.cluster_version() >= version { Ok(()) } else { Err(FsError::NotSupported) }
+    /// Until the upgrade is finished.
+    pub fn require(&self, feature: Feature) -> Result<(), NeedsUpgrade> {
+        feature.require(self.cluster_version())
     }
 }

@@ -65,7 +65,7 @@ pub enum Response {
     Accepted(Acceptance),
     /// To the others.
     Done,
-    /// To [`Request::Missing`]; `None` before cluster version 13.
+    /// To [`Request::Missing`]; `None` without [`types::Feature::MissingBlocks`].
     Missing(Option<Vec<FileRange>>),
 }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use types::{ByteRange, FsError, FsId, Slot};
+use types::{ByteRange, Feature, FsError, FsId, Slot};
 
 const LANES_AT_ONCE: usize = 8;
 /// Messages with data that one lane has in flight, and the bytes in each.
@@ -172,7 +172,7 @@ impl Replicator {
         link: Arc<dyn Link>,
         options: SendOptions,
     ) -> Result<Sent> {
-        self.require_version()?;
+        self.files.require(Feature::Replication)?;
         let snapshots = self.files.snapshots();
         let own = snapshots.list(fs).snapshots;
         let new = own.iter().find(|it| it.name == snapshot);

@@ -34,7 +34,7 @@ pub enum Strays {
 pub struct DriveContents {
     /// Its space.
     pub space: DriveSpace,
-    /// It refuses large chunks although it has the bytes, as an aged drive does before cluster version 13.
+    /// It refuses large chunks although it has the bytes, as an aged drive does without `SplitChunks`.
     pub is_fragmented: bool,
     /// By row and position, whether or not the cell is the drive's own.
     pub cells: BTreeMap<(usize, usize), u64>,

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use types::limits::INLINE_FILE_BYTES_MAX;
-use types::{FileId, FsError, InodeId, Name, Time};
+use types::{Feature, FileId, FsError, InodeId, Name, Time};
 use vfs::*;
 
 /// The free space below which no tree is delegated: several times what a mount buffers.
@@ -25,7 +25,7 @@ impl Frontend {
     /// Whether the cluster version allows trees in existing directories.
     #[must_use]
     pub fn buffers_in_existing(&self) -> bool {
-        self.cluster_version() >= namespace::VERSION_11
+        self.supports(Feature::WriteBehindInExisting)
     }
 
     /// Whether a change below `root` is unlikely to be refused. Quotas are left

@@ -2,13 +2,13 @@
 
 use crate::Frontend;
 use namespace::Action;
-use types::{FileKind, FsError, Time};
+use types::{Feature, FileKind, FsError, Time};
 use vfs::{Ctx, NoteRead};
 
 pub(crate) async fn note_read(fe: &Frontend, ctx: &Ctx, NoteRead { file }: NoteRead) -> Result<(), FsError> {
     let attr = fe.attr(file).await?;
     let action = if attr.kind == FileKind::Directory {
-        fe.require_version(namespace::VERSION_8)?;
+        fe.require(Feature::DirectoryAccessTimes)?;
         if fe.clock.now() < (Time { seconds: attr.atime.seconds.saturating_add(1), ..attr.atime }) {
             return Ok(());
         }

@@ -14,7 +14,7 @@ use namespace::queries::inode::attr_of;
 use namespace::recycle::{Disposal, Recycle};
 use namespace::{Action, Failure, Removed, Reply};
 use std::sync::atomic::Ordering;
-use types::{Attr, Cred, FileId, FileKind, FsError, InodeId, Name, Time};
+use types::{Attr, Cred, Feature, FileId, FileKind, FsError, InodeId, Name, Time};
 use vfs::audit::Protocol;
 use vfs::{Ctx, RemoveIf, RemoveReply, Rmdir, Unlink};
 
@@ -125,12 +125,12 @@ pub(super) fn is_through_handle(ctx: &Ctx) -> bool {
     ctx.origin.as_ref().is_some_and(|origin| origin.protocol == Protocol::Smb)
 }
 
-/// Whether an NFSv4 open denies writing the file. Other owners can be asked from cluster version 13.
+/// Whether an NFSv4 open denies writing the file. Asking another owner needs `ForeignShareModes`.
 pub(super) async fn is_reserved(fe: &Frontend, file: Option<FileId>) -> Result<bool, FsError> {
     let Some(file) = file else { return Ok(false) };
     match fe.holds.foreign(file) {
         None => Ok(fe.locks.read(file, locking::Locks::is_reserved)),
-        Some(_) if fe.cluster_version() < namespace::VERSION_13 => Ok(false),
+        Some(_) if !fe.supports(Feature::ForeignShareModes) => Ok(false),
         Some(owner) => {
             Box::pin(fe.holds.call(owner, FileCall::IsReserved(file))).await.map_err(|_| FsError::Delay)
         }
@@ -195,12 +195,12 @@ impl Victim {
         fe.locks.check_removal(self.file, dir, name).and(ForeignInode::check_removal(self.foreign.as_ref()))
     }
 
-    /// Whether an open denies writing the file. Other owners can be asked from cluster version 13.
+    /// Whether an open denies writing the file. Asking another owner needs `ForeignShareModes`.
     pub(super) async fn denies_writing(&self, fe: &Frontend) -> Result<bool, FsError> {
         let Some(file) = self.file else { return Ok(false) };
         match fe.holds.foreign(file) {
             None => Ok(fe.locks.denies(file, vfs::OpenAccess { read: false, write: true })),
-            Some(_) if fe.cluster_version() < namespace::VERSION_13 => Ok(false),
+            Some(_) if !fe.supports(Feature::ForeignShareModes) => Ok(false),
             // The call changes nothing, so the request can be repeated.
             Some(owner) => Box::pin(fe.holds.call(owner, FileCall::DeniesWriting(file)))
                 .await

@@ -9,7 +9,7 @@ use locking::{CacheConflict, Locks, OpenKey};
 use namespace::queries::inode::{attr_of, refuse_retained};
 use namespace::queries::stream;
 use namespace::{Action, Reply};
-use types::{FileId, FsError, Name};
+use types::{Feature, FileId, FsError, Name};
 use vfs::{
     CreateStream, Ctx, HandleState, ListStreams, NameHandle, NamedStream, OpenId, RemoveIf, RemoveReply,
 };
@@ -35,7 +35,7 @@ pub(crate) async fn list_streams(
     _: &Ctx,
     request: ListStreams,
 ) -> Result<Vec<NamedStream>, FsError> {
-    fe.require_version(namespace::VERSION_2)?;
+    fe.require(Feature::Streams)?;
     let look = || async {
         let streams = fe.query(|map| stream::list(map, request.file, request.only.as_ref())).await?;
         let named =

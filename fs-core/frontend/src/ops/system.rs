@@ -6,7 +6,7 @@ use crate::propose::unexpected;
 use namespace::queries::inode::attr_of;
 use namespace::queries::system as queries;
 use namespace::{Action, Reply};
-use types::{Cred, FsError};
+use types::{Cred, Feature, FsError};
 use vfs::{Ctx, GetAttrReply, GetSystem, GetSystemReply, SetSystem, System, SystemReply};
 
 pub(crate) async fn system(fe: &Frontend, _: &Ctx, request: System) -> Result<SystemReply, FsError> {
@@ -14,8 +14,8 @@ pub(crate) async fn system(fe: &Frontend, _: &Ctx, request: System) -> Result<Sy
     if let Some(dir) = fe.unlocked(look).await? {
         return Ok(SystemReply { dir });
     }
-    let is_current = fe.cluster_version() >= namespace::VERSION_13;
-    let make = if is_current { Action::MakeSystemKeepingMtime } else { Action::MakeSystem };
+    let keeps_mtime = fe.supports(Feature::SystemDirectoryTimes);
+    let make = if keeps_mtime { Action::MakeSystemKeepingMtime } else { Action::MakeSystem };
     match fe.propose_as(Cred::root(), request.fs, make).await? {
         Reply::Created { attr, .. } => Ok(SystemReply { dir: attr.file }),
         reply => Err(unexpected(&reply)),

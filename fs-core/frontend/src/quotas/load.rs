@@ -10,7 +10,7 @@ use namespace::quotas::records::{Quota, Target};
 use namespace::quotas::{Note, queries};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use types::{FsError, FsId, Slot};
+use types::{Feature, FsError, FsId, Slot};
 
 /// How often the records are read again after a reply was lost: its command may take effect later.
 const RELOADS: u8 = 3;
@@ -68,7 +68,7 @@ impl<'a> Quotas<'a> {
 impl Quotas<'_> {
     /// Loads the quotas and usage of all metered filesystems, when the first owner starts.
     pub(crate) async fn load_quotas(self) -> Result<(), FsError> {
-        if self.core.cluster_version() < namespace::VERSION_3 {
+        if !self.core.supports(Feature::Quotas) {
             return Ok(());
         }
         let (now, mut slots, mut tenants) = (self.core.clock.now().seconds, None, Vec::new());

@@ -10,7 +10,7 @@ use namespace::queries::directory;
 use namespace::quotas::QuotaAction;
 use namespace::quotas::records::{Amount, Limits, Owners, Target};
 use std::collections::HashMap;
-use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId, Name};
+use types::{Cookie, Cred, Feature, FileId, FileKind, FsError, FsId, InodeId, Name};
 use vfs::StatFsReply;
 
 /// The filesystem number under which the quotas of tenants are kept.
@@ -97,7 +97,7 @@ impl Quotas<'_> {
     }
 
     fn check_new_quota(self, fs: FsId, target: Target) -> Result<(), FsError> {
-        self.core.require_version(namespace::VERSION_3)?;
+        self.core.require(Feature::Quotas)?;
         let books = self.state.books.lock();
         let quotas = books.get(fs).map(|book| &book.quotas);
         let is_full = quotas.is_some_and(|all| all.len() >= QUOTAS_MAX && !all.contains_key(&target));
@@ -107,7 +107,7 @@ impl Quotas<'_> {
     /// Adds a quota, or replaces its limits. Existing files are counted in the background.
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] below cluster version 3, [`FsError::QuotaExceeded`] if there are too many,
+    /// [`FsError::NotSupported`] without [`Feature::Quotas`], [`FsError::QuotaExceeded`] if there are too many,
     /// [`FsError::Stale`] if the filesystem or directory is gone, [`FsError::Invalid`] for a tenant or the root.
     #[env::boxed]
     pub async fn set_quota(&self, fs: FsId, target: Target, limits: Limits) -> Result<(), FsError> {

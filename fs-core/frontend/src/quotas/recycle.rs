@@ -11,7 +11,7 @@ use namespace::quotas::records::Owner;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
-use types::{Attr, FsError, FsId};
+use types::{Attr, Feature, FsError, FsId};
 use vfs::OwnerId;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ impl QuotaDemand {
 impl Quotas<'_> {
     /// Whether the recycle bin has made space for `amount` in a quota.
     pub(super) async fn ask_recycle_bin(self, key: Key, amount: [u64; 2]) -> Result<bool, FsError> {
-        if self.core.cluster_version() < namespace::VERSION_7 {
+        if !self.core.supports(Feature::RecycleBin) {
             return Ok(false);
         }
         for fs in self.core.recycle_bins().filesystems() {

@@ -3,7 +3,7 @@
 use super::delegations::DelegationRecord;
 use super::sessions::SessionList;
 use crate::Frontend;
-use types::FsError;
+use types::{Feature, FsError};
 use vfs::{ClientId, OpenId};
 
 /// The client records of a frontend.
@@ -37,7 +37,7 @@ impl ClientRecords {
     /// Whether every node that can become an owner reads the list of delegations.
     #[must_use]
     pub fn lists_delegations(&self) -> bool {
-        self.0.cluster_version() >= namespace::VERSION_8
+        self.0.supports(Feature::StoredDelegations)
     }
 
     /// The delegations that the previous tenure left, some perhaps of other owners' files. Returns them once.
@@ -52,14 +52,14 @@ impl ClientRecords {
     /// The list is full or cannot be written. Some of the changes may have been stored.
     #[env::boxed]
     pub async fn store_delegations(&self, changes: Vec<DelegationRecord>) -> Result<(), FsError> {
-        self.0.require_version(namespace::VERSION_8)?;
+        self.0.require(Feature::StoredDelegations)?;
         self.0.reclaim().store_delegations(changes).await
     }
 
     /// Whether the list of sessions is among the records. Before, it is a document of the cluster.
     #[must_use]
     pub fn lists_sessions(&self) -> bool {
-        self.0.cluster_version() >= namespace::VERSION_9 || self.sessions().is_some()
+        self.0.supports(Feature::StoredSessions) || self.sessions().is_some()
     }
 
     /// The stored list of sessions, once there is one among the records.

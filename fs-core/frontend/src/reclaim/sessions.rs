@@ -1,6 +1,6 @@
 //! A shard group's durable list of the sessions that may replay unstable writes to its next owner.
 //!
-//! From cluster version 9 it is the record of a reserved client ID. The format is in `docs/formats/cluster-sessions.md`.
+//! With `StoredSessions` it is the record of a reserved client ID. The format is in `docs/formats/cluster-sessions.md`.
 
 use super::Reclaim;
 use super::store::{self, Records};

@@ -28,7 +28,7 @@ impl Snapshots<'_> {
     /// Replaces that record, if it still has the revision `seen`.
     ///
     /// # Errors
-    /// [`FsError::Busy`] if it does not, [`FsError::NotSupported`] before cluster version 3, and those of the shard.
+    /// [`FsError::Busy`] if it does not, [`FsError::NotSupported`] without `Feature::Archives`, and those of the shard.
     #[env::boxed]
     pub async fn set_archive_record(&self, fs: FsId, seen: u64, value: Bytes) -> Result<(), FsError> {
         let action = Action::SetArchive { revision: seen.saturating_add(1), value };

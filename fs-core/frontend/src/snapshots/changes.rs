@@ -12,7 +12,7 @@ use metadata::Locking;
 use namespace::queries::content::{Located, Place, locate_extents};
 use namespace::replica::diff::{self, Changes, Cursor, Span};
 use namespace::replica::{FileRange, LANES};
-use types::{ByteRange, FileId, FsError, FsId, InodeId, Slot};
+use types::{ByteRange, Feature, FileId, FsError, FsId, InodeId, Slot};
 use vfs::OwnerId;
 
 const READS_AT_ONCE: usize = 16;
@@ -23,10 +23,10 @@ impl Snapshots<'_> {
     /// The slots in which the snapshots may differ. Call this before [`Self::changes`].
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] before cluster version 10; any error from reading the metadata.
+    /// [`FsError::NotSupported`] without [`Feature::SnapshotDiff`]; any error from reading the metadata.
     #[env::boxed]
     pub async fn changed_slots(&self, span: Span) -> Result<Vec<Slot>, FsError> {
-        self.core.require_version(namespace::VERSION_10)?;
+        self.core.require(Feature::SnapshotDiff)?;
         if !self.core.shards.settled().await {
             return Err(FsError::Delay);
         }

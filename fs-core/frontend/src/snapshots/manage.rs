@@ -98,7 +98,7 @@ impl Snapshots<'_> {
     ///
     /// # Errors
     /// [`FsError::Invalid`] for a bad name, [`FsError::Exists`], [`FsError::QuotaExceeded`] if there are too
-    /// many, [`FsError::NotSupported`] before cluster version 2, and any error of write-back or the shards.
+    /// many, [`FsError::NotSupported`] without `Feature::Snapshots`, and any error of write-back or the shards.
     #[env::boxed]
     pub async fn create_snapshot(
         &self,

@@ -36,7 +36,7 @@ pub struct Delivery {
     pub ranges: Vec<FileRange>,
 }
 
-/// A call to the owner of a slot, from cluster version 10.
+/// A call to the owner of a slot. Needs `Feature::Replication`.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum ReplicaCall {
     Slots(Span, Slot),

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use types::{FsError, FsId, InodeId, StripeId};
+use types::{Feature, FsError, FsId, InodeId, StripeId};
 
 /// The shortest pause between passes; after a long pass it is `REST_FACTOR` times as long as that took.
 const PERIOD: Duration = Duration::from_secs(3);
@@ -123,7 +123,7 @@ pub(super) async fn run(weak: Weak<Core>) {
             this.tier().reclaim_soon();
         }
         let mut took = Duration::ZERO;
-        if this.cluster_version() >= namespace::VERSION_3
+        if this.supports(Feature::Tier)
             && (tier.needs_reclaim.swap(false, Ordering::Relaxed) || revisit.is_some_and(|at| begun >= at))
         {
             let start = this.clock.monotonic();

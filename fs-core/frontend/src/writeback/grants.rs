@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::timeout;
-use types::{ByteRange, FileId};
+use types::{ByteRange, Feature, FileId};
 use vfs::{ClientId, WriteDirect};
 
 /// Covers the rounding of a grant's expiry, and the difference between the nodes' clocks. Together with the
@@ -103,8 +103,7 @@ impl WriteGrants {
 impl<'a> WriteBack<'a> {
     /// The data plane, if clients may do direct I/O now.
     pub(crate) fn granting(self) -> Option<&'a DataPlane> {
-        let is_allowed =
-            |plane: &&DataPlane| plane.is_granting() && self.core.cluster_version() >= namespace::VERSION_4;
+        let is_allowed = |plane: &&DataPlane| plane.is_granting() && self.core.supports(Feature::DirectIo);
         self.core.stripes.of_cluster().filter(is_allowed)
     }
 

@@ -71,8 +71,9 @@ impl Transfer {
         }
         let mut missing = self.missing.lock().await;
         let Some(listed) = missing.as_mut() else {
-            let why = "the receiver needs cluster version 13 to go on without it";
-            return Err(self.blocked(&[(ino, range)], why).await);
+            let version = types::Feature::MissingBlocks.version();
+            let why = format!("the receiver needs cluster version {version} to go on without it");
+            return Err(self.blocked(&[(ino, range)], &why).await);
         };
         listed.push((ino, range));
         coalesce(listed);

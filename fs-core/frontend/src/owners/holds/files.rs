@@ -37,11 +37,12 @@ pub(crate) enum FileCall {
     StoreFetched(FsId, Bytes, Vec<Move>),
     /// Reads or stores a part of the changes between two snapshots.
     Replica(crate::snapshots::ReplicaCall),
-    /// Submits an encoded command under these claims. Replies with its [`namespace::Outcome`]. Needs cluster version 12.
+    /// Submits an encoded command under these claims. Replies with its [`namespace::Outcome`].
+    /// Needs `Spreading`.
     Submit(Vec<Claim>, Bytes),
-    /// Replies whether an open denies writing a file that the caller holds. Needs cluster version 13.
+    /// Replies whether an open denies writing a file that the caller holds. Needs `ForeignShareModes`.
     DeniesWriting(FileId),
-    /// Replies with [`locking::Locks::is_reserved`]. Needs cluster version 13.
+    /// Replies with [`locking::Locks::is_reserved`]. Needs `ForeignShareModes`.
     IsReserved(FileId),
 }
 
@@ -86,7 +87,9 @@ impl Frontend {
             FileCall::Submit(claims, command) => {
                 let command = Command::decode(&command).ok_or(FsError::Invalid)?;
                 // The caller may have heard of an upgrade's switch first.
-                self.require_version(command.action.required_version()).map_err(|_| FsError::Delay)?;
+                if self.cluster_version() < command.action.required_version() {
+                    return Err(FsError::Delay);
+                }
                 return encode(&claims::under(claims, Box::pin(self.submit(&command, false))).await?);
             }
             FileCall::DeniesWriting(file) => {
