@@ -36,6 +36,7 @@ const BUCKET: &[u8] = b"s3.bucket";
 const S3: &[u8] = b"s3";
 
 /// What becomes of files' data.
+#[derive(Clone, Copy)]
 pub(crate) enum Data<'a> {
     /// They are written before a file is complete.
     Copied,
@@ -43,15 +44,7 @@ pub(crate) enum Data<'a> {
     Declared(&'a Frontend),
 }
 
-impl Clone for Data<'_> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl Copy for Data<'_> {}
-
-struct Restorer<'a> {
+pub(crate) struct Restorer<'a> {
     files: &'a dyn Vfs,
     data: Data<'a>,
     ctx: Ctx,
@@ -104,42 +97,37 @@ pub(crate) fn damaged_files(count: u64, first: &str) -> ArchiveError {
     damaged(&format!("{first}; all files but {count} are restored, and the log names those"))
 }
 
-/// Restores everything but the attributes of the root.
-pub(crate) async fn below_root(
-    (files, data): (&dyn Vfs, Data<'_>),
-    fs: FsId,
-    (repository, table): (&Repository, &Table),
-    progress: &Progress,
-) -> Result<()> {
-    let (ctx, state) = (Ctx::new(Cred::root()), Mutex::default());
-    let this = Restorer { files, data, ctx, packs: PackReader::new(repository), table, progress, state };
-    this.tree(InodeId::ROOT.0, FileId::root(fs)).await?;
-    if let Some(ino) = table.system {
-        let dir = files.system(&this.ctx, vfs::System { fs }).await?.dir;
-        let (node, attr) = this.tree(ino, dir).await?;
-        this.complete(&node, &attr).await?;
+impl<'a> Restorer<'a> {
+    pub(crate) fn new(
+        (files, data): (&'a dyn Vfs, Data<'a>),
+        (repository, table): (&Repository, &'a Table),
+        progress: &'a Progress,
+    ) -> Restorer<'a> {
+        let (ctx, state) = (Ctx::new(Cred::root()), Mutex::default());
+        Restorer { files, data, ctx, packs: PackReader::new(repository), table, progress, state }
     }
-    if let Some((count, first)) = this.state.lock().damage.take() {
-        return Err(damaged_files(count, &first));
+
+    /// Restores everything but the attributes of the root.
+    pub(crate) async fn below_root(self, fs: FsId) -> Result<()> {
+        self.tree(InodeId::ROOT.0, FileId::root(fs)).await?;
+        if let Some(ino) = self.table.system {
+            let dir = self.files.system(&self.ctx, vfs::System { fs }).await?.dir;
+            let (node, attr) = self.tree(ino, dir).await?;
+            self.complete(&node, &attr).await?;
+        }
+        if let Some((count, first)) = self.state.lock().damage.take() {
+            return Err(damaged_files(count, &first));
+        }
+        self.protect().await
     }
-    this.protect().await
-}
 
-/// Restores the attributes of the root, which lets users in.
-pub(crate) async fn root(
-    (files, data): (&dyn Vfs, Data<'_>),
-    fs: FsId,
-    (repository, table): (&Repository, &Table),
-    progress: &Progress,
-) -> Result<()> {
-    let (ctx, state) = (Ctx::new(Cred::root()), Mutex::default());
-    let this = Restorer { files, data, ctx, packs: PackReader::new(repository), table, progress, state };
-    let attr = files.getattr(&this.ctx, vfs::GetAttr { file: FileId::root(fs) }).await?.attr;
-    this.complete(&this.node(InodeId::ROOT.0).await?, &attr).await?;
-    this.protect().await
-}
+    /// Restores the attributes of the root, which lets users in.
+    pub(crate) async fn root(self, fs: FsId) -> Result<()> {
+        let attr = self.files.getattr(&self.ctx, vfs::GetAttr { file: FileId::root(fs) }).await?.attr;
+        self.complete(&self.node(InodeId::ROOT.0).await?, &attr).await?;
+        self.protect().await
+    }
 
-impl Restorer<'_> {
     async fn node(&self, ino: u64) -> Result<Node> {
         let key = ino >> INODE_PAGE_BITS;
         let known = self.state.lock().pages.get(&key).cloned();
@@ -425,9 +413,7 @@ impl Restorer<'_> {
                 }
             }
         }
-        self.files
-            .commit(&self.ctx, vfs::Commit { file, range: ByteRange { offset: 0, end: u64::MAX } })
-            .await?;
+        self.files.commit(&self.ctx, vfs::Commit { file, range: ByteRange::ALL }).await?;
         Ok(())
     }
 

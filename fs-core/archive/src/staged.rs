@@ -33,10 +33,10 @@ pub(crate) async fn run(
         let table: Table = repository.table(restore.summary.upload).await?;
         let (archive, data) = ((repository, &table), Data::Declared(frontend));
         if stage < Some(Stage::Root) {
-            restore::below_root((files, data), fs, archive, progress).await?;
+            restore::Restorer::new((files, data), archive, progress).below_root(fs).await?;
             set(Some(Stage::Root)).await?;
         }
-        restore::root((files, data), fs, archive, progress).await?;
+        restore::Restorer::new((files, data), archive, progress).root(fs).await?;
         set(Some(Stage::Data)).await?;
         tracing::info!(fs = fs.0, "a filesystem is served while its data are restored");
     }

@@ -121,8 +121,8 @@ impl Worker {
         } else {
             let table = repository.table(restore.summary.upload).await?;
             let target = (&files as &dyn vfs::Vfs, Data::Copied);
-            restore::below_root(target, fs, (&repository, &table), progress).await?;
-            restore::root(target, fs, (&repository, &table), progress).await?;
+            restore::Restorer::new(target, (&repository, &table), progress).below_root(fs).await?;
+            restore::Restorer::new(target, (&repository, &table), progress).root(fs).await?;
             let done = |record: &mut Record| {
                 record.restore = None;
                 Ok(())

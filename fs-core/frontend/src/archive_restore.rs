@@ -151,7 +151,7 @@ impl ArchiveRestore<'_> {
         origin: u64,
         all: &[ByteRange],
     ) -> Result<(), FsError> {
-        let (mut left, mut failures) = (ByteRange { offset: 0, end: u64::MAX }, 0);
+        let (mut left, mut failures) = (ByteRange::ALL, 0);
         while failures < TRIES {
             let clipped = all.iter().map(|range| within(*range, left)).filter(|range| !range.is_empty());
             let ranges: Vec<_> = clipped.take(RANGES_MAX).collect();

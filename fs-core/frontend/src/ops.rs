@@ -65,7 +65,7 @@ pub(crate) use kept_client::{adopt_clients, forget_requests, keep_client, kept_c
 pub(crate) use link::link;
 pub(crate) use list::list;
 pub(crate) use lock::{lock, release_owner, test_lock};
-pub(crate) use lookup::{find, lookup, lookup_parent, resolve};
+pub(crate) use lookup::{find, has_entry, lookup, lookup_parent, resolve};
 pub(crate) use lookup_folded::{lookup_folded, lookup_path};
 pub(crate) use name_handle::name_handle;
 pub(crate) use note_read::note_read;

@@ -31,6 +31,24 @@ pub(crate) async fn resolve(fe: &Frontend, dir: FileId, name: &Name) -> Result<(
     fe.unlocked(|| fe.query_across(|map| directory::resolve(map, &ctx.cred, dir, name))).await
 }
 
+/// Whether `dir` has a stored entry of this name. Also checks the right to search `dir`.
+pub(crate) async fn has_entry(
+    fe: &Frontend,
+    ctx: &Ctx,
+    dir: FileId,
+    name: &Name,
+    fold: bool,
+) -> Result<bool, FsError> {
+    let stored = |map: &dyn OrderedMap| match fold {
+        true => directory::lookup_folded(map, &ctx.cred, dir, name).map(drop),
+        false => directory::lookup(map, &ctx.cred, dir, name).map(drop),
+    };
+    match fe.unlocked(|| fe.query_across(stored)).await {
+        Err(FsError::NotFound) => Ok(false),
+        other => other.map(|()| true),
+    }
+}
+
 pub(crate) async fn find(fe: &Frontend, ctx: &Ctx, Find { dir, name }: Find) -> Result<FindReply, FsError> {
     FindReply::of(lookup(fe, ctx, Lookup { dir, name }).await)
 }

@@ -2,7 +2,6 @@
 //! ordinary directory, except that nothing but a deletion adds to it.
 
 use super::{RecycleBins, is_of_file_protocol};
-use map::OrderedMap;
 use namespace::queries::directory;
 use namespace::{Action, Exists, recycle};
 use types::{Attr, Cred, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
@@ -59,14 +58,8 @@ impl RecycleBins<'_> {
         if !matches || !is_of_file_protocol(ctx) || !self.state.apply_to(dir.fs) {
             return Ok(None);
         }
-        // This also checks the right to search the directory.
-        let stored = |map: &dyn OrderedMap| match fold {
-            true => directory::lookup_folded(map, &ctx.cred, dir, name).map(drop),
-            false => directory::lookup(map, &ctx.cred, dir, name).map(drop),
-        };
-        match Box::pin(self.core.unlocked(|| self.core.query_across(stored))).await {
-            Err(FsError::NotFound) => {}
-            other => return other.map(|()| None),
+        if Box::pin(crate::ops::has_entry(self.core, ctx, dir, name, fold)).await? {
+            return Ok(None);
         }
         let Some(bin) = self.bin_of(dir).await? else { return Ok(None) };
         // A crash may have come between a change of the directory's permissions and that of the bin's.

@@ -5,7 +5,6 @@
 //! Only the steps between these three are special; everything else is an ordinary query on the snapshot.
 
 use super::Snapshots;
-use map::OrderedMap;
 use namespace::queries::{directory, inode};
 use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
@@ -73,13 +72,8 @@ impl Snapshots<'_> {
         if !matches(SNAPSHOTS_NAME) || self.state.catalog(dir.fs).existing().next().is_none() {
             return Ok(None);
         }
-        let stored = |map: &dyn OrderedMap| match fold {
-            true => directory::lookup_folded(map, &ctx.cred, dir, name).map(drop),
-            false => directory::lookup(map, &ctx.cred, dir, name).map(drop),
-        };
-        match Box::pin(self.core.unlocked(|| self.core.query_across(stored))).await {
-            Err(FsError::NotFound) => {}
-            other => return other.map(|()| None),
+        if Box::pin(crate::ops::has_entry(self.core, ctx, dir, name, fold)).await? {
+            return Ok(None);
         }
         let attr = Box::pin(self.core.attr(FileId { fs: dir.fs.listing(), ..dir })).await?;
         Ok(Some((name_of(SNAPSHOTS_NAME)?, attr)))
