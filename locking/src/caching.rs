@@ -1,8 +1,13 @@
-//! SMB oplocks and leases (MS-FSA 2.1.5.18, MS-SMB2 3.3.1.4): what the holders of an inode's handles may cache.
+//! SMB oplocks and leases (MS-FSA 2.1.5.18, MS-SMB2 3.3.1.4): the rights to cache an inode's reads, writes
+//! and handles. An oplock is modelled as a lease whose key is one handle. A lease ends with its last handle.
 //!
-//! Both are called leases here; an oplock is a lease whose key is one handle. A lease ends with its last handle.
-//! A break lowers it: at once if it allows only reading, else when the holder acknowledges or its deadline
-//! passes. Times are milliseconds on the caller's clock.
+//! A conflicting access *breaks* a lease, which lowers its rights:
+//!
+//! - A read-only lease drops to nothing at once.
+//! - Any other lease keeps its rights until the holder acknowledges, or loses them all at the deadline.
+//! - A conflict during a break lowers the target. The next break is sent after the acknowledgement.
+//!
+//! Times are milliseconds on the caller's clock.
 
 use crate::{Client, HandleMode, OpenKey};
 use serde::{Deserialize, Serialize};
@@ -60,8 +65,8 @@ impl Caching {
         self.0 & !other.0 == 0
     }
 
-    /// This set as a request for a directory's lease. Those requests use bits of their own, for which the owners of
-    /// earlier releases grant nothing: they miss some changes of a directory's entries.
+    /// This set as a request for a directory's lease. Such requests have bits of their own on the wire, so
+    /// that an owner that does not track all changes of directory entries grants nothing.
     #[must_use]
     pub const fn for_directory(self) -> Caching {
         Caching(self.without(Caching::WRITE).0 << DIRECTORY_SHIFT)
@@ -155,7 +160,7 @@ pub struct CacheState {
     pub is_breaking: bool,
 }
 
-/// Tells a holder to cache less.
+/// A break notification, which lowers a holder's caching.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CacheBreak {
     /// The lease.
@@ -168,7 +173,7 @@ pub struct CacheBreak {
     pub epoch: u16,
 }
 
-/// An access, other than opening a handle, that leases may be in the way of.
+/// An access, other than opening a handle, that may conflict with leases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CacheConflict {
     /// Another protocol reads the attributes: waits for cached writes.
@@ -187,7 +192,7 @@ pub enum CacheConflict {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Breaking {
-    /// What the holder was told.
+    /// The target in the break notification.
     announced: Caching,
     /// What the waiting requests allow; at most `announced`.
     required: Caching,

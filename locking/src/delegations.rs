@@ -1,49 +1,54 @@
-//! Which files are delegated to whom, what is in the way of others, and what is asked back.
+//! Delegations and their recall (RFC 8881 section 10.4). A client holds at most one delegation of a file.
+//! Read and directory delegations are shared; write and write-behind delegations are exclusive.
 //!
-//! A client may hold one delegation of a file: to read, together with others, or to write, alone. Whoever is about to look at a file or to change it
-//! begins a [`Use`], is told which delegations of others are in its way ([`Delegations::in_way`]), has their holders
-//! asked, and goes on when none is left. A holder that keeps a delegation for longer than a term after it was asked loses it to whoever
-//! waits. Nothing is delegated to anybody against a use of another that is under way, and a file that was asked back is not delegated
-//! again for a while, which grows as long as that goes on. A directory ([`Delegation::Directory`]) is in the way of its own holder, too.
+//! A request begins a [`Use`] of its files, which blocks conflicting grants, and polls
+//! [`Delegations::in_way`] until no conflicting delegation is left. A client's own delegation conflicts only
+//! if it is of a directory.
 //!
-//! Who writes behind ([`Delegation::Behind`]), and decides on locks by itself, says of what it sends under which delegation that is
-//! ([`Delegations::write`]): what comes after the delegation is lost is refused, and it is not lost while such a write is being taken.
+//! - *Held*: the first conflict recalls the delegation. The file then gets no new delegation during a
+//!   back-off, which doubles while recalls recur.
+//! - *Recalled*: the holder has one term to return it. After that, a waiting request revokes it.
+//! - *Unclaimed*: it predates a restart, so it cannot be recalled. Conflicting requests other than reads wait
+//!   until it is reclaimed or dropped.
+//! - *Abandoned*: its write-behind holder is gone, so a waiting request revokes it without a timeout.
 //!
-//! Moments are counted by whoever holds this state; only their order and distance matter. Source: RFC 8881 section 10.4.
+//! The holder of a [`Delegation::Behind`] buffers writes and grants locks locally, and names the delegation
+//! in each update that it sends ([`Delegations::write`]). An update is refused after the revocation, and the
+//! revocation waits for updates in progress. Times are milliseconds on the caller's monotonic clock.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::ops::Range;
 use types::{Delegation, DelegationId, FileId};
 
-/// Delegations at once, at most.
+/// The limit on all delegations.
 const ALL_MAX: usize = 1 << 16;
-/// Delegations of one client, at most.
+/// The limit on one client's delegations.
 const PER_CLIENT_MAX: usize = 1 << 14;
-/// For how long a file that was asked back is left alone, in milliseconds: at first, and at most.
-const CALM_MIN: u64 = 1_000;
-const CALM_MAX: u64 = 64_000;
-/// How long who writes behind may take to send what it has, in milliseconds.
-const BEHIND_TERM: u64 = 10_000;
-/// Files that are left alone at once; others are delegated again.
-const CALM_FILES_MAX: usize = 1 << 14;
-/// Delegations to write of which it is remembered that they have ended.
+/// The first and the longest back-off after a recall, in milliseconds.
+const BACKOFF_MIN_MS: u64 = 1_000;
+const BACKOFF_MAX_MS: u64 = 64_000;
+/// The recall timeout of a write-behind delegation, in milliseconds.
+const WRITE_BEHIND_TERM_MS: u64 = 10_000;
+/// The limit on files in back-off. Further files get none.
+const BACKOFF_FILES_MAX: usize = 1 << 14;
+/// Ended exclusive delegations that are kept for [`Delegations::was_written`].
 const ENDED_MAX: usize = 256;
 
-/// What somebody is about to do with a file.
+/// The access that a request needs to a file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Need {
-    /// To look at its content, size or times, or to open it for that.
+    /// To read its content, size or times, or to open it for reading.
     Look,
-    /// To take or look for a lock that others may share.
+    /// To take or test a shared lock.
     Lock,
-    /// To change anything of it, or to open it for that.
+    /// To change it, or to open it for writing.
     Change,
     /// To change a directory.
     Names,
 }
 
-/// A delegation and who holds it.
+/// A delegation and its holder.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Delegated<C> {
     /// The holder.
@@ -56,32 +61,33 @@ pub struct Delegated<C> {
     pub kind: Delegation,
 }
 
-/// Something that is being done with files.
+/// A request in progress on some files.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Use<C> {
     client: C,
     of: Vec<(FileId, Need)>,
 }
 
-/// What is in the way of a use.
+/// The delegations that conflict with a use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InWay<C> {
-    /// Their holders have to be asked now; they were not before.
+    /// Newly recalled: the caller must send the recalls.
     pub ask: Vec<Delegated<C>>,
-    /// Their holders have lost them now, and have to be told so before anything else is done.
+    /// Newly revoked: the caller must notify the holders before it does anything else.
     pub lost: Vec<Delegated<C>>,
-    /// These have not answered in time, and lose what they write behind as soon as they may be passed.
+    /// Write-behind holders whose recall has timed out. Their delegations are revoked once `may_pass` allows
+    /// it.
     pub late: Vec<C>,
-    /// Whether any is left in the way.
+    /// Whether a conflicting delegation remains.
     pub waits: bool,
-    /// When to look again at the latest.
+    /// The time of the next recall timeout.
     pub until: Option<u64>,
 }
 
 /// Why a file is not delegated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Refusal {
-    /// Somebody else is at it, or has been a short while ago.
+    /// Another client uses the file, or the file is in back-off.
     Contended,
     /// The client holds a delegation of it.
     Held,
@@ -91,14 +97,14 @@ pub enum Refusal {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// The holder may go on.
+    /// Granted, and not recalled.
     Held,
-    /// The holder was asked at this moment.
-    Asked(u64),
-    /// Of a former life: the holder has not claimed it yet, and cannot be asked.
-    Former,
-    /// The holder is not waited for any more.
-    GivenUp,
+    /// Recalled at this time.
+    Recalled(u64),
+    /// Granted before a restart, and not yet reclaimed.
+    Unclaimed,
+    /// The holder is gone.
+    Abandoned,
 }
 
 #[derive(Debug)]
@@ -107,7 +113,7 @@ struct Holder<C> {
     id: DelegationId,
     kind: Delegation,
     state: State,
-    /// Writes under this delegation that are being taken.
+    /// Writes in progress under this delegation.
     writes: u32,
 }
 
@@ -118,23 +124,23 @@ struct File<C> {
 }
 
 #[derive(Debug)]
-struct Calm {
+struct Backoff {
     until: u64,
     span: u64,
 }
 
-/// How many delegations to write had ended at some moment.
+/// A position in the sequence of ended exclusive delegations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ends(usize);
 
-/// All delegations of one owner of this state.
+/// All delegations that one server has granted.
 #[derive(Debug)]
 pub struct Delegations<C> {
     files: HashMap<FileId, File<C>>,
     ids: HashMap<DelegationId, FileId>,
     counts: HashMap<C, usize>,
-    calm: HashMap<FileId, Calm>,
-    /// The last files whose writers have lost their delegations or given them back, the newest first, and how many there were in all.
+    backoffs: HashMap<FileId, Backoff>,
+    /// The files whose exclusive delegations ended last, newest first. `ends` counts all that have ended.
     ended: VecDeque<FileId>,
     ends: Ends,
     term: u64,
@@ -142,8 +148,8 @@ pub struct Delegations<C> {
 }
 
 impl Need {
-    /// Whether a delegation of this kind is in the way of others who need this.
-    const fn meets(self, kind: Delegation) -> bool {
+    /// Whether this access conflicts with another client's delegation of this kind.
+    const fn conflicts(self, kind: Delegation) -> bool {
         matches!(
             (self, kind),
             (Need::Change | Need::Names, _) | (_, Delegation::Write) | (Need::Lock, Delegation::Behind)
@@ -151,7 +157,7 @@ impl Need {
     }
 }
 
-/// Whether what `user` does can be in the way of what `holder` holds.
+/// Whether an access by `user` can conflict with a delegation of `holder`.
 fn concerns<C: Eq>(user: C, holder: C, kind: Delegation) -> bool {
     user != holder || kind == Delegation::Directory
 }
@@ -163,11 +169,11 @@ impl<C> File<C> {
 }
 
 impl<C: Copy + Eq + Hash> Delegations<C> {
-    /// None yet; a holder that was asked has `term` milliseconds.
+    /// An empty table, with a recall timeout of `term` milliseconds.
     #[must_use]
     pub fn new(term: u64) -> Delegations<C> {
-        let (files, ids, counts, calm, ended, ends) = Default::default();
-        Delegations { files, ids, counts, calm, ended, ends, term, next: 1 }
+        let (files, ids, counts, backoffs, ended, ends) = Default::default();
+        Delegations { files, ids, counts, backoffs, ended, ends, term, next: 1 }
     }
 
     /// Gives later delegations numbers above `first`.
@@ -175,7 +181,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         self.next = self.next.max(first + 1);
     }
 
-    /// Changes the time that holders have.
+    /// Changes the recall timeout.
     pub fn set_term(&mut self, term: u64) {
         self.term = term;
     }
@@ -192,7 +198,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         self.ids.is_empty()
     }
 
-    /// Everything that is delegated, in the order in which it was.
+    /// All delegations, in the order of their grants.
     #[must_use]
     pub fn all(&self) -> Vec<Delegated<C>> {
         self.chosen(|_| true)
@@ -219,19 +225,20 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         Use { client, of }
     }
 
-    /// Ends a use, whatever became of it.
+    /// Ends a use, whether or not it succeeded.
     pub fn end(&mut self, used: Use<C>) {
         for (file, need) in used.of {
             let Some(at) = self.files.get_mut(&file) else { continue };
             if let Some(found) = at.uses.iter().position(|one| *one == (used.client, need)) {
                 at.uses.swap_remove(found);
             }
-            self.tidy(file);
+            self.remove_if_unused(file);
         }
     }
 
-    /// What is in the way of `client` at `now`. To be asked again whenever a delegation has gone, and at
-    /// [`InWay::until`]. `may_pass` says whether others may go on without what somebody has written behind: a next life has to know of it.
+    /// Recalls or revokes the delegations that conflict with these accesses. Call again whenever a delegation
+    /// ends, and at [`InWay::until`]. `may_pass` says whether a holder's buffered writes may be discarded,
+    /// which must be recorded first so that it is known after a restart.
     pub fn in_way(
         &mut self,
         now: u64,
@@ -243,25 +250,26 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         let mut found = InWay { ask, lost, late, waits: false, until: None };
         for (file, need) in of {
             let Some(at) = self.files.get_mut(file) else { continue };
-            let mut asked = false;
+            let mut recalled = false;
             for held in &mut at.holders {
-                if !concerns(client, held.client, held.kind) || !need.meets(held.kind) {
+                if !concerns(client, held.client, held.kind) || !need.conflicts(held.kind) {
                     continue;
                 }
                 let delegated = Delegated { client: held.client, file: *file, id: held.id, kind: held.kind };
-                let term = if held.kind == Delegation::Behind { BEHIND_TERM } else { self.term };
+                let term = if held.kind == Delegation::Behind { WRITE_BEHIND_TERM_MS } else { self.term };
                 let until = match held.state {
-                    // Whatever its holder has closed is known here; what it has opened or locked is not.
-                    State::Former if *need == Need::Look => continue,
-                    State::Former => {
+                    // The server has the data of every file that the holder closed, but not its opens and
+                    // locks.
+                    State::Unclaimed if *need == Need::Look => continue,
+                    State::Unclaimed => {
                         found.waits = true;
                         continue;
                     }
-                    State::Asked(at) => at.saturating_add(term),
-                    State::GivenUp => now,
+                    State::Recalled(at) => at.saturating_add(term),
+                    State::Abandoned => now,
                     State::Held => {
-                        held.state = State::Asked(now);
-                        asked = true;
+                        held.state = State::Recalled(now);
+                        recalled = true;
                         found.ask.push(delegated);
                         now.saturating_add(term)
                     }
@@ -274,13 +282,13 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
                     found.late.push(held.client);
                 }
                 found.waits = true;
-                // A write that is being taken comes to its end, which is told.
+                // A write in progress needs no timeout: the caller is notified of its end.
                 if until > now {
                     found.until = Some(found.until.map_or(until, |other| other.min(until)));
                 }
             }
-            if asked {
-                self.calm(now, *file);
+            if recalled {
+                self.back_off(now, *file);
             }
         }
         for lost in &found.lost {
@@ -289,26 +297,27 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         found
     }
 
-    /// The delegation to write, of somebody but `client`, that `file` is under, and whether its holder was asked to give it back:
-    /// what it holds may be newer than what is known here.
+    /// Another client's exclusive delegation of `file`, and whether it has been recalled. Its holder may have
+    /// newer data than the server.
     #[must_use]
     pub fn written_by(&self, client: C, file: FileId) -> Option<(Delegated<C>, bool)> {
         let held = self.writer(client, file)?;
         let delegated = Delegated { client: held.client, file, id: held.id, kind: held.kind };
         match held.state {
             State::Held => Some((delegated, false)),
-            State::Asked(_) | State::GivenUp => Some((delegated, true)),
-            State::Former => None,
+            State::Recalled(_) | State::Abandoned => Some((delegated, true)),
+            State::Unclaimed => None,
         }
     }
 
-    /// To be taken before attributes are read of files that show only then.
+    /// Call before a read of attributes whose files are not known in advance, for
+    /// [`Delegations::was_written`].
     #[must_use]
     pub fn ends(&self) -> Ends {
         self.ends
     }
 
-    /// Whether somebody may have known more of `file` than was known here, at some moment `since`.
+    /// Whether a client may have had newer data of `file` than the server at any time after `since`.
     #[must_use]
     pub fn was_written(&self, since: Ends, client: C, file: FileId) -> bool {
         let count = self.ends.0.wrapping_sub(since.0);
@@ -317,7 +326,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
             || self.ended.iter().take(count).any(|ended| *ended == file)
     }
 
-    /// Whether somebody but `client` may write `file` without anybody being told, now or once it has claimed that.
+    /// Whether another client has, or may reclaim, an exclusive delegation of `file`.
     #[must_use]
     pub fn may_be_written(&self, client: C, file: FileId) -> bool {
         self.writer(client, file).is_some()
@@ -328,12 +337,12 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         at.holders.iter().find(|held| held.kind.is_alone() && held.client != client)
     }
 
-    /// The holder is asked at `now` although nobody waits.
+    /// Marks a delegation as recalled at `now`, although no request waits for it.
     pub fn ask(&mut self, now: u64, id: DelegationId) {
         if let Some(held) = self.held(id)
             && matches!(held.state, State::Held)
         {
-            held.state = State::Asked(now);
+            held.state = State::Recalled(now);
         }
     }
 
@@ -342,8 +351,8 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         at.holders.iter_mut().find(|held| held.id == id)
     }
 
-    /// A write of `client` under a delegation of its own is about to be taken: until [`Delegations::written`] nobody gets past that delegation.
-    /// `false`: the client has lost it, or had none.
+    /// Begins a write under a delegation, which cannot be revoked until [`Delegations::written`]. Returns
+    /// `false` if `client` does not hold the delegation, or its recall has timed out.
     #[must_use]
     pub fn write(&mut self, now: u64, client: C, file: FileId, id: DelegationId) -> bool {
         if self.ids.get(&id) != Some(&file) {
@@ -351,40 +360,43 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         }
         let Some(held) = self.held(id).filter(|held| held.client == client) else { return false };
         let has_it = match held.state {
-            // Whoever passes takes it away.
-            State::Held | State::GivenUp => true,
-            State::Asked(at) => now < at.saturating_add(BEHIND_TERM),
-            State::Former => false,
+            // An abandoned delegation is valid until a conflicting request revokes it.
+            State::Held | State::Abandoned => true,
+            State::Recalled(at) => now < at.saturating_add(WRITE_BEHIND_TERM_MS),
+            State::Unclaimed => false,
         };
         held.writes += u32::from(has_it);
         has_it
     }
 
-    /// That write has come to its end. The time that it `took` is not the holder's, who sends the next only now.
+    /// Ends a write. The time that it `took` extends a recall's timeout, since the holder could not send the
+    /// next write meanwhile.
     pub fn written(&mut self, took: Range<u64>, id: DelegationId) {
         let Some(held) = self.held(id) else { return };
         held.writes -= 1;
-        if let State::Asked(at) = &mut held.state {
+        if let State::Recalled(at) = &mut held.state {
             *at += took.end.saturating_sub(took.start.max(*at));
         }
     }
 
-    /// What of `client` was asked back and is still there, where it writes behind.
+    /// The client's write-behind delegations that have been recalled and not returned.
     #[must_use]
     pub fn asked_of(&self, client: C) -> Vec<Delegated<C>> {
         self.chosen(|held| {
-            held.client == client && held.kind == Delegation::Behind && matches!(held.state, State::Asked(_))
+            held.client == client
+                && held.kind == Delegation::Behind
+                && matches!(held.state, State::Recalled(_))
         })
     }
 
-    /// Whoever waits for what `client` writes behind goes on without it: the client is gone.
+    /// Abandons the write-behind delegations of a client that is gone.
     pub fn give_up(&mut self, client: C) {
         if !self.counts.contains_key(&client) {
             return;
         }
         let holders = self.files.values_mut().flat_map(|at| &mut at.holders);
         for held in holders.filter(|held| held.client == client && held.kind == Delegation::Behind) {
-            held.state = State::GivenUp;
+            held.state = State::Abandoned;
         }
     }
 
@@ -406,38 +418,38 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
             if at.holders.iter().any(|held| held.client == client) {
                 return Err(Refusal::Held);
             }
-            if at.holders.iter().any(is_in_way) || uses.any(|(_, need)| need.meets(kind)) {
+            if at.holders.iter().any(is_in_way) || uses.any(|(_, need)| need.conflicts(kind)) {
                 return Err(Refusal::Contended);
             }
         }
-        if self.calm.get(&file).is_some_and(|calm| now < calm.until) {
+        if self.backoffs.get(&file).is_some_and(|it| now < it.until) {
             return Err(Refusal::Contended);
         }
         self.add(client, file, kind, State::Held).ok_or(Refusal::Full)
     }
 
-    /// The delegation was one of a former life.
+    /// Adds an unclaimed delegation from before a restart.
     pub fn restore(&mut self, client: C, file: FileId, kind: Delegation) {
         let known =
             self.files.get(&file).is_some_and(|at| at.holders.iter().any(|held| held.client == client));
         if !known {
-            self.add(client, file, kind, State::Former);
+            self.add(client, file, kind, State::Unclaimed);
         }
     }
 
-    /// What the client holds of the file.
+    /// The client's delegation of the file.
     #[must_use]
     pub fn held_by(&self, client: C, file: FileId) -> Option<DelegationId> {
         self.files.get(&file)?.holders.iter().find(|held| held.client == client).map(|held| held.id)
     }
 
-    /// Of which kind that is.
+    /// The kind of the client's delegation of the file.
     #[must_use]
     pub fn kind_held_by(&self, client: C, file: FileId) -> Option<Delegation> {
         self.files.get(&file)?.holders.iter().find(|held| held.client == client).map(|held| held.kind)
     }
 
-    /// Whether the client has this delegation, and was not asked to give it back.
+    /// Whether the client holds this delegation, and it has not been recalled.
     #[must_use]
     pub fn is_left_to(&self, client: C, id: DelegationId) -> bool {
         let at = self.ids.get(&id).and_then(|file| self.files.get(file));
@@ -446,24 +458,24 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         at.is_some_and(|at| at.holders.iter().any(is_it))
     }
 
-    /// The client claims what it had in a former life.
+    /// Reclaims a delegation that was restored after a restart.
     ///
     /// # Errors
     /// [`Refusal::Contended`] when it had none.
     pub fn claim(&mut self, client: C, file: FileId, kind: Delegation) -> Result<DelegationId, Refusal> {
         let at = self.files.get_mut(&file).ok_or(Refusal::Contended)?;
         let is_it = |held: &&mut Holder<C>| {
-            held.client == client && held.kind >= kind && matches!(held.state, State::Former)
+            held.client == client && held.kind >= kind && matches!(held.state, State::Unclaimed)
         };
         let held = at.holders.iter_mut().find(is_it).ok_or(Refusal::Contended)?;
         (held.state, held.kind) = (State::Held, kind);
         Ok(held.id)
     }
 
-    /// The client claims what it had in a former life of which nothing else is known.
+    /// Reclaims a delegation of which the server has no record.
     ///
     /// # Errors
-    /// [`Refusal::Contended`] when somebody else has claimed what cannot be together with it.
+    /// [`Refusal::Contended`] if the file has a conflicting delegation.
     pub fn claim_unknown(
         &mut self,
         client: C,
@@ -478,7 +490,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         self.add(client, file, kind, State::Held).ok_or(Refusal::Full)
     }
 
-    /// What the client had in a former life and has not claimed is gone; `None`: what anybody had.
+    /// Drops the unclaimed delegations of one client, or with `None` of all clients.
     pub fn settle(&mut self, client: Option<C>) -> Vec<Delegated<C>> {
         if client.is_some_and(|client| !self.counts.contains_key(&client)) {
             return Vec::new();
@@ -488,24 +500,24 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
 
     /// Like [`Delegations::settle`], for the clients that `which` accepts.
     pub fn settle_where(&mut self, which: impl Fn(C) -> bool) -> Vec<Delegated<C>> {
-        self.remove(|held| matches!(held.state, State::Former) && which(held.client))
+        self.remove(|held| matches!(held.state, State::Unclaimed) && which(held.client))
     }
 
     /// Makes the clients that `which` accepts reclaim their delegations, as after a restart. Returns those that have any.
     pub fn set_aside(&mut self, which: impl Fn(C) -> bool) -> Vec<C> {
         let holders = self.files.values_mut().flat_map(|at| &mut at.holders);
         for held in holders.filter(|held| which(held.client)) {
-            held.state = State::Former;
+            held.state = State::Unclaimed;
         }
         self.counts.keys().copied().filter(|client| which(*client)).collect()
     }
 
-    /// The client has ended.
+    /// Drops the delegations of a client that has ended.
     pub fn end_client(&mut self, client: C) -> Vec<Delegated<C>> {
         if self.counts.contains_key(&client) { self.remove(|held| held.client == client) } else { Vec::new() }
     }
 
-    /// The holder has it no more; says what it was.
+    /// Removes a delegation, and returns it.
     pub fn give_back(&mut self, id: DelegationId) -> Option<Delegated<C>> {
         let file = self.ids.remove(&id)?;
         let at = self.files.get_mut(&file)?;
@@ -521,7 +533,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
             self.ended.push_front(file);
             self.ends.0 = self.ends.0.wrapping_add(1);
         }
-        self.tidy(file);
+        self.remove_if_unused(file);
         Some(Delegated { client: held.client, file, id, kind: held.kind })
     }
 
@@ -551,19 +563,19 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         chosen.into_iter().filter_map(|held| self.give_back(held.id)).collect()
     }
 
-    /// A file was asked back: it is left alone for a while, and for longer when that has happened lately.
-    fn calm(&mut self, now: u64, file: FileId) {
-        if self.calm.len() >= CALM_FILES_MAX {
-            self.calm.retain(|_, calm| now < calm.until.saturating_add(calm.span));
+    /// Starts a file's back-off after a recall. It doubles if the previous one was recent.
+    fn back_off(&mut self, now: u64, file: FileId) {
+        if self.backoffs.len() >= BACKOFF_FILES_MAX {
+            self.backoffs.retain(|_, it| now < it.until.saturating_add(it.span));
         }
-        let lately = self.calm.get(&file).filter(|calm| now < calm.until.saturating_add(calm.span));
-        let span = lately.map_or(CALM_MIN, |calm| (calm.span * 2).min(CALM_MAX));
-        if self.calm.len() < CALM_FILES_MAX || self.calm.contains_key(&file) {
-            self.calm.insert(file, Calm { until: now.saturating_add(span), span });
+        let recent = self.backoffs.get(&file).filter(|it| now < it.until.saturating_add(it.span));
+        let span = recent.map_or(BACKOFF_MIN_MS, |it| (it.span * 2).min(BACKOFF_MAX_MS));
+        if self.backoffs.len() < BACKOFF_FILES_MAX || self.backoffs.contains_key(&file) {
+            self.backoffs.insert(file, Backoff { until: now.saturating_add(span), span });
         }
     }
 
-    fn tidy(&mut self, file: FileId) {
+    fn remove_if_unused(&mut self, file: FileId) {
         if self.files.get(&file).is_some_and(|at| at.holders.is_empty() && at.uses.is_empty()) {
             self.files.remove(&file);
         }

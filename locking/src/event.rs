@@ -1,19 +1,19 @@
-//! What goes into the state machine and what comes out.
+//! The inputs and outputs of [`crate::Locks::apply`].
 
 use crate::{Client, LockMode, OpenKey, Owner, Share, Space, WaitId};
 use serde::{Deserialize, Serialize};
 use types::ByteRange;
 
-/// A lock to take.
+/// A request for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// For whom.
+    /// The lock owner.
     pub owner: Owner,
-    /// In which family.
+    /// The lock family.
     pub space: Space,
     /// Which bytes; taken as the whole file in [`Space::Flock`].
     pub range: ByteRange,
-    /// How.
+    /// Shared or exclusive.
     pub mode: LockMode,
     /// The client is a head's, not a mount. Its lock of the whole file may stand for flock(2).
     pub from_head: bool,
@@ -33,35 +33,35 @@ impl Request {
 /// Something that happens to the locks of one inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Event {
-    /// Takes a lock, or changes the mode of what the owner holds there.
+    /// Takes a lock, or changes the mode of the owner's locks in the range.
     Lock {
         /// What to take.
         request: Request,
-        /// Wait under this name when others are in the way; `None` is answered at once.
+        /// On a conflict, queue the request under this ID. With `None`, it is denied at once.
         wait: Option<WaitId>,
     },
-    /// Gives up what the owner holds in the range; holding nothing there is fine.
+    /// Releases the owner's locks in the range, if it has any.
     Unlock {
-        /// Whose.
+        /// The lock owner.
         owner: Owner,
-        /// In which family.
+        /// The lock family.
         space: Space,
         /// Which bytes; the whole file in [`Space::Flock`].
         range: ByteRange,
     },
-    /// Gives up a wait; one that is over already is fine.
+    /// Cancels a wait, unless it has ended.
     Cancel {
-        /// Which.
+        /// The wait.
         wait: WaitId,
     },
-    /// Gives up all locks and waits of an owner, in both families.
+    /// Releases an owner's locks and cancels its waits, in both families.
     ReleaseOwner {
-        /// Whose.
+        /// The lock owner.
         owner: Owner,
     },
-    /// Gives up all locks, waits and opens of a client.
+    /// Drops all locks, waits and opens of a client.
     ReleaseClient {
-        /// Whose.
+        /// The client.
         client: Client,
     },
     /// Adds an open with its share reservation, or gives an open another one.
@@ -83,33 +83,33 @@ pub enum Event {
 pub enum Answer {
     /// Done.
     Granted,
-    /// The request stands in the queue; its [`WaitId`] appears in a later [`Outcome::woken`].
+    /// The request is queued; its [`WaitId`] appears in a later [`Outcome::woken`].
     Waiting,
-    /// Another owner's lock is in the way; the one with the lowest offset.
+    /// Another owner's lock conflicts. Of several, this has the lowest offset.
     Denied(Conflict),
-    /// Waiting would never end: the owners in the way wait, over however many inodes, for this one.
+    /// Waiting would close a cycle in the wait-for graph.
     Deadlock,
-    /// Another open denies this access, or does what this open would deny.
+    /// Another open denies this access, or has an access that this open would deny.
     ShareDenied,
     /// The inode has as many locks, waits or opens as it can ([`crate::limits`]).
     Full,
-    /// An empty range, or a wait's name that is in use.
+    /// An empty range, or a [`WaitId`] that is in use.
     Invalid,
 }
 
 /// A lock as it is held.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Conflict {
-    /// Who holds it.
+    /// The lock owner.
     pub owner: Owner,
     /// Which bytes.
     pub range: ByteRange,
-    /// How.
+    /// Shared or exclusive.
     pub mode: LockMode,
 }
 
 impl Conflict {
-    /// Whether another owner may not hold `mode` on `range` beside this lock.
+    /// Whether another owner's lock of `range` in `mode` would conflict with this lock.
     pub(crate) fn conflicts(&self, range: ByteRange, mode: LockMode) -> bool {
         self.range.overlaps(&range) && self.mode.conflicts(mode)
     }
@@ -118,9 +118,9 @@ impl Conflict {
 /// All that follows from one event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// To whoever sent the event.
+    /// The reply to the event's sender.
     pub answer: Answer,
-    /// Waits that have ended by this event, each with [`Answer::Granted`] or [`Answer::Full`], in
-    /// the order of their arrival. Those that the event itself gives up are not among them.
+    /// The waits that this event has ended with [`Answer::Granted`] or [`Answer::Full`], in order of arrival.
+    /// Excludes the waits that it has cancelled.
     pub woken: Vec<(WaitId, Answer)>,
 }

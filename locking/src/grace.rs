@@ -1,11 +1,15 @@
-//! What clients are owed after a restart, and what has to wait for their claims (RFC 8881 section 8.4.2).
+//! The grace period after a restart, in which clients reclaim their opens and locks (RFC 8881 section 8.4.2).
+//!
+//! The server durably records which kinds of state each client may hold ([`Holds`]). After a restart,
+//! [`Grace`] delays only the requests that could conflict with a reclaim of those kinds. The period ends when
+//! every recorded client has finished reclaiming or has ended.
 
 use crate::{Client, ShareAccess};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The kinds of state that a client may have. Recorded before it gets the first of a kind; while it lives nothing is
-/// taken out again.
+/// The kinds of state that a client may have. A kind is recorded before its first grant, and stays until the
+/// client ends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Holds {
     /// Opens.
@@ -39,61 +43,60 @@ impl Holds {
     }
 }
 
-/// The clients that may still claim what they had. Over as soon as there are none.
+/// The clients that may still reclaim. The grace period is over when none is left.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Grace {
     owed: BTreeMap<Client, Holds>,
 }
 
 impl Grace {
-    /// A time of grace for these clients; those that held nothing are owed nothing.
+    /// A grace period for those of the recorded clients that held any state.
     #[must_use]
     pub fn new(recorded: impl IntoIterator<Item = (Client, Holds)>) -> Grace {
         Grace { owed: recorded.into_iter().filter(|(_, holds)| *holds != Holds::NOTHING).collect() }
     }
 
-    /// Whether nobody is owed anything.
+    /// Whether the grace period has ended.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.owed.is_empty()
     }
 
-    /// Whether the client may claim.
+    /// Whether the client may reclaim.
     #[must_use]
     pub fn owes(&self, client: Client) -> bool {
         self.owed.contains_key(&client)
     }
 
-    /// Who may still claim.
+    /// The clients that may still reclaim.
     pub fn owed(&self) -> impl Iterator<Item = Client> {
         self.owed.keys().copied()
     }
 
-    /// The client has claimed what it wants, or has ended. Says whether the time of grace ends with it.
+    /// The client has finished reclaiming, or has ended. Returns whether this ends the grace period.
     pub fn settle(&mut self, client: Client) -> bool {
         self.owed.remove(&client).is_some() && self.is_over()
     }
 
-    /// Whether a new lock has to wait: one that was held could be claimed.
+    /// Whether a new lock must wait, because a conflicting lock could be reclaimed.
     #[must_use]
     pub fn delays_locks(&self) -> bool {
         self.any(|holds| holds.locks)
     }
 
-    /// Whether a new open has to wait: an open that was denied this could be claimed, or one that does what this
-    /// denies.
+    /// Whether a new open must wait, because an open whose share mode conflicts could be reclaimed.
     #[must_use]
     pub fn delays_open(&self, deny: ShareAccess) -> bool {
         self.any(|holds| holds.denies || holds.opens && deny != ShareAccess::NONE)
     }
 
-    /// Whether reading and writing without an open has to wait. Who is owed something does so only to restore it.
+    /// Whether I/O without an open must wait. A reclaiming client is exempt: its I/O only restores its state.
     #[must_use]
     pub fn delays_use(&self, client: Client) -> bool {
         !self.owes(client) && self.any(|holds| holds.denies)
     }
 
-    /// Whether an inode without a name may be claimed.
+    /// Whether an open of an unlinked inode may be reclaimed.
     #[must_use]
     pub fn keeps_orphans(&self) -> bool {
         self.any(|holds| holds.opens)

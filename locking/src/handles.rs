@@ -1,7 +1,10 @@
 //! Handles: opens with Windows semantics (MS-FSA 2.1.5). Beyond a share reservation, a handle has delete
-//! sharing, the name that it was opened by, and mandatory byte-range locks.
+//! sharing, mandatory byte-range locks, and the name that it was opened by ([`OpenName`]).
 //!
-//! Clients name their handles and locks, so that repeating a request changes nothing.
+//! A delete-pending name refuses new handles. When its last handle closes, the reply has
+//! [`HandleState::must_delete`]: the client removes the name, and then sends [`HandleOp::Forget`].
+//!
+//! Clients choose the IDs of their handles and locks, which makes requests idempotent.
 
 use crate::mandatory::{HandleLock, Mandatory};
 use crate::{CacheState, Caching, Client, OpenKey, Owner, ShareAccess};

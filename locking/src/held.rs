@@ -1,4 +1,5 @@
-//! The ranges that owners hold in one space: replace, split and merge as POSIX has them.
+//! The granted advisory locks of one family. A new lock replaces, splits and merges the ranges of its owner,
+//! as POSIX specifies.
 
 use crate::limits::HELD_MAX;
 use crate::{Client, Conflict, LockMode, Owner};
@@ -19,7 +20,7 @@ impl Held {
         self.locks.iter()
     }
 
-    /// Locks of others that `mode` on `range` cannot stand beside, lowest offset first.
+    /// The locks of other owners that conflict with `mode` on `range`, lowest offset first.
     pub(crate) fn conflicts(
         &self,
         owner: Owner,
@@ -32,7 +33,7 @@ impl Held {
         })
     }
 
-    /// What `owner` holds somewhere in `range`.
+    /// The locks of `owner` that overlap `range`.
     pub(crate) fn of(&self, owner: Owner, range: ByteRange) -> impl Iterator<Item = &Conflict> {
         self.locks.iter().filter(move |held| held.owner == owner && held.range.overlaps(&range))
     }
@@ -46,7 +47,7 @@ impl Held {
         mode: Option<LockMode>,
         elsewhere: usize,
     ) -> Result<(), TooMany> {
-        // What merges with the new range or is cut by it; all else stays where it is.
+        // Only the owner's locks that overlap or touch the new range can change.
         let near = |held: &Conflict| {
             held.owner == owner && held.range.offset <= range.end && range.offset <= held.range.end
         };
@@ -94,14 +95,14 @@ impl Held {
         !moved.is_empty()
     }
 
-    /// Drops all of one owner; whether there was any.
+    /// Drops an owner's locks. Returns whether it had any.
     pub(crate) fn remove_owner(&mut self, owner: Owner) -> bool {
         let before = self.locks.len();
         self.locks.retain(|held| held.owner != owner);
         self.locks.len() != before
     }
 
-    /// Drops all of one client; whether there was any.
+    /// Drops a client's locks. Returns whether it had any.
     pub(crate) fn remove_client(&mut self, client: Client) -> bool {
         let before = self.locks.len();
         self.locks.retain(|held| held.owner.client != client);

@@ -1,74 +1,78 @@
-//! Who may trust what it has heard of a file, until when, and who has to hear of a change before it happens.
+//! Cache leases on attributes and names. A reply may carry a lease on a file's attributes, on the names that
+//! lead to a file, or on the absence of a name.
 //!
-//! A client that hears the attributes of a file gets a lease on them; one that hears which file a name leads to gets one on the names
-//! of that file, and one that hears that there is no such name gets one on that. Whoever changes any of it first has every other holder told, waits until each has said that it trusts them no more or its lease has ended, and only then changes
-//! it. While a change is under way nobody gets a lease: what is heard meanwhile may be of before or after.
+//! A reader takes a [`Mark`], reads, and calls [`Leases::grant`]. That refuses the lease if a change is in
+//! progress or has ended since the mark, because the value read may be stale. A change takes three steps:
 //!
-//! A lease that lasts is one for as long as its client is heard of, and for no longer than a lasting term: it saves the client from asking again.
+//! 1. [`Leases::begin`] blocks new leases, and returns the other holders.
+//! 2. The caller sends invalidations, and waits until each lease is returned or has expired.
+//! 3. The caller makes the change, and calls [`Leases::end`].
 //!
-//! Moments are counted by whoever holds this state; only their order and distance matter.
+//! A *short* lease expires after one term. A *lasting* lease saves the client from asking again: it is valid
+//! for up to the lasting term, while the client's last heartbeat ([`Leases::hear`]) is less than a term old.
+//! A change limits it to one more term. Times are on the caller's monotonic clock, in any unit.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
 use types::{FileId, Leased};
 
-/// Leases at once, at most; beyond, none are given until others have ended.
+/// The limit on leases. Beyond it, none is granted until others expire.
 const LEASES_MAX: usize = 1 << 18;
-/// Of them, those that last.
+/// The limit on lasting leases.
 const LASTING_MAX: usize = LEASES_MAX / 2;
-/// Changes remembered after their end, for who has begun to read before it.
+/// Ended changes that are kept, for reads that began before their end.
 const ENDED_MAX: usize = 256;
 
-/// A lease, by its number: a later one of the same client on the same is another.
+/// Identifies one grant. A renewal gets a new ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeaseId(pub u64);
 
-/// A change that is under way.
+/// A change in progress.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Change {
     of: Vec<Leased>,
 }
 
-/// Whether anything has changed since: to be taken before reading what a lease is then asked for.
+/// A position in the sequence of ended changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Mark(u64);
 
-/// What lease a client was given.
+/// The kind of a granted lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Granted {
     /// For a term.
     Short,
-    /// For as long as the client is heard of, and the lasting term.
+    /// For up to the lasting term, while the client sends heartbeats.
     Lasting,
 }
 
-/// A holder that must hear of a change.
+/// A lease that a change must invalidate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder<C> {
-    /// Who.
+    /// Its holder.
     pub client: C,
-    /// What it trusts.
+    /// The cached item.
     pub what: Leased,
     /// The lease.
     pub lease: LeaseId,
-    /// When it ends by itself.
+    /// When it expires.
     pub until: u64,
-    /// It is only remembered: nobody has asked for it within a term.
+    /// Its short term has passed: the client has not asked for the item within a term.
     pub only_lasts: bool,
 }
 
-/// All leases of one owner of this state.
+/// All cache leases that one server has granted.
 #[derive(Debug)]
 pub struct Leases<C> {
     held: HashMap<Leased, Held<C>>,
-    /// In the order in which they end, unless somebody changes what they are on meanwhile: every lease is as long as every other.
-    ends: VecDeque<(u64, Leased)>,
-    /// The same, of those that last.
-    last_ends: VecDeque<(u64, Leased)>,
+    /// Expiry times. Grant order is expiry order, since all terms are equal.
+    expiries: VecDeque<(u64, Leased)>,
+    /// The same for lasting terms.
+    lasting_expiries: VecDeque<(u64, Leased)>,
     term: u64,
     lasting_term: u64,
-    /// When clients that have leases that last were last heard of.
-    heard: HashMap<C, u64>,
+    /// The time of each client's last heartbeat.
+    heartbeats: HashMap<C, u64>,
     next: u64,
     /// How many changes have ended.
     ended: u64,
@@ -86,30 +90,30 @@ struct Held<C> {
 struct Lease<C> {
     client: C,
     id: LeaseId,
-    /// Until then in any case.
+    /// The end of the short term.
     until: u64,
-    /// Until then, while the client is heard of.
+    /// The end of the lasting term, which needs heartbeats; 0 if there is none.
     lasts_until: u64,
 }
 
 impl<C> Held<C> {
-    /// Whether somebody trusts it, or is changing it.
+    /// Whether the item has a lease or a change in progress.
     fn is_needed(&self) -> bool {
         self.changes > 0 || !self.holders.is_empty()
     }
 }
 
-/// Until when a client counts as heard of.
-fn heard_until<C: Eq + Hash>(heard: &HashMap<C, u64>, term: u64, client: C) -> u64 {
-    heard.get(&client).map_or(0, |heard| heard.saturating_add(term))
+/// When the client's last heartbeat expires.
+fn live_until<C: Eq + Hash>(heartbeats: &HashMap<C, u64>, term: u64, client: C) -> u64 {
+    heartbeats.get(&client).map_or(0, |at| at.saturating_add(term))
 }
 
 impl<C: Copy + Eq + Hash> Leases<C> {
-    /// None yet; each will be for `term`, and one that lasts for up to `lasting_term`.
+    /// An empty table. Short leases are valid for `term`, lasting ones for up to `lasting_term`.
     #[must_use]
     pub fn new(term: u64, lasting_term: u64) -> Leases<C> {
-        let (held, ends, last_ends, heard, recent) = Default::default();
-        Leases { held, ends, last_ends, term, lasting_term, heard, next: 0, ended: 0, recent }
+        let (held, expiries, lasting_expiries, heartbeats, recent) = Default::default();
+        Leases { held, expiries, lasting_expiries, term, lasting_term, heartbeats, next: 0, ended: 0, recent }
     }
 
     /// Gives later leases numbers from `first` on.
@@ -117,25 +121,25 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         self.next = self.next.max(first);
     }
 
-    /// Whether nobody trusts anything and nothing is being changed.
+    /// Whether there is no lease and no change in progress.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
-    /// To be taken before what a lease is asked for is read.
+    /// Call before reading an item, and pass the result to [`Leases::grant`].
     #[must_use]
     pub fn mark(&self) -> Mark {
         Mark(self.ended)
     }
 
-    /// Whatever was read so far gives no lease any more, as if all of it had changed since.
+    /// Invalidates all marks, so that no earlier read gets a lease.
     pub fn distrust(&mut self) {
         self.recent.clear();
         self.ended += 1;
     }
 
-    /// On what there is a lease, of the files that `which` chooses; in order.
+    /// The items with a lease or a change in progress, of the files that `which` accepts, sorted.
     #[must_use]
     pub fn leased(&self, which: impl Fn(FileId) -> bool) -> Vec<Leased> {
         let mut leased: Vec<Leased> = self.held.keys().filter(|what| which(what.file())).copied().collect();
@@ -143,23 +147,25 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         leased
     }
 
-    /// How often `what` was changed since `mark`; `None` while somebody changes it, and where that is not remembered any more.
+    /// How often `what` has changed since `mark`. `None` during a change, or if `mark` is too old.
     #[must_use]
     pub fn changes_since(&self, what: Leased, mark: Mark) -> Option<usize> {
-        let forgotten = self.ended - mark.0 > self.recent.len() as u64;
+        let is_too_old = self.ended - mark.0 > self.recent.len() as u64;
         let changing = self.held.get(&what).is_some_and(|held| held.changes > 0);
         let changes = || self.recent.range(mark.0..).filter(|(_, of)| of.contains(&what)).count();
-        (!forgotten && !changing).then(changes)
+        (!is_too_old && !changing).then(changes)
     }
 
-    /// Gives `client` a lease on `what`, which it has read since `mark`, if that is still so. `lasts`: one that lasts, if the client is heard
-    /// of and there are not too many; it says which.
+    /// Grants a lease on `what`, unless it may have changed since `mark`. With `lasts`, the lease is lasting
+    /// if the client has a current heartbeat and the limit allows.
     pub fn grant(&mut self, now: u64, client: C, what: Leased, mark: Mark, lasts: bool) -> Option<Granted> {
         self.expire(now);
-        if self.changes_since(what, mark) != Some(0) || self.ends.len() + self.last_ends.len() >= LEASES_MAX {
+        if self.changes_since(what, mark) != Some(0)
+            || self.expiries.len() + self.lasting_expiries.len() >= LEASES_MAX
+        {
             return None;
         }
-        let lasts = lasts && self.last_ends.len() < LASTING_MAX && self.is_heard(now, client);
+        let lasts = lasts && self.lasting_expiries.len() < LASTING_MAX && self.is_live(now, client);
         Some(self.enter(now, client, what, lasts))
     }
 
@@ -175,46 +181,47 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         let mut lease = Lease { client, id, until, lasts_until: 0 };
         if lasts {
             lease.lasts_until = now.saturating_add(self.lasting_term);
-            self.last_ends.push_back((lease.lasts_until, what));
+            self.lasting_expiries.push_back((lease.lasts_until, what));
         }
         let held = self.held.entry(what).or_insert(Held { holders: Vec::new(), changes: 0 });
         if let Some(before) = held.holders.iter_mut().find(|holder| holder.client == client) {
-            // What it was let trust before still counts.
+            // An earlier lasting term stays valid.
             lease.lasts_until = lease.lasts_until.max(before.lasts_until);
             *before = lease;
         } else {
             held.holders.push(lease);
         }
-        self.ends.push_back((until, what));
+        self.expiries.push_back((until, what));
         if lasts { Granted::Lasting } else { Granted::Short }
     }
 
-    /// `client` is there, and has heard all that it was told. `false`: it was not heard of for too long, and nothing lasts that it had.
+    /// Records a heartbeat of a client that has processed all its invalidations. Returns `false` if the
+    /// previous heartbeat had expired, and with it the client's lasting leases.
     pub fn hear(&mut self, now: u64, client: C) -> bool {
-        let was_heard = self.is_heard(now, client);
-        if !was_heard {
+        let was_live = self.is_live(now, client);
+        if !was_live {
             let term = self.term;
-            self.heard.retain(|_, heard| heard.saturating_add(term) > now);
+            self.heartbeats.retain(|_, at| at.saturating_add(term) > now);
         }
-        self.heard.insert(client, now);
-        was_heard
+        self.heartbeats.insert(client, now);
+        was_live
     }
 
-    fn is_heard(&self, now: u64, client: C) -> bool {
-        heard_until(&self.heard, self.term, client) > now
+    fn is_live(&self, now: u64, client: C) -> bool {
+        live_until(&self.heartbeats, self.term, client) > now
     }
 
-    /// Whether anybody else trusts `what`, and does not only remember it.
+    /// Whether another client has a lease on `what` that is within its short term.
     pub fn is_held_by_others(&mut self, now: u64, client: C, what: Leased) -> bool {
         self.any(now, what, |lease| lease.client != client && lease.until > now)
     }
 
-    /// Whether anybody else trusts or remembers `what`.
+    /// Whether another client has any valid lease on `what`.
     pub fn lasts_for_others(&mut self, now: u64, client: C, what: Leased) -> bool {
         self.any(now, what, |lease| lease.client != client)
     }
 
-    /// Whether `client` has a lease on `what` that lasts.
+    /// Whether `client` has a lasting lease on `what`.
     pub fn lasts(&mut self, now: u64, client: C, what: Leased) -> bool {
         self.any(now, what, |lease| lease.client == client && lease.lasts_until > now)
     }
@@ -225,7 +232,7 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         held.holders.iter().any(|lease| is(lease) && self.end_of(lease) > now)
     }
 
-    /// Begins a change of these by `client`; whoever else trusts any of them comes back.
+    /// Begins a change of these items by `client`. Returns the valid leases of other clients on them.
     pub fn begin(&mut self, now: u64, client: C, of: Vec<Leased>) -> (Change, Vec<Holder<C>>) {
         self.expire(now);
         let mut holders = Vec::new();
@@ -233,10 +240,10 @@ impl<C: Copy + Eq + Hash> Leases<C> {
             let held = self.held.entry(what).or_insert(Held { holders: Vec::new(), changes: 0 });
             held.changes += 1;
             for lease in held.holders.iter_mut().filter(|lease| lease.client != client) {
-                let is_heard = heard_until(&self.heard, self.term, lease.client) > now;
-                // From now on it lasts no longer than any other would, whether or not the client is heard of.
+                let is_live = live_until(&self.heartbeats, self.term, lease.client) > now;
+                // Heartbeats no longer extend the lease, so the change waits for at most one term.
                 let lasts_until =
-                    if is_heard { lease.lasts_until.min(now.saturating_add(self.term)) } else { 0 };
+                    if is_live { lease.lasts_until.min(now.saturating_add(self.term)) } else { 0 };
                 let only_lasts = lease.until <= now;
                 lease.until = lease.until.max(lasts_until);
                 lease.lasts_until = 0;
@@ -249,12 +256,12 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         (Change { of }, holders)
     }
 
-    /// Ends a change, whatever became of it.
+    /// Ends a change, whether or not it succeeded.
     pub fn end(&mut self, change: Change) {
         for &what in &change.of {
             if let Some(held) = self.held.get_mut(&what) {
                 held.changes -= 1;
-                self.tidy(what);
+                self.remove_if_unused(what);
             }
         }
         self.recent.insert(self.ended, change.of);
@@ -264,36 +271,36 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         }
     }
 
-    /// The holder trusts it no more.
+    /// Drops a lease whose holder has invalidated its cache.
     pub fn give_back(&mut self, what: Leased, lease: LeaseId) {
         if let Some(held) = self.held.get_mut(&what) {
             held.holders.retain(|one| one.id != lease);
-            self.tidy(what);
+            self.remove_if_unused(what);
         }
     }
 
-    /// The client has ended, and trusts nothing any more.
+    /// Drops the leases of a client that has ended.
     pub fn end_client(&mut self, client: C) {
-        self.heard.remove(&client);
+        self.heartbeats.remove(&client);
         self.held.retain(|_, held| {
             held.holders.retain(|lease| lease.client != client);
             held.is_needed()
         });
     }
 
-    /// Whether the lease is still there at `now`.
+    /// Whether the lease is valid at `now`.
     pub fn holds(&mut self, now: u64, what: Leased, lease: LeaseId) -> bool {
         self.any(now, what, |one| one.id == lease)
     }
 
-    /// When a lease ends, if nothing more is heard of its client.
+    /// When a lease expires if its client sends no more heartbeats.
     fn end_of(&self, lease: &Lease<C>) -> u64 {
-        lease.until.max(lease.lasts_until.min(heard_until(&self.heard, self.term, lease.client)))
+        lease.until.max(lease.lasts_until.min(live_until(&self.heartbeats, self.term, lease.client)))
     }
 
     fn expire(&mut self, now: u64) {
-        for ends in [&mut self.ends, &mut self.last_ends] {
-            while let Some((_, what)) = ends.pop_front_if(|(until, _)| *until <= now) {
+        for queue in [&mut self.expiries, &mut self.lasting_expiries] {
+            while let Some((_, what)) = queue.pop_front_if(|(until, _)| *until <= now) {
                 let Some(held) = self.held.get_mut(&what) else { continue };
                 held.holders.retain(|lease| lease.until.max(lease.lasts_until) > now);
                 if !held.is_needed() {
@@ -303,7 +310,7 @@ impl<C: Copy + Eq + Hash> Leases<C> {
         }
     }
 
-    fn tidy(&mut self, what: Leased) {
+    fn remove_if_unused(&mut self, what: Leased) {
         if self.held.get(&what).is_some_and(|held| !held.is_needed()) {
             self.held.remove(&what);
         }
@@ -321,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_waits_for_all_others_that_trust() {
+    fn a_change_waits_for_all_other_holders() {
         let mut leases = Leases::new(10, 100);
         let mark = leases.mark();
         assert!(
@@ -348,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lasts_does_so_while_its_client_is_heard_of() {
+    fn a_lasting_lease_needs_heartbeats() {
         let mut leases = Leases::new(10, 100);
         let mark = leases.mark();
         assert_eq!(leases.grant(0, 'a', file(1), mark, true), Some(Granted::Short), "nobody has heard of it");
@@ -379,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_client_that_has_ended() {
+    fn no_change_waits_for_a_client_that_has_ended() {
         let mut leases = Leases::new(10, 100);
         let mark = leases.mark();
         assert!(
@@ -398,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_before_everything_went_is_trusted_by_nobody() {
+    fn an_invalidated_mark_gets_no_lease() {
         let mut leases = Leases::new(10, 100);
         let before = leases.mark();
         assert!(
@@ -420,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_attributes_are_trusted_apart() {
+    fn names_and_attributes_have_separate_leases() {
         let mut leases = Leases::new(10, 100);
         let (attributes, mark) = (file(1), leases.mark());
         let names = Leased::Names(attributes.file());
@@ -438,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_a_name_tells_those_who_miss_it() {
+    fn a_create_invalidates_negative_entries() {
         let mut leases = Leases::new(10, 100);
         let (dir, mark) = (file(1).file(), leases.mark());
         let [one, other] = [1, 2].map(|name| Leased::Missing(dir, name));
@@ -460,9 +467,10 @@ mod tests {
     }
 
     proptest! {
-        /// Names of a folder, each of which is there or not: whoever trusts either is right, when those who make and remove say no more than that.
+        /// A cached entry or negative entry is never stale, if each create and remove invalidates only that
+        /// item.
         #[test]
-        fn who_trusts_that_there_is_a_name_or_none_is_right(
+        fn cached_entries_are_never_stale(
             steps in proptest::collection::vec((0..4u8, 0..3u8, 0..2usize), 1..200),
         ) {
             let mut leases = Leases::new(7, 100);
@@ -493,7 +501,7 @@ mod tests {
                             });
                             leases.give_back(holder.what, holder.lease);
                         }
-                        // Somebody else was faster.
+                        // Another client may have changed the name first.
                         if names[name] == leads {
                             trusted.remove(&(client, name));
                             made += 1;
@@ -509,9 +517,9 @@ mod tests {
             }
         }
 
-        /// Against files that are numbers: whoever holds a lease at a change's end has read the newest.
+        /// A client with a valid lease has the newest value.
         #[test]
-        fn who_trusts_is_right(steps in proptest::collection::vec((0..5u8, 0..3u8, 0..3u64), 1..200)) {
+        fn short_leases_are_never_stale(steps in proptest::collection::vec((0..5u8, 0..3u8, 0..3u64), 1..200)) {
             let mut numbers = Numbers::new(Granted::Short);
             for (what, client, number) in steps {
                 numbers.step(what, client, number);
@@ -521,9 +529,10 @@ mod tests {
             }
         }
 
-        /// The same for clients that remember for as long as they are heard of, which they are only when they have heard what they were told.
+        /// The same for lasting leases. A client sends a heartbeat only after it has processed its
+        /// invalidations.
         #[test]
-        fn who_remembers_is_right(steps in proptest::collection::vec((0..6u8, 0..3u8, 0..3u64), 1..300)) {
+        fn lasting_leases_are_never_stale(steps in proptest::collection::vec((0..6u8, 0..3u8, 0..3u64), 1..300)) {
             let (mut numbers, mut heard) = (Numbers::new(Granted::Lasting), HashMap::new());
             for (what, client, number) in steps {
                 let now = numbers.now;
@@ -541,10 +550,10 @@ mod tests {
         }
     }
 
-    /// Files that are numbers, and what clients trust of them.
+    /// A model in which each file is one number, with the clients' caches.
     struct Numbers {
         leases: Leases<u8>,
-        /// Clients trust by leases of this kind only.
+        /// Clients cache only under leases of this kind.
         granted: Granted,
         values: [u64; 3],
         now: u64,
@@ -561,7 +570,7 @@ mod tests {
             Numbers { leases: Leases::new(7, 30), granted, values, now, reads, changes, trusted }
         }
 
-        /// Whether somebody who changes a number waits for the client, or has.
+        /// Whether a change in progress has an invalidation for the client.
         fn is_told(&self, client: u8) -> bool {
             self.changes.iter().any(|(_, holders, ..)| holders.iter().any(|one| one.client == client))
         }

@@ -1,10 +1,12 @@
-//! Share reservations, Windows handles, byte-range locks and leases as a pure state machine.
+//! Concurrency control for files, as state machines without clocks, randomness or I/O. The caller supplies
+//! the time, delivers recalls and wake-ups, and decides when a client has expired.
 //!
-//! [`Locks`] is the state of one inode: an [`Event`] goes in, an [`Outcome`] comes out. [`Waits`]
-//! is the graph of who waits for whom over all inodes of one owner of this state, so that a wait
-//! that would never end is refused. No clock, no randomness, no I/O: what expires and when is said
-//! by whoever holds the state. [`Grace`] tells what has to wait after a restart until others have claimed what they had.
-//! [`Leases`] are what clients may trust without asking again, [`Delegations`] what they may do without.
+//! - [`Locks`]: one inode's share reservations, byte-range locks, Windows handles and SMB leases. It turns an
+//!   [`Event`] into an [`Outcome`].
+//! - [`Waits`]: the wait-for graph across inodes, which detects deadlocks.
+//! - [`Grace`]: the requests that must wait after a restart, until clients have reclaimed their state.
+//! - [`Leases`]: time-limited rights to cache attributes and names.
+//! - [`Delegations`]: rights to cache a file's data and to grant its locks locally, until a recall.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Bounds of the state of one inode; beyond them a request is refused with [`crate::Answer::Full`].
+//! Limits on one inode's state. A request beyond them is refused, as with [`crate::Answer::Full`].
 
 /// Ranges held on one inode, over all owners and both spaces.
 pub const HELD_MAX: usize = 8192;

@@ -1,4 +1,9 @@
-//! The locks, waits and opens of one inode.
+//! The lock state of one inode: advisory locks in two families, their wait queue, share reservations, and the
+//! handles and SMB leases of `handle_ops` and `cache_ops`.
+//!
+//! A lock request is granted unless it conflicts with a granted lock. Otherwise it is denied, or queued if it
+//! may wait and causes no deadlock. Each release retries the queue in order of arrival, and updates
+//! [`Waits`].
 
 mod cache_ops;
 mod handle_ops;
@@ -15,15 +20,13 @@ use crate::{
 use std::collections::BTreeSet;
 use types::ByteRange;
 
-const WHOLE_FILE: ByteRange = ByteRange { offset: 0, end: u64::MAX };
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Waiter {
     wait: WaitId,
     request: Request,
 }
 
-/// What some clients do with an inode.
+/// The combined opens and locks of an inode's other clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Others {
     /// What their opens may do together.
@@ -36,9 +39,8 @@ pub struct Others {
 
 /// The state of one inode; empty is the same as absent.
 ///
-/// Waiters are looked at in the order of their arrival whenever something is given up. A newcomer
-/// is measured against what is held, not against who waits: queueing behind waiters would make
-/// circles out of requests that POSIX grants.
+/// A new request is checked only against granted locks. Queueing it behind waiters would create deadlocks
+/// among requests that POSIX grants.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Locks {
     range: Held,
@@ -59,7 +61,7 @@ impl Locks {
         Locks::default()
     }
 
-    /// Whether nothing is held, waited for or open, so that the state can be forgotten.
+    /// Whether there is no lock, wait, open or change in progress, so that the state can be dropped.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.range.len() == 0
@@ -69,7 +71,7 @@ impl Locks {
             && self.caches.changes == 0
     }
 
-    /// Applies one event. `waits` is the same for all inodes of whoever holds this state.
+    /// Applies one event. The caller passes the same `waits` for all its inodes.
     pub fn apply(&mut self, event: Event, waits: &mut Waits) -> Outcome {
         match event {
             Event::Lock { request, wait } => self.lock(request, wait, waits),
@@ -96,7 +98,8 @@ impl Locks {
         }
     }
 
-    /// From now on `client` holds exactly this, which nobody else is in the way of. Says which waits have ended, as [`Outcome::woken`] does.
+    /// Replaces the locks of `client` without checking for conflicts. Returns the waits that this ends, as
+    /// [`Outcome::woken`] does.
     pub fn replace(
         &mut self,
         client: Client,
@@ -110,7 +113,7 @@ impl Locks {
         }
         let woken = self.wake(waits);
         for space in [Space::Range, Space::Flock] {
-            self.refresh(space, WHOLE_FILE, waits);
+            self.refresh(space, ByteRange::ALL, waits);
         }
         woken
     }
@@ -123,11 +126,11 @@ impl Locks {
         let moved: Vec<Client> = self.head_clients.iter().copied().filter(|client| chosen(*client)).collect();
         self.head_clients.extend(moved.into_iter().map(Client::previous));
         if self.range.set_aside(&chosen) {
-            self.refresh(Space::Range, WHOLE_FILE, waits);
+            self.refresh(Space::Range, ByteRange::ALL, waits);
         }
     }
 
-    /// The lock with the lowest offset that would be in the way of `request`.
+    /// The lock with the lowest offset that conflicts with `request`.
     #[must_use]
     pub fn test(&self, request: &Request) -> Option<Conflict> {
         let range = in_space(request.space, request.range);
@@ -176,7 +179,7 @@ impl Locks {
         self.shares.get(open)
     }
 
-    /// What others than `client` do.
+    /// The opens and locks of all clients but `client`.
     #[must_use]
     pub fn others(&self, client: Client) -> Others {
         let (access, deny) = self.shares.others(client);
@@ -194,7 +197,7 @@ impl Locks {
         others.map(|(_, share)| share.client).collect()
     }
 
-    /// All that is held in a family, lowest offset first.
+    /// The granted locks of a family, lowest offset first.
     pub fn held_in(&self, space: Space) -> impl Iterator<Item = &Conflict> {
         self.held(space).iter()
     }
@@ -230,7 +233,7 @@ impl Locks {
         }
     }
 
-    /// Grants a request that conflicts with nothing.
+    /// Grants a request. Only [`Locks::replace`] and [`Locks::set_aside`] add locks in another way.
     fn grant(&mut self, request: &Request) -> Answer {
         if request.from_head && request.space == Space::Range {
             self.head_clients.insert(request.owner.client);
@@ -266,7 +269,7 @@ impl Locks {
             return Answer::Full;
         }
         let blockers = self.blockers(&waiter.request);
-        if waits.closes_circle(waiter.request.owner, &blockers) {
+        if waits.closes_cycle(waiter.request.owner, &blockers) {
             return Answer::Deadlock;
         }
         waits.set(waiter.wait, waiter.request.owner, blockers);
@@ -274,8 +277,8 @@ impl Locks {
         Answer::Waiting
     }
 
-    /// Whom a request waits for in the graph. In flock's family nobody: its owners are descriptions
-    /// that processes share, and flock(2) knows no deadlock.
+    /// The owners that a request waits for in the graph. None for flock(2), which detects no deadlocks: its
+    /// owners are open file descriptions, which processes share.
     fn blockers(&self, request: &Request) -> Vec<Owner> {
         if request.space == Space::Flock {
             return Vec::new();
@@ -318,14 +321,14 @@ impl Locks {
         let woken = if freed { self.wake(waits) } else { Vec::new() };
         if freed {
             for space in [Space::Range, Space::Flock] {
-                self.refresh(space, WHOLE_FILE, waits);
+                self.refresh(space, ByteRange::ALL, waits);
             }
         }
         Outcome { answer: Answer::Granted, woken }
     }
 
-    /// Grants what can be granted, first come first, until nothing more can: a grant that changes
-    /// the mode of a range can weaken a lock, or split a lock of the whole file, and so unblock earlier waiters.
+    /// Grants queued requests in order of arrival, and repeats if needed: a grant that changes the mode of a
+    /// range can weaken a lock, or split a lock of the whole file, and so unblock earlier waiters.
     fn wake(&mut self, waits: &mut Waits) -> Vec<(WaitId, Answer)> {
         let mut woken = Vec::new();
         let mut again = true;
@@ -345,7 +348,7 @@ impl Locks {
         woken
     }
 
-    /// Tells the graph whom the waiters in a range wait for now.
+    /// Updates the graph's edges for the waiters in a range.
     fn refresh(&self, space: Space, range: ByteRange, waits: &mut Waits) {
         for waiter in &self.waiters {
             if waiter.request.space == space && waiter.request.range.overlaps(&range) {
@@ -375,6 +378,6 @@ fn is_whole_file(range: ByteRange) -> bool {
 fn in_space(space: Space, range: ByteRange) -> ByteRange {
     match space {
         Space::Range => range,
-        Space::Flock => WHOLE_FILE,
+        Space::Flock => ByteRange::ALL,
     }
 }

@@ -1,5 +1,5 @@
-//! The byte-range locks of handles (MS-FSA 2.1.4.10): owned by one handle, stacked rather than merged, and
-//! enforced on the reads and writes of all handles.
+//! Mandatory byte-range locks (MS-FSA 2.1.4.10). Unlike POSIX locks, they belong to one handle, stack instead
+//! of merging, and are enforced on the reads and writes of all handles.
 
 use crate::limits::HANDLE_LOCKS_MAX;
 use crate::{Conflict, LockMode, Owner};

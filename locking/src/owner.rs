@@ -1,8 +1,8 @@
-//! Who locks, and what kinds of locks there are.
+//! Identifiers of clients, lock owners, waits and opens, and the families and modes of locks.
 
 use serde::{Deserialize, Serialize};
 
-/// An end client: locks and opens live and die with it.
+/// An end client. Its locks and opens are released when it ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Client(pub u128);
 
@@ -37,9 +37,9 @@ pub enum Space {
 /// How a range is held.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum LockMode {
-    /// Together with other readers.
+    /// A read lock.
     Shared,
-    /// Alone.
+    /// A write lock.
     Exclusive,
 }
 

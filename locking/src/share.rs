@@ -1,4 +1,5 @@
-//! Share reservations: what an open may do, and what it denies to the others.
+//! Share reservations (RFC 8881 section 9.7). Two opens conflict if either denies an access that the other
+//! has.
 
 use crate::limits::OPENS_MAX;
 use crate::{Answer, Client, OpenKey};
@@ -69,7 +70,7 @@ impl Shares {
         Answer::Granted
     }
 
-    /// Whether `access` is denied, or `deny` meets what somebody does, leaving `except` aside.
+    /// Whether any open but `except` denies `access`, or has an access in `deny`.
     pub(crate) fn refuses(&self, access: ShareAccess, deny: ShareAccess, except: Option<OpenKey>) -> bool {
         self.opens
             .iter()
@@ -85,7 +86,7 @@ impl Shares {
         self.opens.iter().map(|(open, share)| (*open, share))
     }
 
-    /// What the opens of others may do together, and what they deny.
+    /// The combined access and denials of the other clients' opens.
     pub(crate) fn others(&self, client: Client) -> (ShareAccess, ShareAccess) {
         let others = self.opens.values().filter(|share| share.client != client);
         let none = (ShareAccess::NONE, ShareAccess::NONE);

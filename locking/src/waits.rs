@@ -1,4 +1,4 @@
-//! Who waits for whom, over many inodes: a wait that would close a circle is refused.
+//! Deadlock detection: the wait-for graph of lock owners. A wait that would close a cycle is refused.
 
 use crate::{Owner, WaitId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Nobody waits.
+    /// An empty graph.
     #[must_use]
     pub fn new() -> Waits {
         Waits::default()
@@ -23,7 +23,7 @@ impl Waits {
         self.waits.len()
     }
 
-    /// Whether nobody waits.
+    /// Whether there are no waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.waits.is_empty()
@@ -34,7 +34,7 @@ impl Waits {
     }
 
     /// Whether `owner`, waiting for `blockers`, would wait for itself.
-    pub(crate) fn closes_circle(&self, owner: Owner, blockers: &[Owner]) -> bool {
+    pub(crate) fn closes_cycle(&self, owner: Owner, blockers: &[Owner]) -> bool {
         let mut seen: BTreeSet<Owner> = BTreeSet::new();
         let mut open: Vec<Owner> = blockers.to_vec();
         while let Some(next) = open.pop() {
@@ -55,7 +55,7 @@ impl Waits {
         own.filter_map(|(_, wait)| Some((*wait, self.waits.get(wait)?.1.as_slice())))
     }
 
-    /// Adds a wait or says anew whom it waits for.
+    /// Adds a wait, or replaces its blockers.
     pub(crate) fn set(&mut self, wait: WaitId, owner: Owner, blockers: Vec<Owner>) {
         self.by_owner.insert((owner, wait));
         self.waits.insert(wait, (owner, blockers));

@@ -27,7 +27,7 @@ fn directories_leave_room_for_files() {
 }
 
 #[test]
-fn a_directory_is_in_the_way_of_its_own_holder_too() {
+fn a_directory_delegation_conflicts_with_its_own_holder() {
     let mut all = Delegations::new(TERM);
     let needs = [(file(1), Change)];
     let change = all.begin('a', needs.to_vec());
@@ -41,7 +41,7 @@ fn a_directory_is_in_the_way_of_its_own_holder_too() {
 }
 
 #[test]
-fn who_changes_waits_for_all_others_and_who_looks_for_who_writes() {
+fn a_change_waits_for_all_holders_and_a_read_for_the_writer() {
     let mut all = Delegations::new(TERM);
     let a = all.grant(0, 'a', file(1), Read).unwrap();
     let b = all.grant(0, 'b', file(1), Read).unwrap();
@@ -70,7 +70,7 @@ fn who_changes_waits_for_all_others_and_who_looks_for_who_writes() {
 }
 
 #[test]
-fn who_does_not_answer_loses_it() {
+fn an_unanswered_recall_revokes() {
     let mut all = Delegations::new(TERM);
     let id = all.grant(0, 'a', file(1), Write).unwrap();
     let asked = |all: &Delegations<char>| all.written_by('b', file(1)).map(|(held, asked)| (held.id, asked));
@@ -86,7 +86,7 @@ fn who_does_not_answer_loses_it() {
 }
 
 #[test]
-fn a_file_that_goes_back_and_forth_is_left_alone_for_longer_and_longer() {
+fn the_backoff_grows_with_repeated_recalls() {
     let mut all = Delegations::new(TERM);
     let (mut now, mut spans) = (0, Vec::new());
     for _ in 0..9 {
@@ -99,15 +99,15 @@ fn a_file_that_goes_back_and_forth_is_left_alone_for_longer_and_longer() {
         spans.push(span);
     }
     assert_eq!(spans, [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 64_000, 64_000]);
-    now += CALM_MAX * 2;
+    now += BACKOFF_MAX_MS * 2;
     let id = all.grant(now, 'a', file(1), Write).unwrap();
     all.in_way(now, 'b', &[(file(1), Look)], |_| true);
     all.give_back(id);
-    assert!(all.grant(now + CALM_MIN, 'a', file(1), Write).is_ok(), "that was long ago");
+    assert!(all.grant(now + BACKOFF_MIN_MS, 'a', file(1), Write).is_ok(), "that was long ago");
 }
 
 #[test]
-fn what_a_former_life_has_delegated_is_in_the_way_until_its_holder_has_claimed() {
+fn an_unclaimed_delegation_blocks_until_it_is_reclaimed() {
     let mut all = Delegations::new(TERM);
     for (client, number, kind) in [('a', 1, Write), ('a', 2, Read), ('b', 3, Read), ('c', 4, Write)] {
         all.restore(client, file(number), kind);
@@ -145,7 +145,7 @@ fn what_a_former_life_has_delegated_is_in_the_way_until_its_holder_has_claimed()
 }
 
 #[test]
-fn who_writes_behind_is_asked_by_who_looks_and_stopped_by_who_locks_or_changes() {
+fn write_behind_is_recalled_by_locks_and_changes_only() {
     let mut all = Delegations::new(TERM);
     let id = all.grant(0, 'a', file(1), Behind).unwrap();
     assert_eq!(all.grant(0, 'b', file(1), Read), Err(Refusal::Contended));
@@ -156,17 +156,17 @@ fn who_writes_behind_is_asked_by_who_looks_and_stopped_by_who_locks_or_changes()
     assert!(!all.write(1, 'a', file(2), id));
 
     let needs = [(file(1), Change)];
-    assert_eq!(all.in_way(2, 'b', &[(file(1), Lock)], |_| true).until, Some(2 + BEHIND_TERM));
+    assert_eq!(all.in_way(2, 'b', &[(file(1), Lock)], |_| true).until, Some(2 + WRITE_BEHIND_TERM_MS));
     assert!(!all.is_left_to('a', id));
     assert_eq!(all.asked_of('a').iter().map(|held| held.id).collect::<Vec<_>>(), [id]);
-    assert!(all.write(1 + BEHIND_TERM, 'a', file(1), id), "it is not too late");
-    assert!(!all.write(2 + BEHIND_TERM, 'a', file(1), id));
+    assert!(all.write(1 + WRITE_BEHIND_TERM_MS, 'a', file(1), id), "it is not too late");
+    assert!(!all.write(2 + WRITE_BEHIND_TERM_MS, 'a', file(1), id));
     for _ in 0..2 {
-        let found = all.in_way(2 + BEHIND_TERM, 'b', &needs, |_| true);
+        let found = all.in_way(2 + WRITE_BEHIND_TERM_MS, 'b', &needs, |_| true);
         assert_eq!((found.lost, found.waits, found.until), (vec![], true, None), "a write is being taken");
         all.written(0..0, id);
     }
-    assert_eq!(clients(&all.in_way(2 + BEHIND_TERM, 'b', &needs, |_| true).lost), ['a']);
+    assert_eq!(clients(&all.in_way(2 + WRITE_BEHIND_TERM_MS, 'b', &needs, |_| true).lost), ['a']);
     assert!(all.is_empty() && all.files.is_empty());
 
     let id = all.grant(100_000, 'a', file(1), Behind).unwrap();
@@ -198,10 +198,10 @@ fn there_are_not_more_than_fit() {
         }
     }
     assert_eq!((all.len(), all.grant(0, 'z', file(0), Read)), (ALL_MAX, Err(Refusal::Full)));
-    for number in 0..2 * CALM_FILES_MAX as u64 {
+    for number in 0..2 * BACKOFF_FILES_MAX as u64 {
         all.in_way(0, 'y', &[(file(number), Change)], |_| true);
     }
-    assert!(all.calm.len() <= CALM_FILES_MAX);
+    assert!(all.backoffs.len() <= BACKOFF_FILES_MAX);
 }
 
 /// A client's use that waits or is under way.

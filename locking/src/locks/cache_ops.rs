@@ -1,4 +1,4 @@
-//! The decisions on SMB oplocks and leases, which involve the inode's other opens and locks too.
+//! Grants and breaks SMB oplocks and leases, given the inode's other opens and locks.
 
 use super::Locks;
 use crate::caching::Lease;
@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl Locks {
-    /// Breaks the leases that are in the way of a new handle. Returns the time until which the open has to wait at
-    /// most before it asks again; `None` if [`Locks::open_handle`] can decide now.
+    /// Breaks the leases that conflict with a new handle. Returns the deadline by which the open must retry;
+    /// `None` if [`Locks::open_handle`] can decide now.
     pub fn break_for_handle(
         &mut self,
         client: Client,
@@ -17,7 +17,7 @@ impl Locks {
         request: &CacheRequest,
         now: u64,
     ) -> Option<u64> {
-        // A cached handle may be all that stands in the way of the share mode, or of the deletion.
+        // A cached handle may be the only conflict with the share mode, or with the deletion.
         let awaited = match (self.refuses_handle(handle.mode), handle.delete_on_close.is_some()) {
             (true, _) => Caching::HANDLE,
             (false, true) => Caching::HANDLE.with(Caching::WRITE),
@@ -87,8 +87,8 @@ impl Locks {
         }
     }
 
-    /// Breaks the leases that are in the way of an access. Returns the time until which it has to wait at most
-    /// before it asks again; `None` if it can go on.
+    /// Breaks the leases that conflict with an access. Returns the deadline by which the access must retry;
+    /// `None` if it can proceed.
     pub fn break_caching(&mut self, conflict: CacheConflict, now: u64) -> Option<u64> {
         let is_member =
             |lease: &Lease, open: Option<OpenKey>| open.is_some_and(|open| lease.members.contains_key(&open));

@@ -1,4 +1,4 @@
-//! The decisions on handles, which involve the inode's other opens and locks too.
+//! Opens, changes and closes Windows handles, given the inode's other opens and locks.
 
 use super::Locks;
 use crate::limits::HANDLE_LOCKS_MAX;
