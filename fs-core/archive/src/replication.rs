@@ -9,7 +9,7 @@ mod sender;
 pub use message::MESSAGE_BYTES_MAX;
 pub use sender::{Link, SendOptions, Sent};
 
-use crate::{ArchiveError, Result};
+use crate::Result;
 use bytes::Bytes;
 use frontend::{Frontend, QuotaTarget, SnapshotInfo, TENANT_QUOTAS, run_to_completion};
 use message::{Request, Response};
