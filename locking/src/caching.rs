@@ -244,6 +244,7 @@ impl Lease {
 
     fn announce(&mut self, announced: Caching, required: Caching, deadline: u64) -> CacheBreak {
         let from = self.caching;
+        debug_assert!(announced.is_within(from), "a break adds no caching");
         if from.needs_acknowledgement() {
             self.breaking = Some(Breaking { announced, required, deadline });
         } else {

@@ -522,6 +522,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         let file = self.ids.remove(&id)?;
         let at = self.files.get_mut(&file)?;
         let held = at.holders.swap_remove(at.holders.iter().position(|held| held.id == id)?);
+        debug_assert!(self.counts.contains_key(&held.client), "every delegation is counted");
         if let Some(count) = self.counts.get_mut(&held.client) {
             *count -= 1;
             if *count == 0 {
@@ -548,13 +549,15 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         let id = DelegationId(self.next);
         self.next += 1;
         self.ids.insert(id, file);
-        self.files.entry(file).or_insert(File::new()).holders.push(Holder {
-            client,
-            id,
-            kind,
-            state,
-            writes: 0,
-        });
+        let holders = &mut self.files.entry(file).or_insert(File::new()).holders;
+        debug_assert!(holders.iter().all(|it| it.client != client), "one delegation for each client");
+        // Restored delegations are taken as recorded, without a check for conflicts.
+        debug_assert!(
+            matches!(state, State::Unclaimed)
+                || holders.iter().all(|it| !kind.is_alone() && !it.kind.is_alone()),
+            "a write delegation is exclusive"
+        );
+        holders.push(Holder { client, id, kind, state, writes: 0 });
         Some(id)
     }
 

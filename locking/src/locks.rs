@@ -235,6 +235,7 @@ impl Locks {
 
     /// Grants a request. Only [`Locks::replace`] and [`Locks::set_aside`] add locks in another way.
     fn grant(&mut self, request: &Request) -> Answer {
+        debug_assert_eq!(self.test(request), None, "no conflicting locks are granted");
         if request.from_head && request.space == Space::Range {
             self.head_clients.insert(request.owner.client);
         }

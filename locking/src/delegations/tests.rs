@@ -134,7 +134,7 @@ fn an_unclaimed_delegation_blocks_until_it_is_reclaimed() {
     assert_eq!(clients(&all.settle(None)), ['b']);
     assert_eq!(all.len(), 1);
 
-    // Where nothing is known, who claims is believed.
+    // Without a record, the first reclaim wins.
     let change = all.begin('d', vec![(file(7), Change)]);
     assert!(all.claim_unknown('a', file(7), Read).is_ok() && all.claim_unknown('b', file(7), Read).is_ok());
     for (client, kind) in [('c', Write), ('a', Read)] {
@@ -213,10 +213,9 @@ struct Doing {
 }
 
 proptest! {
-    /// Against files that are numbers: who holds a delegation knows the newest, and who looks sees what the holder has written,
-    /// unless the holder has lost it.
+    /// A holder has the newest value, and a reader sees the holder's writes unless the delegation was revoked.
     #[test]
-    fn nobody_is_wrong(steps in proptest::collection::vec((0..8u8, 0..3u8, 0..3u64, any::<bool>()), 1..300)) {
+    fn delegated_data_are_never_stale(steps in proptest::collection::vec((0..8u8, 0..3u8, 0..3u64, any::<bool>()), 1..300)) {
         let mut all = Delegations::new(TERM);
         let mut now = 0;
         // What is known here, and by each holder: what it has cached, and whether it has written it itself.
@@ -229,7 +228,7 @@ proptest! {
                 0 => {
                     let kind = if flag { Write } else { Read };
                     let contended = doing.iter().any(|other| other.client != client
-                        && other.needs.iter().any(|(of, need)| *of == file(number) && need.meets(kind)));
+                        && other.needs.iter().any(|(of, need)| *of == file(number) && need.conflicts(kind)));
                     if let Ok(id) = all.grant(now, client, file(number), kind) {
                         prop_assert!(!contended);
                         caches.insert(id, (kind, at, known[at]));
@@ -271,13 +270,13 @@ proptest! {
                 }
                 let others = all.all().into_iter().filter(|held| held.client != one.client);
                 let left = others.filter(|held| one.needs.iter()
-                    .any(|(of, need)| *of == held.file && need.meets(held.kind))).count();
+                    .any(|(of, need)| *of == held.file && need.conflicts(held.kind))).count();
                 prop_assert_eq!(found.waits, left > 0);
                 one.goes_on = !found.waits;
             }
             for one in doing.iter().filter(|one| one.goes_on) {
                 for held in all.all().into_iter().filter(|held| held.client != one.client) {
-                    prop_assert!(!one.needs.iter().any(|(of, need)| *of == held.file && need.meets(held.kind)));
+                    prop_assert!(!one.needs.iter().any(|(of, need)| *of == held.file && need.conflicts(held.kind)));
                 }
             }
             for held in all.all() {
@@ -294,14 +293,14 @@ proptest! {
         prop_assert!(all.is_empty() && all.files.is_empty() && all.counts.is_empty());
     }
 
-    /// Against one file that is a number, which one writes behind: whoever looks sees all that was acknowledged, or nobody ever sees it.
+    /// An acknowledged buffered write is visible to every later reader, or to none.
     #[test]
-    fn what_was_written_behind_is_seen_by_all_or_by_nobody(
+    fn buffered_writes_are_seen_by_all_or_none(
         steps in proptest::collection::vec((0..8u8, 0..3u8), 1..300),
     ) {
         let mut all = Delegations::new(TERM);
         let (mut now, mut next, mut known) = (0, 0u32, 0u32);
-        // What was acknowledged and is not known here, which of it is on its way, and who has it.
+        // The buffered writes, those of them in flight, and their holder.
         let mut behind = Vec::<u32>::new();
         let mut on_its_way = None;
         let mut holder: Option<(u8, DelegationId)> = None;

@@ -43,6 +43,12 @@ impl Locks {
         let (client, mode) = (opened.client, opened.handle.mode);
         let allowed =
             request.key.map_or(Caching::NONE, |key| self.allowed(open, client, key, request.wanted));
+        let is_rival =
+            |it: &Lease| it.caching != Caching::NONE && (it.client, Some(it.key)) != (client, request.key);
+        debug_assert!(
+            !allowed.has(Caching::WRITE) || !self.caches.leases.iter().any(is_rival),
+            "write caching is exclusive"
+        );
         self.caches.join((open, mode), client, request, allowed);
     }
 

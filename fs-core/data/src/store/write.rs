@@ -242,7 +242,8 @@ pub(super) fn cut(
     // Where fewer cells are needed than there are, begin elsewhere for each stripe.
     let bits: Vec<u32> = (0..32).filter(|n| usable >> n & 1 == 1).collect();
     let start = (stripe.0 % bits.len() as u64) as usize;
-    let cells = bits.iter().cycle().skip(start).take(scheme.width()).map(|n| 1u32 << n).sum();
+    let cells: u32 = bits.iter().cycle().skip(start).take(scheme.width()).map(|n| 1u32 << n).sum();
+    debug_assert_eq!(cells.count_ones() as usize, scheme.width(), "each chunk has a cell of its own");
     Ok(StripePlace { stripe, group, scheme, cells, length })
 }
 
@@ -260,6 +261,11 @@ async fn attempt(
     change.touches(&[place]);
     count_if_narrow(inner, &view, &place);
     let cells = place.cells(&view.map)?;
+    let drives = || cells.iter().filter(|cell| cell.state != CellState::Lost).map(|cell| cell.drive);
+    debug_assert!(
+        drives().all(|id| drives().filter(|it| *it == id).count() == 1),
+        "one chunk for each drive"
+    );
     let chunks = encode(&*inner.codec, &place, data)?;
     // Where there is no elsewhere, patience is all there is.
     let deadline = if view.map.table().groups == 1 { DEADLINE } else { WRITE_DEADLINE };
@@ -309,6 +315,7 @@ async fn attempt(
         }
     }
     let Some(error) = failed else {
+        debug_assert!(written.len() == cells.len() || view.map.is_two_way_mirror(), "every chunk is durable");
         unfinished.place.take();
         return Ok(place);
     };

@@ -173,6 +173,10 @@ impl Drop for Held {
     fn drop(&mut self) {
         let Some(active) = self.active.take() else { return };
         let mut table = self.table.lock();
+        debug_assert!(
+            table.get(&active.file).is_some_and(|it| Arc::ptr_eq(it, &active)),
+            "a held inode is not evicted"
+        );
         // The table's reference and this one: no other can be taken while the table is locked.
         if Arc::strong_count(&active) == 2 && active.state.lock().idle() {
             table.remove(&active.file);

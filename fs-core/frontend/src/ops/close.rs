@@ -24,6 +24,7 @@ pub(super) async fn release_inode(fe: &Frontend, file: FileId) {
     let active = fe.inodes.get(file);
     let gone = {
         let mut state = active.state.lock();
+        debug_assert!(state.opens > 0, "an open is counted before it can be closed");
         state.opens = state.opens.saturating_sub(1);
         state.opens == 0 && state.orphan
     };

@@ -117,11 +117,10 @@ async fn open_found(
         // A truncation is a write, also with `O_RDONLY`.
         let access = vfs::OpenAccess { write: request.access.write || size.is_some(), ..request.access };
         fe.locks.open(file, open, ctx.client, access, request.deny)?;
+        active.state.lock().opens += 1;
         fe.opens.add(open, Opened { file, client: ctx.client, access: request.access, role: Role::Posix });
-        let mut state = active.state.lock();
-        state.opens += 1;
         // A reclaimed orphan: the scan for unclaimed orphans may reach it only after its last close.
-        state.orphan |= inode.links == 0;
+        active.state.lock().orphan |= inode.links == 0;
         // From here on, a request that removes the name sees the open.
         *making = None;
     }

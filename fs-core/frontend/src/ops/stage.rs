@@ -38,12 +38,12 @@ async fn open_unnamed(fe: &Frontend, ctx: &Ctx, fs: FsId, action: Action) -> Res
         }
         let open = fe.opens.next();
         fe.locks.open(file, open, ctx.client, READ_WRITE, NOTHING)?;
-        fe.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE, role: Role::Posix });
         {
             let mut state = active.state.lock();
             state.opens += 1;
             state.orphan = true;
         }
+        fe.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE, role: Role::Posix });
         let attr = fe.attr(file).await?;
         return Ok(OpenReply { open, attr, created: true, dir: None, trust: Duration::ZERO });
     }

@@ -35,7 +35,7 @@ impl Snapshots<'_> {
     ///
     /// # Errors
     /// [`FsError::NotFound`] without that snapshot, [`FsError::Exists`], [`FsError::TooManyLinks`] if clones are
-    /// nested too deeply, [`FsError::QuotaExceeded`] if the origin has too many, [`FsError::NotSupported`] before
+    /// nested too deeply, [`FsError::QuotaExceeded`] if the origin has too many, [`FsError::NotSupported`] without
     /// `Feature::Clones`, [`FsError::NotPermitted`] while it is being encrypted, and any error of the shards.
     #[env::boxed]
     pub async fn clone_filesystem(&self, origin: FsId, snapshot: &str, name: &str) -> Result<FsId, FsError> {

@@ -190,6 +190,7 @@ impl WriteBack<'_> {
     /// Ends a write-back. `result` is the file's new change attribute, or the error that kept the data from
     /// being committed.
     fn written_back(self, active: &ActiveInode, result: Result<u64, FsError>) -> Result<(), FsError> {
+        debug_assert!(active.flushing.try_lock().is_err(), "a write-back ends before the next begins");
         let mut state = active.state.lock();
         self.note_written(&mut state);
         match result {
@@ -417,6 +418,14 @@ impl WriteBack<'_> {
                 }
                 Err(whole) => whole,
             };
+            debug_assert!(
+                batch.named_stripes().all(|stripe| batch.laid.iter().any(|laid| laid.stripe == stripe)),
+                "an extent names a stripe that has been written, and cannot be freed as a leftover"
+            );
+            debug_assert!(
+                places_of(&batches).iter().all(|later| batch.named_stripes().all(|it| it != later.stripe)),
+                "no committed extent names a stripe that a failure frees"
+            );
             let mut action = first.clone();
             if let Action::Commit { stripes, extents, inline, written, .. } = &mut action {
                 stripes.clone_from(&batch.stripes);

@@ -30,7 +30,8 @@ pub(crate) struct InFlightGuard {
 impl InFlightStripes {
     /// Must be called before the first chunk of the stripe is written. Use each ID for one write only.
     pub(crate) fn lay(&self, fs: FsId, stripe: StripeId) -> InFlightGuard {
-        self.0.lock().insert(stripe, fs);
+        let earlier = self.0.lock().insert(stripe, fs);
+        debug_assert!(earlier.is_none(), "a stripe is written once");
         InFlightGuard { stripes: self.clone(), stripe }
     }
 

@@ -38,6 +38,14 @@ impl Batch {
         self.laid.extend(next.laid);
     }
 
+    /// The stripe of each extent that has one.
+    pub(super) fn named_stripes(&self) -> impl Iterator<Item = types::StripeId> {
+        self.extents.iter().filter_map(|extent| match extent.source {
+            Changed::Stripe { stripe, .. } => Some(stripe),
+            Changed::Inline(_) => None,
+        })
+    }
+
     /// Bytes stored inline in the metadata until they are destaged.
     pub(super) fn bytes_kept(&self) -> u64 {
         let kept = |extent: &&Extent| matches!(extent.source, Changed::Inline(_));
