@@ -68,16 +68,6 @@ pub enum IdentityError {
         /// The id looked for.
         wanted: u32,
     },
-    /// Two directories claim to be the same drive: one is a copy.
-    #[error("drive {drive} was found twice: {first} and {second}; remove the copy")]
-    Doubled {
-        /// The id.
-        drive: u32,
-        /// One directory.
-        first: PathBuf,
-        /// The other.
-        second: PathBuf,
-    },
     /// The files of the directory do not belong together.
     #[error("{path}: identity and chunks are of different drives or incarnations")]
     Mixed {
@@ -371,23 +361,6 @@ impl DriveIdentity {
             }
             Err(error) => Err(IdentityError::Io { path: path.into(), error }),
         }
-    }
-
-    /// Refuses two directories that claim to be the same drive or the same life of one.
-    ///
-    /// # Errors
-    /// `Doubled`.
-    pub fn check_doubled(found: &[(PathBuf, DriveIdentity)]) -> Result<(), IdentityError> {
-        for (at, (first, one)) in found.iter().enumerate() {
-            for (second, other) in &found[at + 1..] {
-                let same = one.cluster == other.cluster && one.drive == other.drive;
-                if same || one.incarnation == other.incarnation {
-                    let (first, second) = (first.clone(), second.clone());
-                    return Err(IdentityError::Doubled { drive: one.drive, first, second });
-                }
-            }
-        }
-        Ok(())
     }
 
     #[expect(clippy::expect_used, reason = "strings and numbers always become JSON")]

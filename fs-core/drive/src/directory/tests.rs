@@ -52,14 +52,6 @@ async fn missing_foreign_wrong_mixed_and_doubled_drives_are_told_apart() {
         DriveDirectory::create(&at("a"), &CLUSTER, DriveId(1), SIZE, &Engine::Auto, &SystemRandom).await;
     assert!(matches!(exists, Err(IdentityError::Exists { .. })));
 
-    let mut found = vec![
-        (at("a"), DriveIdentity::read(&at("a")).unwrap()),
-        (at("b"), DriveIdentity::read(&at("b")).unwrap()),
-    ];
-    DriveIdentity::check_doubled(&found).unwrap();
-    found.push((at("copy of a"), found[0].1.clone()));
-    assert!(matches!(DriveIdentity::check_doubled(&found), Err(IdentityError::Doubled { drive: 1, .. })));
-
     std::fs::copy(at("b").join("chunks"), at("a").join("chunks")).unwrap();
     assert!(matches!(reopen(&at("a"), CLUSTER, 1).await, Err(IdentityError::Mixed { .. })));
 }
