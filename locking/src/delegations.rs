@@ -75,8 +75,7 @@ pub struct InWay<C> {
     pub ask: Vec<Delegated<C>>,
     /// Newly revoked: the caller must notify the holders before it does anything else.
     pub lost: Vec<Delegated<C>>,
-    /// Write-behind holders whose recall has timed out. Their delegations are revoked once `may_pass` allows
-    /// it.
+    /// Write-behind holders whose recall has timed out. Their revocation awaits `may_pass`.
     pub late: Vec<C>,
     /// Whether a conflicting delegation remains.
     pub waits: bool,
@@ -162,6 +161,12 @@ fn concerns<C: Eq>(user: C, holder: C, kind: Delegation) -> bool {
     user != holder || kind == Delegation::Directory
 }
 
+impl<C: Copy> Holder<C> {
+    fn of(&self, file: FileId) -> Delegated<C> {
+        Delegated { client: self.client, file, id: self.id, kind: self.kind }
+    }
+}
+
 impl<C> File<C> {
     const fn new() -> File<C> {
         File { holders: Vec::new(), uses: Vec::new() }
@@ -205,14 +210,8 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
     }
 
     fn chosen(&self, which: impl Fn(&Holder<C>) -> bool) -> Vec<Delegated<C>> {
-        let of = |(file, held): (&FileId, &Holder<C>)| Delegated {
-            client: held.client,
-            file: *file,
-            id: held.id,
-            kind: held.kind,
-        };
         let held = self.files.iter().flat_map(|(file, at)| at.holders.iter().map(move |held| (file, held)));
-        let mut chosen: Vec<_> = held.filter(|(_, held)| which(held)).map(of).collect();
+        let mut chosen: Vec<_> = held.filter(|(_, it)| which(it)).map(|(file, it)| it.of(*file)).collect();
         chosen.sort_unstable_by_key(|delegated| delegated.id);
         chosen
     }
@@ -255,7 +254,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
                 if !concerns(client, held.client, held.kind) || !need.conflicts(held.kind) {
                     continue;
                 }
-                let delegated = Delegated { client: held.client, file: *file, id: held.id, kind: held.kind };
+                let delegated = held.of(*file);
                 let term = if held.kind == Delegation::Behind { WRITE_BEHIND_TERM_MS } else { self.term };
                 let until = match held.state {
                     // The server has the data of every file that the holder closed, but not its opens and
@@ -302,7 +301,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
     #[must_use]
     pub fn written_by(&self, client: C, file: FileId) -> Option<(Delegated<C>, bool)> {
         let held = self.writer(client, file)?;
-        let delegated = Delegated { client: held.client, file, id: held.id, kind: held.kind };
+        let delegated = held.of(file);
         match held.state {
             State::Held => Some((delegated, false)),
             State::Recalled(_) | State::Abandoned => Some((delegated, true)),
@@ -430,9 +429,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
 
     /// Adds an unclaimed delegation from before a restart.
     pub fn restore(&mut self, client: C, file: FileId, kind: Delegation) {
-        let known =
-            self.files.get(&file).is_some_and(|at| at.holders.iter().any(|held| held.client == client));
-        if !known {
+        if self.held_by(client, file).is_none() {
             self.add(client, file, kind, State::Unclaimed);
         }
     }
@@ -535,7 +532,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
             self.ends.0 = self.ends.0.wrapping_add(1);
         }
         self.remove_if_unused(file);
-        Some(Delegated { client: held.client, file, id, kind: held.kind })
+        Some(held.of(file))
     }
 
     fn add(&mut self, client: C, file: FileId, kind: Delegation, state: State) -> Option<DelegationId> {

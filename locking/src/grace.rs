@@ -8,8 +8,7 @@ use crate::{Client, ShareAccess};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The kinds of state that a client may have. A kind is recorded before its first grant, and stays until the
-/// client ends.
+/// The kinds of state that a client may have. Each is recorded from before its first grant until the client ends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Holds {
     /// Opens.

@@ -2,7 +2,7 @@
 //! as POSIX specifies.
 
 use crate::limits::HELD_MAX;
-use crate::{Client, Conflict, LockMode, Owner};
+use crate::{Answer, Client, Conflict, LockMode, Owner};
 use types::ByteRange;
 
 /// Sorted by offset, then owner. Of one owner, ranges never overlap, and never touch with equal mode.
@@ -38,15 +38,15 @@ impl Held {
         self.locks.iter().filter(move |held| held.owner == owner && held.range.overlaps(&range))
     }
 
-    /// Makes `owner` hold `mode` (or nothing) on exactly `range`; what it holds elsewhere stays.
-    /// `Err` and no change when that needs more ranges than `HELD_MAX - elsewhere`.
+    /// Makes `owner` hold `mode` (or nothing) on exactly `range`; its other ranges stay.
+    /// Changes nothing and returns [`Answer::Full`] if that needs more ranges than `HELD_MAX - elsewhere`.
     pub(crate) fn set(
         &mut self,
         owner: Owner,
         range: ByteRange,
         mode: Option<LockMode>,
         elsewhere: usize,
-    ) -> Result<(), TooMany> {
+    ) -> Answer {
         // Only the owner's locks that overlap or touch the new range can change.
         let near = |held: &Conflict| {
             held.owner == owner && held.range.offset <= range.end && range.offset <= held.range.end
@@ -70,7 +70,7 @@ impl Held {
             merges
         });
         if mine.len() > before && self.locks.len() - before + mine.len() + elsewhere > HELD_MAX {
-            return Err(TooMany);
+            return Answer::Full;
         }
         if before > 0 {
             self.locks.retain(|held| !near(held));
@@ -80,7 +80,7 @@ impl Held {
             let at = self.locks.partition_point(|other| place(other) < place(&held));
             self.locks.insert(at, held);
         }
-        Ok(())
+        Answer::Granted
     }
 
     /// Moves the locks of the chosen clients to their [`Client::previous`]. Returns whether there were any.
@@ -90,26 +90,15 @@ impl Held {
             let owner = Owner { client: held.owner.client.previous(), ..held.owner };
             // Only an earlier, unfinished reclaim can have left ranges that this one splits. They cover it, so
             // nothing is released if the table is full.
-            let _ = self.set(owner, held.range, Some(held.mode), 0);
+            self.set(owner, held.range, Some(held.mode), 0);
         }
         !moved.is_empty()
     }
 
-    /// Drops an owner's locks. Returns whether it had any.
-    pub(crate) fn remove_owner(&mut self, owner: Owner) -> bool {
+    /// Drops the locks of the chosen owners. Returns whether there were any.
+    pub(crate) fn remove(&mut self, chosen: impl Fn(Owner) -> bool) -> bool {
         let before = self.locks.len();
-        self.locks.retain(|held| held.owner != owner);
-        self.locks.len() != before
-    }
-
-    /// Drops a client's locks. Returns whether it had any.
-    pub(crate) fn remove_client(&mut self, client: Client) -> bool {
-        let before = self.locks.len();
-        self.locks.retain(|held| held.owner.client != client);
+        self.locks.retain(|held| !chosen(held.owner));
         self.locks.len() != before
     }
 }
-
-/// The bound on ranges is reached.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TooMany;

@@ -467,8 +467,7 @@ mod tests {
     }
 
     proptest! {
-        /// A cached entry or negative entry is never stale, if each create and remove invalidates only that
-        /// item.
+        /// No cached entry or negative entry is stale, if a create or remove invalidates only that item.
         #[test]
         fn cached_entries_are_never_stale(
             steps in proptest::collection::vec((0..4u8, 0..3u8, 0..2usize), 1..200),
@@ -529,8 +528,7 @@ mod tests {
             }
         }
 
-        /// The same for lasting leases. A client sends a heartbeat only after it has processed its
-        /// invalidations.
+        /// The same for lasting leases. A client processes its invalidations before each heartbeat.
         #[test]
         fn lasting_leases_are_never_stale(steps in proptest::collection::vec((0..6u8, 0..3u8, 0..3u64), 1..300)) {
             let (mut numbers, mut heard) = (Numbers::new(Granted::Lasting), HashMap::new());

@@ -2,8 +2,7 @@
 //! handles and SMB leases of `handle_ops` and `cache_ops`.
 //!
 //! A lock request is granted unless it conflicts with a granted lock. Otherwise it is denied, or queued if it
-//! may wait and causes no deadlock. Each release retries the queue in order of arrival, and updates
-//! [`Waits`].
+//! may wait and causes no deadlock. Each release retries the queue in order, and updates [`Waits`].
 
 mod cache_ops;
 mod handle_ops;
@@ -82,7 +81,7 @@ impl Locks {
             }
             Event::ReleaseOwner { owner } => {
                 self.drop_waiters(waits, |waiter| waiter.request.owner == owner);
-                let freed = self.range.remove_owner(owner) | self.flock.remove_owner(owner);
+                let freed = self.release(|it| it == owner);
                 self.freed(freed, waits)
             }
             Event::ReleaseClient { client } => self.release_client(client, waits),
@@ -98,24 +97,18 @@ impl Locks {
         }
     }
 
-    /// Replaces the locks of `client` without checking for conflicts. Returns the waits that this ends, as
-    /// [`Outcome::woken`] does.
+    /// Replaces the locks of `client` without checking for conflicts. Returns the waits that this ends.
     pub fn replace(
         &mut self,
         client: Client,
         held: impl IntoIterator<Item = (Space, Conflict)>,
         waits: &mut Waits,
     ) -> Vec<(WaitId, Answer)> {
-        self.range.remove_client(client);
-        self.flock.remove_client(client);
+        self.release(|it| it.client == client);
         for (space, held) in held {
             self.set(held.owner, space, held.range, Some(held.mode));
         }
-        let woken = self.wake(waits);
-        for space in [Space::Range, Space::Flock] {
-            self.refresh(space, ByteRange::ALL, waits);
-        }
-        woken
+        self.freed(true, waits).woken
     }
 
     /// Moves the opens and locks of the chosen clients to their [`Client::previous`], so that these clients can
@@ -227,10 +220,7 @@ impl Locks {
             Space::Range => (&mut self.range, self.flock.len()),
             Space::Flock => (&mut self.flock, self.range.len()),
         };
-        match held.set(owner, range, mode, elsewhere) {
-            Ok(()) => Answer::Granted,
-            Err(_) => Answer::Full,
-        }
+        held.set(owner, range, mode, elsewhere)
     }
 
     /// Grants a request. Only [`Locks::replace`] and [`Locks::set_aside`] add locks in another way.
@@ -251,7 +241,7 @@ impl Locks {
         let changes = self.held(space).of(owner, range).any(|held| held.mode != mode);
         // flock(2) gives up the old mode before it asks for the new one; two upgraders do not block each other.
         if space == Space::Flock && changes {
-            self.flock.remove_owner(owner);
+            self.flock.remove(|it| it == owner);
         }
         let answer = match self.test(&request) {
             None => self.grant(&request),
@@ -306,11 +296,15 @@ impl Locks {
         }
     }
 
+    fn release(&mut self, chosen: impl Fn(Owner) -> bool) -> bool {
+        self.range.remove(&chosen) | self.flock.remove(&chosen)
+    }
+
     fn release_client(&mut self, client: Client, waits: &mut Waits) -> Outcome {
         self.drop_waiters(waits, |waiter| waiter.request.owner.client == client);
         self.shares.remove_client(client);
         self.head_clients.remove(&client);
-        let mut freed = self.range.remove_client(client) | self.flock.remove_client(client);
+        let mut freed = self.release(|it| it.client == client);
         for open in self.handles.of_client(client) {
             self.caches.leave(open);
             freed |= self.handles.remove(open);

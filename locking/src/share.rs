@@ -1,5 +1,4 @@
-//! Share reservations (RFC 8881 section 9.7). Two opens conflict if either denies an access that the other
-//! has.
+//! Share reservations (RFC 8881 section 9.7). Two opens conflict if either denies the other's access.
 
 use crate::limits::OPENS_MAX;
 use crate::{Answer, Client, OpenKey};

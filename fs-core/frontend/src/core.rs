@@ -140,14 +140,6 @@ pub struct Core {
     _running: oneshot::Sender<Infallible>,
 }
 
-/// The components a frontend is started with.
-pub(crate) struct Parts {
-    pub(crate) shards: Box<dyn Shards>,
-    pub(crate) stripes: Box<dyn Stripes>,
-    pub(crate) options: Options,
-    pub(crate) clock: Arc<dyn Clock>,
-}
-
 impl Frontend {
     /// Starts on the existing state: resumes the work that the previous run left unfinished, and frees
     /// stripes that it wrote but never committed.
@@ -161,17 +153,18 @@ impl Frontend {
         clock: Arc<dyn Clock>,
         random: &dyn Random,
     ) -> Result<Self, FsError> {
-        let (shards, stripes) = (Box::new(shards), Box::new(stripes));
-        Self::start_with(Parts { shards, stripes, options, clock }, random, false).await
+        Self::start_with(Box::new(shards), Box::new(stripes), options, clock, random, false).await
     }
 
     #[env::boxed]
     pub(crate) async fn start_with(
-        parts: Parts,
+        shards: Box<dyn Shards>,
+        stripes: Box<dyn Stripes>,
+        options: Options,
+        clock: Arc<dyn Clock>,
         random: &dyn Random,
         frees_early: bool,
     ) -> Result<Frontend, FsError> {
-        let Parts { shards, stripes, options, clock } = parts;
         let ((reclaim, inheritance), removals) = {
             let view = shards.view(Locking::Nobody);
             (

@@ -247,8 +247,7 @@ async fn work(weak: Weak<Core>, mut receiver: mpsc::Receiver<Work>) {
     let permits = Arc::new(Semaphore::new(CONCURRENT_FILES));
     while let Some(work) = receiver.recv().await {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let Some(core) = weak.upgrade() else { return };
-        let this = Frontend(core);
+        let Some(this) = weak.upgrade().map(Frontend) else { return };
         env::spawn(async move {
             let _ = match work {
                 // The flush logs its own error; the data stays dirty.

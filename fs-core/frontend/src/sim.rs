@@ -1,6 +1,5 @@
 //! Deliberate bugs for simulations.
 
-use crate::core::Parts;
 use crate::{Frontend, Options, Shards, Stripes};
 use env::{Clock, Random};
 use std::sync::Arc;
@@ -18,8 +17,7 @@ pub async fn start_freeing_early(
     clock: Arc<dyn Clock>,
     random: &dyn Random,
 ) -> Result<Frontend, FsError> {
-    let (shards, stripes) = (Box::new(shards), Box::new(stripes));
-    Frontend::start_with(Parts { shards, stripes, options, clock }, random, true).await
+    Frontend::start_with(Box::new(shards), Box::new(stripes), options, clock, random, true).await
 }
 
 /// Plants a bug that tests must find: the holds that this owner takes at others end before their command runs.

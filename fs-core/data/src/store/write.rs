@@ -1,13 +1,14 @@
 //! Writing and freeing stripes.
 
 use super::capacity::longest_stripe;
+use super::sweep::drive_error;
 use super::{DEADLINE, Inner, View, WRITE_DEADLINE, count};
 use crate::place::{chunk_length, data_chunks};
 use crate::{Codec, DataError, StripePlace};
 use bytes::Bytes;
 use drive::chunk::block_crcs;
 use drive::service::FREE_MAX;
-use drive::{ChunkKey, DriveError, DriveRequest, Purpose, WriteChunk};
+use drive::{ChunkKey, DriveRequest, Purpose, WriteChunk};
 use env::{AlignedBuf, SpawnIn};
 use placement::{Cell, CellState, Scheme};
 use std::collections::BTreeMap;
@@ -303,7 +304,7 @@ async fn attempt(
             Ok(_) => written.push((index, drive)),
             Err(error) => {
                 tracing::warn!(stripe = stripe.0, index, drive = drive.id.0, %error, "chunk not written");
-                let error = write_error(drive.id, error);
+                let error = drive_error(&drive, error);
                 may_leave_chunks |= matches!(error, DataError::Unavailable(_));
                 failed = match (failed, error) {
                     (Some(first @ DataError::Fenced { .. }), _) => Some(first),
@@ -351,14 +352,6 @@ pub(super) fn note_abandoned(inner: &Inner, place: StripePlace) {
     let mut abandoned = inner.abandoned.lock();
     if abandoned.len() < ABANDONED_MAX {
         abandoned.push(place);
-    }
-}
-
-fn write_error(drive: DriveId, error: DriveError) -> DataError {
-    match error {
-        DriveError::NoSpace => DataError::NoSpace,
-        DriveError::Fenced { newest } => DataError::Fenced { newest },
-        error => DataError::Unavailable(format!("drive {}: {error}", drive.0)),
     }
 }
 
@@ -422,7 +415,7 @@ pub(super) async fn free(inner: &Arc<Inner>, places: &[StripePlace]) -> Vec<Resu
             for part in keys.chunks(FREE_MAX) {
                 let keys = part.iter().map(|(_, key)| *key).collect();
                 if let Err(error) = drive.call(DriveRequest::Free { keys, writer }, DEADLINE).await {
-                    let error = write_error(id, error);
+                    let error = drive_error(&drive, error);
                     failed.extend(part.iter().map(|(n, _)| (*n, error.clone())));
                 }
             }

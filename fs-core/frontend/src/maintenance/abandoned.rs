@@ -64,8 +64,7 @@ pub(super) async fn run(weak: Weak<Core>) {
         let excess = suspects.len().saturating_sub(PLACES_MAX);
         suspects.drain(..excess);
         for suspect in &mut suspects {
-            let Some(core) = weak.upgrade() else { return };
-            let this = Frontend(core);
+            let Some(this) = weak.upgrade().map(Frontend) else { return };
             if this.write_back().in_flight.has(suspect.place.stripe) {
                 continue;
             }

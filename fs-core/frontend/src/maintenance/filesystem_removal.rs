@@ -35,8 +35,7 @@ type Waiting = Option<Vec<Slot>>;
 pub(super) async fn run(weak: Weak<Core>) {
     let mut under_way: BTreeMap<FsId, Waiting> = BTreeMap::new();
     loop {
-        let Some(core) = weak.upgrade() else { return };
-        let this = Frontend(core);
+        let Some(this) = weak.upgrade().map(Frontend) else { return };
         let gone = this.removals().gone();
         under_way.retain(|fs, _| gone.contains(fs));
         for fs in gone {

@@ -59,8 +59,7 @@ pub(super) async fn run(weak: Weak<Core>) {
     let mut looks = Looks::default();
     loop {
         ticks.tick().await;
-        let Some(core) = weak.upgrade() else { return };
-        let this = Frontend(core);
+        let Some(this) = weak.upgrade().map(Frontend) else { return };
         let has_missed = this.maintenance().needs_scan.swap(false, Ordering::Relaxed);
         if has_missed {
             this.peers().announce_missed();

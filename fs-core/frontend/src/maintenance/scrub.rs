@@ -113,8 +113,7 @@ async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, 
         let Some(core) = weak.upgrade() else { return Ok(false) };
         let mut at = Frontend(core).maintenance().begin_slot(slot, at);
         loop {
-            let Some(core) = weak.upgrade() else { return Ok(false) };
-            let this = Frontend(core);
+            let Some(this) = weak.upgrade().map(Frontend) else { return Ok(false) };
             let page = this.query_stale(|map| pending::live_in(map, slot, at.after, PAGE)).await;
             // A slot with unreadable records does not hold up the others.
             if matches!(page, Err(FsError::Io)) {
@@ -133,8 +132,7 @@ async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, 
                     tokio::task::yield_now().await;
                     continue;
                 }
-                let Some(core) = weak.upgrade() else { return Ok(false) };
-                let this = Frontend(core);
+                let Some(this) = weak.upgrade().map(Frontend) else { return Ok(false) };
                 let begin = this.clock.monotonic();
                 this.maintenance()
                     .scrub_stripe(place.fs, PlacedStripe::of(place.stripe, &record), &mut at)

@@ -227,8 +227,7 @@ async fn pass(weak: &Weak<Core>, pause: Duration) -> Result<Option<Check>, FsErr
 async fn compare(weak: &Weak<Core>, pause: Duration) -> Result<Option<OnDrives>, String> {
     let (mut sum, mut doubts, mut from) = (OnDrives::default(), Vec::new(), None);
     loop {
-        let Some(core) = weak.upgrade() else { return Ok(None) };
-        let this = Frontend(core);
+        let Some(this) = weak.upgrade().map(Frontend) else { return Ok(None) };
         let page = this.stripes.list(from, STEP).await.map_err(|error| error.to_string())?;
         // Taken after the listing, so that it includes the listed stripes that are committed.
         let view = this.stale_view();

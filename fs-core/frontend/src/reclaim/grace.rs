@@ -30,8 +30,7 @@ pub(crate) async fn run(weak: Weak<Core>, clients: Arc<Clients>, limit: Duration
             tokio::time::sleep(PAUSE).await;
         }
     }
-    let Some(core) = weak.upgrade() else { return };
-    let this = Frontend(core);
+    let Some(this) = weak.upgrade().map(Frontend) else { return };
     if let Err(error) = this.reclaim().drop_unclaimed().await {
         tracing::warn!(%error, "cannot delete unclaimed orphan inodes: will scan for them again");
         this.maintenance().needs_scan.store(true, Ordering::Relaxed);

@@ -45,8 +45,7 @@ pub(super) async fn run(weak: Weak<Core>) {
     let Some(wake) = weak.upgrade().map(|core| Frontend(core).tier().wake.clone()) else { return };
     let mut schedule = Schedule::default();
     loop {
-        let Some(core) = weak.upgrade() else { return };
-        let this = Frontend(core);
+        let Some(this) = weak.upgrade().map(Frontend) else { return };
         let (tier, begun) = (&this.tier(), this.clock.monotonic());
         let is_starved = tier.is_starved.swap(false, Ordering::Relaxed);
         let uploaded = tier.uploaded.load(Ordering::Relaxed);

@@ -105,8 +105,7 @@ pub(super) async fn run(weak: Weak<Core>) {
     let mut revisit: Option<Duration> = None;
     let mut lists = Lists::new();
     loop {
-        let Some(core) = weak.upgrade() else { return };
-        let this = Frontend(core);
+        let Some(this) = weak.upgrade().map(Frontend) else { return };
         let (tier, begun) = (&this.tier(), this.clock.monotonic());
         if this.owners().is_first()
             && let Err(error) = this.tier().drop_dead_policies().await
@@ -158,8 +157,7 @@ pub(super) async fn scrub(weak: Weak<Core>) {
             return;
         };
         loop {
-            let Some(core) = weak.upgrade() else { return };
-            let this = Frontend(core);
+            let Some(this) = weak.upgrade().map(Frontend) else { return };
             if this.tier().usage.lock().is_empty() {
                 break;
             }
