@@ -92,11 +92,11 @@ pub trait Machine: Send + Sync + 'static {
     /// # Errors
     /// Why the command does not decode. [`Machine::apply`] must then fail too, and not reply.
     fn required_version(&self, _command: &Bytes) -> Result<u32, String> {
-        Ok(1)
+        Ok(types::FIRST_VERSION)
     }
 
     /// The highest cluster version that this machine implements.
     fn newest_version(&self) -> u32 {
-        1
+        types::FIRST_VERSION
     }
 }

@@ -144,7 +144,7 @@ impl ShardConfig {
         Hosting { shard: self.id, slots: self.slots.clone(), machine: self.machine.clone() }
     }
 
-    pub(crate) fn check_home_count(&self) -> Result<(), MetadataError> {
+    pub(crate) fn check_log_count(&self) -> Result<(), MetadataError> {
         let (here, count) = (self.log_replicas.len(), self.log_count);
         if (count.is_multiple_of(2) && count != MIRRORED_LOGS) || here > count {
             return Err(MetadataError::Config(format!(
@@ -164,12 +164,13 @@ impl ShardConfig {
         if self.stores.is_empty() {
             return Err(MetadataError::Config("no drive has a metadata store replica".to_owned()));
         }
-        let doubled =
-            |n: usize| self.stores[..n].iter().any(|seat| seat.incarnation == self.stores[n].incarnation);
+        let doubled = |n: usize| {
+            self.stores[..n].iter().any(|replica| replica.incarnation == self.stores[n].incarnation)
+        };
         if (0..self.stores.len()).any(doubled) {
             return Err(MetadataError::Config("two metadata store replicas for one placement".to_owned()));
         }
-        if self.log_replicas.iter().any(|home| home.log.shard() != self.id) {
+        if self.log_replicas.iter().any(|replica| replica.log.shard() != self.id) {
             return Err(MetadataError::Config("a log replica of another shard".to_owned()));
         }
         if (self.options.queue_bytes as usize) < types::limits::COMMAND_BYTES_MAX {

@@ -4,7 +4,7 @@
 use crate::MetadataError;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use types::ShardId;
+use types::{FIRST_VERSION, ShardId};
 
 pub(crate) struct Gate {
     shard: ShardId,
@@ -18,7 +18,7 @@ impl Gate {
         Gate {
             shard,
             open: AtomicBool::new(false),
-            cluster_version: AtomicU32::new(crate::host::version::FIRST),
+            cluster_version: AtomicU32::new(FIRST_VERSION),
             stopped: OnceLock::new(),
         }
     }

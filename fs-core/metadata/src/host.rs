@@ -26,7 +26,7 @@ use crate::transaction::{Record, TxId};
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
 use executors::Executors;
-use guard::{Brought, Denied, Guard};
+use guard::{Denied, ForeignReads, Guard};
 use map::{Machine, MapError, OrderedMap, OrderedMapMut, Overlay, WriteSet};
 use oldest_waiter::OldestWaiter;
 use placement::SlotTable;
@@ -204,7 +204,7 @@ impl Host {
         &self,
         stored: &dyn OrderedMap,
         command: &Bytes,
-        brought: Option<&Brought>,
+        reads: Option<&ForeignReads>,
     ) -> Result<Ran, MapError> {
         let guard = Guard {
             stored: OfMachine(stored),
@@ -212,7 +212,7 @@ impl Host {
             slots: &self.slots,
             machine: &*self.machine,
             shard: self.shard,
-            brought,
+            reads,
             denied: Cell::new(None),
         };
         let mut writes = WriteSet::default();

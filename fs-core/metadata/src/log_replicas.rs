@@ -8,7 +8,7 @@
 //! Only P + 1 homes are written to at once. The others have the same some milliseconds later, many writes together: that takes
 //! them one flush in the place of many. When one of the first is slow they have it sooner, and it is not waited for again.
 
-mod later;
+mod backlog;
 mod plan;
 mod quorum;
 mod recover;
@@ -19,9 +19,9 @@ pub(crate) use recover::{complete_mark, first_index, recover};
 
 use crate::LogReplica;
 use crate::replica_status::{LogStatus, StatusTable};
+use backlog::Backlog;
 use bytes::Bytes;
 use drive::log::{Done, LogError, LogRecord, LogWrite, Mark, ShardLog};
-use later::Later;
 use quorum::Quorum;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -47,11 +47,11 @@ struct Ledger {
     /// Writes that are not durable yet, and since when.
     waiting: BTreeMap<u64, (Instant, Done)>,
     /// What each home has not been given yet.
-    later: Vec<Later>,
+    backlog: Vec<Backlog>,
     /// Whether somebody will give it to them.
-    promised: bool,
+    flush_scheduled: bool,
     incarnations: Vec<u128>,
-    replica_status: Arc<StatusTable>,
+    status_table: Arc<StatusTable>,
     /// Why a home fell out, the last time one did.
     reason: Option<LogError>,
 }
@@ -62,20 +62,20 @@ fn locked(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
 }
 
 impl LogReplicas {
-    fn new(log_replicas: &[&LogReplica], needed: usize, replica_status: Arc<StatusTable>) -> LogReplicas {
-        let logs: Vec<ShardLog> = log_replicas.iter().map(|home| home.log.clone()).collect();
-        let incarnations: Vec<u128> = log_replicas.iter().map(|home| home.incarnation).collect();
+    fn new(replicas: &[&LogReplica], needed: usize, status_table: Arc<StatusTable>) -> LogReplicas {
+        let logs: Vec<ShardLog> = replicas.iter().map(|replica| replica.log.clone()).collect();
+        let incarnations: Vec<u128> = replicas.iter().map(|replica| replica.incarnation).collect();
         let status = |&incarnation| LogStatus { incarnation, takes_part: true };
-        replica_status.set_homes(incarnations.iter().map(status).collect());
+        status_table.set_logs(incarnations.iter().map(status).collect());
         // Shards have their homes on the same drives, and each begins with another one.
         let first = logs.first().map_or(0, |log| usize::from(log.shard().0));
         let ledger = Ledger {
             quorum: Quorum::new(logs.len(), needed, first),
             waiting: BTreeMap::new(),
-            later: logs.iter().map(|_| Later::default()).collect(),
-            promised: false,
+            backlog: logs.iter().map(|_| Backlog::default()).collect(),
+            flush_scheduled: false,
             incarnations,
-            replica_status,
+            status_table,
             reason: None,
         };
         LogReplicas(Arc::new(Inner { logs, ledger: Arc::new(Mutex::new(ledger)) }))
@@ -89,47 +89,47 @@ impl LogReplicas {
     /// Writes to all homes that take part; `done` hears when enough have it, or never will.
     /// Writes become durable in their order. Only for the thread of the shard.
     pub(crate) fn write(&self, write: LogWrite, done: Done) {
-        let log_replicas = {
+        let replicas = {
             let mut ledger = locked(&self.0.ledger);
             let sequence = ledger.quorum.begin();
             ledger.waiting.insert(sequence, (Instant::now(), done));
-            let mut log_replicas = ledger.quorum.current();
-            for (home, now) in &mut log_replicas {
-                let later = &mut ledger.later[*home];
-                later.add(sequence, &write);
-                *now |= later.is_full();
+            let mut replicas = ledger.quorum.current();
+            for (replica, now) in &mut replicas {
+                let backlog = &mut ledger.backlog[*replica];
+                backlog.add(sequence, &write);
+                *now |= backlog.is_full();
             }
-            log_replicas
+            replicas
         };
-        if log_replicas.is_empty() {
+        if replicas.is_empty() {
             settle(&self.0.ledger, None);
         }
-        for (home, now) in &log_replicas {
+        for (replica, now) in &replicas {
             if *now {
-                self.0.catch_up(*home);
+                self.0.catch_up(*replica);
             }
         }
-        if log_replicas.iter().any(|(_, now)| !now) {
-            self.promise();
+        if replicas.iter().any(|(_, now)| !now) {
+            self.schedule_flush();
         }
     }
 
     /// Sees to it that the homes that have something to write later do so.
-    fn promise(&self) {
-        if std::mem::replace(&mut locked(&self.0.ledger).promised, true) {
+    fn schedule_flush(&self) {
+        if std::mem::replace(&mut locked(&self.0.ledger).flush_scheduled, true) {
             return;
         }
-        let log_replicas = Arc::downgrade(&self.0);
+        let replicas = Arc::downgrade(&self.0);
         let (mut next, latest) = (Instant::now() + HEDGE_DELAY, Instant::now() + LAG_MAX);
         env::spawn(async move {
             loop {
                 sleep_until(next).await;
-                let Some(log_replicas) = log_replicas.upgrade() else { return };
+                let Some(replicas) = replicas.upgrade() else { return };
                 let now = Instant::now();
-                next = latest.min(log_replicas.waited_for_since().unwrap_or(now) + HEDGE_DELAY);
+                next = latest.min(replicas.waited_for_since().unwrap_or(now) + HEDGE_DELAY);
                 if next <= now {
-                    locked(&log_replicas.ledger).promised = false;
-                    return log_replicas.catch_all_up();
+                    locked(&replicas.ledger).flush_scheduled = false;
+                    return replicas.catch_all_up();
                 }
             }
         });
@@ -149,13 +149,13 @@ impl LogReplicas {
 
     /// Entries `from..to`, which are durable, from a home that has them. Blocks on a disk.
     pub(crate) fn read(&self, from: u64, to: u64, bytes: usize) -> Result<Vec<LogRecord>, LogError> {
-        let log_replicas = locked(&self.0.ledger).quorum.complete();
+        let replicas = locked(&self.0.ledger).quorum.complete();
         let mut error = LogError::Closed;
-        for home in log_replicas {
-            match self.0.logs[home].read(from, to, bytes) {
+        for replica in replicas {
+            match self.0.logs[replica].read(from, to, bytes) {
                 Ok(records) => return Ok(records),
                 Err(e) => {
-                    tracing::warn!(home, error = %e, "cannot read a log replica");
+                    tracing::warn!(replica, error = %e, "cannot read a log replica");
                     error = e;
                 }
             }
@@ -191,20 +191,20 @@ impl Inner {
     }
 
     /// Gives a home what it has not been given yet, up to what it does not take: nothing may come behind a gap.
-    fn catch_up(&self, home: usize) {
-        let later = {
+    fn catch_up(&self, replica: usize) {
+        let backlog = {
             let mut ledger = locked(&self.ledger);
-            let later = std::mem::take(&mut ledger.later[home]);
-            if !ledger.quorum.takes_part(home) {
+            let backlog = std::mem::take(&mut ledger.backlog[replica]);
+            if !ledger.quorum.takes_part(replica) {
                 return;
             }
-            later
+            backlog
         };
-        for (sequence, write) in later.into_writes() {
+        for (sequence, write) in backlog.into_writes() {
             let ledger = self.ledger.clone();
-            let heard: Done = Box::new(move |result| settle(&ledger, Some((home, sequence, result))));
-            if let Err((_, heard)) = self.logs[home].try_write(write, heard) {
-                return heard(Err(LogError::Poisoned(
+            let on_done: Done = Box::new(move |result| settle(&ledger, Some((replica, sequence, result))));
+            if let Err((_, on_done)) = self.logs[replica].try_write(write, on_done) {
+                return on_done(Err(LogError::Poisoned(
                     "the log replica's queue is full or closed".to_owned(),
                 )));
             }
@@ -212,19 +212,19 @@ impl Inner {
     }
 
     fn catch_all_up(&self) {
-        (0..self.logs.len()).for_each(|home| self.catch_up(home));
+        (0..self.logs.len()).for_each(|replica| self.catch_up(replica));
     }
 }
 
 /// Takes a home's word into the ledger, and calls those whose write is decided, outside the lock.
-fn settle(ledger: &Mutex<Ledger>, word: Option<(usize, u64, Result<(), LogError>)>) {
+fn settle(ledger: &Mutex<Ledger>, completion: Option<(usize, u64, Result<(), LogError>)>) {
     let (decided, result) = {
         let mut ledger = locked(ledger);
-        match word {
-            Some((home, sequence, Ok(()))) => ledger.quorum.acknowledged(home, sequence),
-            Some((home, _, Err(e))) => {
-                if ledger.quorum.failed(home) {
-                    ledger.replica_status.home_out(ledger.incarnations[home], &e);
+        match completion {
+            Some((replica, sequence, Ok(()))) => ledger.quorum.acknowledged(replica, sequence),
+            Some((replica, _, Err(e))) => {
+                if ledger.quorum.failed(replica) {
+                    ledger.status_table.log_out(ledger.incarnations[replica], &e);
                 }
                 ledger.reason = Some(e);
             }
@@ -236,8 +236,8 @@ fn settle(ledger: &Mutex<Ledger>, word: Option<(usize, u64, Result<(), LogError>
             (std::mem::take(&mut ledger.waiting), Err(error))
         } else {
             let first_open = ledger.quorum.durable() + 1;
-            let later = ledger.waiting.split_off(&first_open);
-            (std::mem::replace(&mut ledger.waiting, later), Ok(()))
+            let undecided = ledger.waiting.split_off(&first_open);
+            (std::mem::replace(&mut ledger.waiting, undecided), Ok(()))
         }
     };
     for (_, done) in decided.into_values() {

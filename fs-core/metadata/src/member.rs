@@ -12,14 +12,14 @@ pub trait Member: Send + Sync + 'static {
     /// A consistent view of its map.
     type View: ShardView;
 
-    /// See [`Shard::submit`], and [`Shard::submit_aside`] for what is `aside`.
+    /// See [`Shard::submit`], and [`Shard::submit_aside`] for what is `background`.
     ///
     /// # Errors
     /// Those of [`Shard::submit`].
     fn submit(
         &self,
         command: Bytes,
-        aside: bool,
+        background: bool,
     ) -> impl Future<Output = Result<Bytes, MetadataError>> + Send;
 
     /// See [`Shard::tell`]. A record may be lost, or take effect late; nobody but who calls this repeats it.
@@ -121,8 +121,8 @@ impl ShardView for View {}
 impl Member for Shard {
     type View = View;
 
-    async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-        if aside { self.submit_aside(command).await } else { Shard::submit(self, command).await }
+    async fn submit(&self, command: Bytes, background: bool) -> Result<Bytes, MetadataError> {
+        if background { self.submit_aside(command).await } else { Shard::submit(self, command).await }
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {

@@ -1,6 +1,5 @@
 //! openraft and the thin adapters around it. Nothing outside this module names its types.
 
-mod ahead;
 mod encode;
 mod execute;
 mod force;
@@ -14,6 +13,7 @@ mod persist;
 mod prepare;
 mod replica;
 mod snapshot;
+mod speculation;
 #[cfg(test)]
 mod suite;
 mod types;

@@ -5,21 +5,21 @@
 //! the server keeps the snapshot, so that all of it is of one moment. See docs/internals/metadata.md.
 
 mod anywhere;
+mod cache;
+mod connection;
+pub(crate) mod delayed;
 mod entries;
 #[cfg(feature = "fuzz")]
 pub(crate) mod fuzz;
-mod known;
-mod line;
 mod member;
 mod serve;
-pub(crate) mod slowly;
 #[cfg(test)]
 mod tests;
 mod view;
 pub(crate) mod wire;
 
 pub use anywhere::{AnyView, Anywhere};
-pub use line::ShardDialer;
+pub use connection::ShardDialer;
 pub use member::RemoteShard;
 pub use serve::ShardService;
 pub use view::RemoteView;

@@ -49,13 +49,16 @@ impl ReplicaStatus {
     /// Homes that take part.
     #[must_use]
     pub fn homes_in(&self) -> usize {
-        self.log_replicas.iter().filter(|home| home.takes_part).count()
+        self.log_replicas.iter().filter(|log| log.takes_part).count()
     }
 
     /// Copies of the map from which, with the log, the shard can be opened.
     #[must_use]
     pub fn maps_whole(&self) -> usize {
-        self.stores.iter().filter(|map| matches!(map.state, StoreState::Primary | StoreState::Whole)).count()
+        self.stores
+            .iter()
+            .filter(|store| matches!(store.state, StoreState::Primary | StoreState::Whole))
+            .count()
     }
 }
 
@@ -74,22 +77,22 @@ impl StatusTable {
         self.now.subscribe()
     }
 
-    pub(crate) fn set_homes(&self, log_replicas: Vec<LogStatus>) {
+    pub(crate) fn set_logs(&self, log_replicas: Vec<LogStatus>) {
         self.now.send_modify(|now| now.log_replicas = log_replicas);
     }
 
-    pub(crate) fn set_maps(&self, stores: Vec<StoreStatus>) {
+    pub(crate) fn set_stores(&self, stores: Vec<StoreStatus>) {
         self.now.send_modify(|now| now.stores = stores);
     }
 
     /// A home is out, until the shard is opened again.
-    pub(crate) fn home_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
+    pub(crate) fn log_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
         let lost = self.now.send_if_modified(|now| {
-            let home = now.log_replicas.iter_mut().find(|home| home.incarnation == incarnation);
-            home.is_some_and(|home| std::mem::take(&mut home.takes_part))
+            let log = now.log_replicas.iter_mut().find(|log| log.incarnation == incarnation);
+            log.is_some_and(|log| std::mem::take(&mut log.takes_part))
         });
         if lost {
-            tracing::error!(shard = self.shard.0, home = %format_args!("{incarnation:032x}"), %why, "a log replica is out of service");
+            tracing::error!(shard = self.shard.0, log = %format_args!("{incarnation:032x}"), %why, "a log replica is out of service");
         }
     }
 
@@ -99,29 +102,29 @@ impl StatusTable {
     }
 
     /// What a copy of the map is.
-    pub(crate) fn map(&self, incarnation: u128) -> Option<StoreState> {
+    pub(crate) fn store_state(&self, incarnation: u128) -> Option<StoreState> {
         let now = self.now.borrow();
-        now.stores.iter().find(|map| map.incarnation == incarnation).map(|map| map.state)
+        now.stores.iter().find(|store| store.incarnation == incarnation).map(|store| store.state)
     }
 
     /// A copy of the map has become something else. One that is out stays out.
-    pub(crate) fn set_map(&self, incarnation: u128, state: StoreState) {
+    pub(crate) fn set_store(&self, incarnation: u128, state: StoreState) {
         self.now.send_if_modified(|now| {
-            let map = now.stores.iter_mut().find(|map| map.incarnation == incarnation);
-            map.filter(|map| map.state != StoreState::Out).is_some_and(|map| {
-                let before = std::mem::replace(&mut map.state, state);
+            let store = now.stores.iter_mut().find(|store| store.incarnation == incarnation);
+            store.filter(|store| store.state != StoreState::Out).is_some_and(|store| {
+                let before = std::mem::replace(&mut store.state, state);
                 before != state
             })
         });
     }
 
     /// A copy of the map is out, if it is not out already.
-    pub(crate) fn map_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
-        if self.map(incarnation).is_none_or(|state| state == StoreState::Out) {
+    pub(crate) fn store_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
+        if self.store_state(incarnation).is_none_or(|state| state == StoreState::Out) {
             return;
         }
-        self.set_map(incarnation, StoreState::Out);
-        tracing::error!(shard = self.shard.0, map = %format_args!("{incarnation:032x}"), %why, "a metadata store replica is out of service");
+        self.set_store(incarnation, StoreState::Out);
+        tracing::error!(shard = self.shard.0, store = %format_args!("{incarnation:032x}"), %why, "a metadata store replica is out of service");
     }
 }
 
@@ -131,29 +134,29 @@ mod tests {
 
     #[test]
     fn what_is_out_stays_out_and_what_is_filled_does_not_count() {
-        let replica_status = StatusTable::new(ShardId(0));
-        let mut watch = replica_status.watch();
-        let home = |incarnation| LogStatus { incarnation, takes_part: true };
-        replica_status.set_homes(vec![home(1), home(2), home(3)]);
-        let map = |incarnation, state| StoreStatus { incarnation, state };
-        replica_status.set_maps(vec![
-            map(1, StoreState::Primary),
-            map(2, StoreState::Filling),
-            map(3, StoreState::Whole),
+        let status_table = StatusTable::new(ShardId(0));
+        let mut watch = status_table.watch();
+        let log = |incarnation| LogStatus { incarnation, takes_part: true };
+        status_table.set_logs(vec![log(1), log(2), log(3)]);
+        let store = |incarnation, state| StoreStatus { incarnation, state };
+        status_table.set_stores(vec![
+            store(1, StoreState::Primary),
+            store(2, StoreState::Filling),
+            store(3, StoreState::Whole),
         ]);
         watch.mark_unchanged();
-        replica_status.home_out(2, &"gone");
-        replica_status.map_out(3, &"gone");
-        replica_status.set_map(3, StoreState::Whole);
+        status_table.log_out(2, &"gone");
+        status_table.store_out(3, &"gone");
+        status_table.set_store(3, StoreState::Whole);
         assert!(watch.has_changed().unwrap());
         let now = watch.borrow_and_update().clone();
         assert_eq!((now.homes_in(), now.maps_whole()), (2, 1));
-        replica_status.home_out(2, &"again");
-        replica_status.map_out(3, &"again");
+        status_table.log_out(2, &"again");
+        status_table.store_out(3, &"again");
         assert!(!watch.has_changed().unwrap());
-        replica_status.set_map(2, StoreState::Joining);
+        status_table.set_store(2, StoreState::Joining);
         assert_eq!(watch.borrow_and_update().maps_whole(), 1);
-        replica_status.set_map(2, StoreState::Whole);
+        status_table.set_store(2, StoreState::Whole);
         assert_eq!(watch.borrow().maps_whole(), 2);
     }
 }

@@ -84,7 +84,7 @@ impl ReplicaSetConfig {
                 return refuse("a replica set needs distinct shards with the same voter");
             }
             if shard.log_count > 1 {
-                shard.check_home_count()?;
+                shard.check_log_count()?;
             } else if (shard.log_count, shard.log_replicas.len(), shard.stores.len()) != (1, 1, 1) {
                 return refuse(
                     "a replicated shard needs one log replica and one store replica on each voter",

@@ -1,6 +1,6 @@
 //! A shard as its users see it.
 
-mod aside;
+mod background;
 mod worker;
 
 use crate::fence::Fence;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use types::ShardId;
 use types::limits::COMMAND_BYTES_MAX;
-use worker::{Asked, Mode, Request};
+use worker::{Mode, QueuedCommand, Request};
 
 /// Commands that wait for their entry; their bytes have a budget of their own.
 const QUEUE: usize = 1024;
@@ -34,7 +34,7 @@ pub struct Shard {
     budget: Arc<Semaphore>,
     stores: Arc<Shared>,
     gate: Arc<Gate>,
-    replica_status: Arc<StatusTable>,
+    status_table: Arc<StatusTable>,
     pending_transactions: Arc<PendingTransactions>,
     running: Running,
 }
@@ -47,7 +47,7 @@ impl Shard {
     /// [`MetadataError`]; nothing that was acknowledged was changed.
     #[env::boxed]
     pub async fn open(config: ShardConfig) -> Result<Shard, MetadataError> {
-        config.check_home_count()?;
+        config.check_log_count()?;
         let needed = crate::log_quorum(config.log_count);
         Shard::open_counting(config, needed).await
     }
@@ -83,11 +83,11 @@ impl Shard {
         let (id, machine) = (config.id, config.machine.clone());
         let gate = Arc::new(Gate::new(id));
         let budget = Arc::new(Semaphore::new(config.options.queue_bytes as usize));
-        let replica_status = Arc::new(StatusTable::new(id));
+        let status_table = Arc::new(StatusTable::new(id));
         let (queue, requests) = mpsc::channel(QUEUE);
         let (opened, opening) = oneshot::channel();
         let pending_transactions = Arc::new(PendingTransactions::default());
-        let of_worker = (gate.clone(), replica_status.clone(), pending_transactions.clone());
+        let of_worker = (gate.clone(), status_table.clone(), pending_transactions.clone());
         let workers = config.workers.clone();
         let (name, is_lone) = (format!("shard-{}", id.0), matches!(mode, Mode::Lone { .. }));
         let work = worker::run((config, mode), requests, of_worker, opened);
@@ -104,7 +104,7 @@ impl Shard {
                     budget,
                     stores,
                     gate,
-                    replica_status,
+                    status_table,
                     pending_transactions,
                     running,
                 },
@@ -198,7 +198,7 @@ impl Shard {
     pub(crate) async fn request(
         &self,
         command: Command,
-        aside: bool,
+        background: bool,
         fence: Option<Fence>,
     ) -> Result<Bytes, MetadataError> {
         if command.len() > COMMAND_BYTES_MAX {
@@ -210,8 +210,8 @@ impl Shard {
         let budget = self.budget.clone().acquire_many_owned(cost).await;
         let budget = budget.map_err(|_| MetadataError::Closed)?;
         let (reply, answer) = oneshot::channel();
-        let asked = Asked { command, reply, budget, fence };
-        self.queue.send(Request::Command { asked, aside }).await.map_err(|_| self.gate.reason())?;
+        let queued = QueuedCommand { command, reply, budget, fence };
+        self.queue.send(Request::Command { queued, background }).await.map_err(|_| self.gate.reason())?;
         answer.await.unwrap_or_else(|_| Err(self.gate.reason()))
     }
 
@@ -260,7 +260,7 @@ impl Shard {
     /// Which of the homes and copies of the map that the shard was opened with take part, now and as it changes.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<ReplicaStatus> {
-        self.replica_status.watch()
+        self.status_table.watch()
     }
 
     /// Returns when the shard's own thread is not at work for those any more whose commands it has answered. To be called when no command is on its

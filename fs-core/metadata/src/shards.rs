@@ -32,11 +32,11 @@ use tokio::time::{Instant, timeout};
 use types::{ShardId, Slot};
 
 /// How long a command waits for what others hold.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a view for checking waits for what others have left.
-const STILL: Duration = Duration::from_secs(5);
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Times that a command of one shard meets what others hold before it is queued by age with them.
-const MEETINGS: u32 = 8;
+const CONFLICTS_MAX: u32 = 8;
 
 /// What shards are put together from.
 pub struct ShardSetConfig<M> {
@@ -211,14 +211,19 @@ impl<M: Member> ShardSet<M> {
     }
 
     /// Runs a command of the machine; when the reply comes back it is durable and every later view sees it,
-    /// in all shards. `home` is the slot where the command's client is remembered. Waits for what others hold.
+    /// in all shards. `own_slot` is the slot where the command's client is remembered. Waits for what others hold.
     /// Giving up waiting does not take the command back.
     ///
     /// # Errors
     /// [`MetadataError::TooLarge`], [`MetadataError::Refused`], [`MetadataError::Busy`]: it changed nothing. All
     /// others: it may yet take effect.
-    pub async fn submit(&self, home: Slot, command: Bytes, course: Course) -> Result<Bytes, MetadataError> {
-        self.submit_by(None, home, command, course).await
+    pub async fn submit(
+        &self,
+        own_slot: Slot,
+        command: Bytes,
+        course: Course,
+    ) -> Result<Bytes, MetadataError> {
+        self.submit_by(None, own_slot, command, course).await
     }
 
     /// Like [`ShardSet::submit`]. With a `courier`, the command takes effect only through that.
@@ -228,15 +233,15 @@ impl<M: Member> ShardSet<M> {
     pub async fn submit_by(
         &self,
         courier: Option<Arc<dyn Courier>>,
-        home: Slot,
+        own_slot: Slot,
         command: Bytes,
         course: Course,
     ) -> Result<Bytes, MetadataError> {
         self.admit(&command)?;
-        let shard = self.shard_of(home);
+        let shard = self.shard_of(own_slot);
         if course != Course::Across || self.inner.members.len() == 1 {
             let member = self.inner.member(shard)?;
-            let mut meetings = 0;
+            let mut conflicts = 0;
             loop {
                 let outcome = match &courier {
                     Some(courier) => {
@@ -245,8 +250,8 @@ impl<M: Member> ShardSet<M> {
                     None => member.submit(command.clone(), course == Course::Aside).await,
                 };
                 match outcome {
-                    Err(MetadataError::Refused(Refused::Locked(tx))) if meetings < MEETINGS => {
-                        meetings += 1;
+                    Err(MetadataError::Refused(Refused::Locked(tx))) if conflicts < CONFLICTS_MAX => {
+                        conflicts += 1;
                         Box::pin(self.unlocked(Locked { shard, holder: tx.as_u128() })).await;
                     }
                     Err(MetadataError::Refused(Refused::Elsewhere | Refused::Locked(_))) => break,
@@ -299,10 +304,10 @@ impl<M: Member> ShardSet<M> {
         &self,
         open: impl Fn() -> Result<T, MetadataError> + Send,
     ) -> Result<T, MetadataError> {
-        let deadline = Instant::now() + STILL;
+        let deadline = Instant::now() + QUIESCE_TIMEOUT;
         loop {
             // Who waits here bars new transactions: those must not wait for the slowest that is under way.
-            let none = timeout(STILL / 20, self.inner.still.write()).await;
+            let none = timeout(QUIESCE_TIMEOUT / 20, self.inner.still.write()).await;
             let is_late = Instant::now() > deadline;
             if none.is_ok() || is_late {
                 let mut left = false;
@@ -315,7 +320,7 @@ impl<M: Member> ShardSet<M> {
             }
             drop(none);
             self.inner.recovery.notify_one();
-            tokio::time::sleep(STILL / 100).await;
+            tokio::time::sleep(QUIESCE_TIMEOUT / 100).await;
         }
     }
 
@@ -382,12 +387,12 @@ impl<M: Member> Inner<M> {
     /// Whether it has let go.
     async fn unlocked(&self, locked: Locked) -> bool {
         /// A lock that is older may be nobody's any more.
-        const SILENCE: Duration = Duration::from_millis(500);
+        const LOCK_WAIT: Duration = Duration::from_millis(500);
         let tx = crate::TxId::from_u128(locked.holder);
         let Ok(member) = self.member(locked.shard) else { return false };
-        match timeout(SILENCE, member.ended(tx)).await {
+        match timeout(LOCK_WAIT, member.ended(tx)).await {
             Ok(Ok(())) => return true,
-            Ok(Err(_)) => tokio::time::sleep(SILENCE / 10).await,
+            Ok(Err(_)) => tokio::time::sleep(LOCK_WAIT / 10).await,
             Err(_) => self.recovery.notify_one(),
         }
         false

@@ -1,6 +1,6 @@
 //! For simulations: a shard in memory, and what is wrong on purpose.
 
-pub use crate::remote::slowly::far_away;
+pub use crate::remote::delayed::far_away;
 
 use crate::host::{Host, OfMachine, Unlocked};
 use crate::{

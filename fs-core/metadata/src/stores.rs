@@ -36,7 +36,7 @@ const PERSISTED: Duration = Duration::from_secs(120);
 /// What all who use the map share.
 pub(crate) struct Shared {
     primary: RwLock<Copy>,
-    replica_status: Arc<StatusTable>,
+    status_table: Arc<StatusTable>,
     /// A primary that could not be read.
     suspect: Mutex<Option<u128>>,
     suspected: Notify,
@@ -66,7 +66,7 @@ impl Shared {
     pub(crate) fn suspect(&self, incarnation: u128) -> bool {
         *self.suspect.lock().unwrap_or_else(PoisonError::into_inner) = Some(incarnation);
         self.suspected.notify_one();
-        self.primary().incarnation != incarnation || self.replica_status.maps_whole() > 1
+        self.primary().incarnation != incarnation || self.status_table.maps_whole() > 1
     }
 }
 
@@ -82,7 +82,7 @@ impl Stores {
     /// Starts the followers of `opened`, `fill_bytes` at once to those that are filled.
     pub(crate) fn start(
         opened: Opened,
-        replica_status: Arc<StatusTable>,
+        status_table: Arc<StatusTable>,
         fill_bytes: usize,
         workers: Workers,
     ) -> Stores {
@@ -92,10 +92,10 @@ impl Stores {
         stores.extend(followers.iter().map(|copy| status(copy, StoreState::Whole)));
         stores.extend(filling.iter().map(|copy| status(copy, StoreState::Filling)));
         stores.extend(out.iter().map(|&incarnation| StoreStatus { incarnation, state: StoreState::Out }));
-        replica_status.set_maps(stores);
+        status_table.set_stores(stores);
         let primary = RwLock::new(primary);
         let (suspect, suspected) = (Mutex::default(), Notify::new());
-        let shared = Arc::new(Shared { primary, replica_status, suspect, suspected, fill_bytes, workers });
+        let shared = Arc::new(Shared { primary, status_table, suspect, suspected, fill_bytes, workers });
         let works = followers.into_iter().map(|copy| (copy, Work::Follow));
         let works = works.chain(filling.into_iter().map(|copy| (copy, Work::Fill(progress.clone()))));
         let mut feeds = Vec::new();
@@ -103,7 +103,7 @@ impl Stores {
             let incarnation = copy.incarnation;
             match Feed::start(shared.clone(), copy, work) {
                 Ok(feed) => feeds.push(feed),
-                Err(e) => shared.replica_status.map_out(incarnation, &e),
+                Err(e) => shared.status_table.store_out(incarnation, &e),
             }
         }
         Stores { shared, feeds: Mutex::new(feeds), exclusive: tokio::sync::Mutex::default() }
@@ -147,7 +147,7 @@ impl Stores {
     fn drop_follower(&self, incarnation: u128, why: &MetadataError) {
         self.feeds().retain(|feed| feed.incarnation != incarnation);
         if self.primary().incarnation != incarnation {
-            self.shared.replica_status.map_out(incarnation, why);
+            self.shared.status_table.store_out(incarnation, why);
         }
     }
 
@@ -161,8 +161,9 @@ impl Stores {
         loop {
             let next = {
                 let mut feeds = self.feeds();
-                let whole =
-                    |feed: &Feed| self.shared.replica_status.map(feed.incarnation) == Some(StoreState::Whole);
+                let whole = |feed: &Feed| {
+                    self.shared.status_table.store_state(feed.incarnation) == Some(StoreState::Whole)
+                };
                 feeds.iter().position(whole).map(|at| feeds.remove(at))
             };
             let Some(feed) = next else { return Err(why) };
@@ -170,11 +171,11 @@ impl Stores {
             match feed.hand_over().await {
                 Ok(copy) => {
                     *self.shared.primary.write().unwrap_or_else(PoisonError::into_inner) = copy;
-                    self.shared.replica_status.set_map(incarnation, StoreState::Primary);
-                    self.shared.replica_status.map_out(failed, &why);
+                    self.shared.status_table.set_store(incarnation, StoreState::Primary);
+                    self.shared.status_table.store_out(failed, &why);
                     return Ok(());
                 }
-                Err(e) => self.shared.replica_status.map_out(incarnation, &e),
+                Err(e) => self.shared.status_table.store_out(incarnation, &e),
             }
         }
     }
@@ -197,7 +198,7 @@ impl Stores {
     /// [`MetadataError`]: it is durable in none.
     pub(crate) async fn persist(&self) -> Result<bool, MetadataError> {
         let takes_part = |feed: &Feed| {
-            let state = self.shared.replica_status.map(feed.incarnation);
+            let state = self.shared.status_table.store_state(feed.incarnation);
             matches!(state, Some(StoreState::Whole | StoreState::Joining))
         };
         let feeds: Vec<Feed> = self.feeds().iter().filter(|feed| takes_part(feed)).cloned().collect();

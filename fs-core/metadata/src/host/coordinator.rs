@@ -1,6 +1,6 @@
 //! A shard's decisions about transactions that reach into others.
 
-use super::{Brought, DECIDED_MAX, Decided, Denied, Host, Ran, oldest_waiter, put_all, stored};
+use super::{DECIDED_MAX, Decided, Denied, ForeignReads, Host, Ran, oldest_waiter, put_all, stored};
 use crate::MetadataError;
 use crate::transaction::{Answer, Commit, Foreign, Holder, TxId, decode, encode};
 use bytes::Bytes;
@@ -48,8 +48,8 @@ impl Host {
         if !alone && self.pending.decided.len() >= DECIDED_MAX {
             return Ok(Answer::Full);
         }
-        let brought = Brought { foreign: Foreign::new(gets, ranges), guards, digest_key };
-        let (reply, writes) = match self.run(map, &command, Some(&brought))? {
+        let reads = ForeignReads { foreign: Foreign::new(gets, ranges), guards, digest_key };
+        let (reply, writes) = match self.run(map, &command, Some(&reads))? {
             Ran::Did(reply, writes) => (reply, writes),
             Ran::Denied(Denied::Locked(by)) => return Ok(self.blocked(map, age, by, None)),
             Ran::Denied(Denied::Elsewhere(_) | Denied::Changed) => {
@@ -66,7 +66,7 @@ impl Host {
         if let Some((by, key)) = self.barred(&own) {
             return Ok(self.blocked(map, age, by, Some(key)));
         }
-        oldest_waiter::come(&mut self.oldest_waiter, map, age);
+        oldest_waiter::passed(&mut self.oldest_waiter, map, age);
         put_all(map, &own);
         if !alone {
             let record = Stored { participants: participants.clone(), reply: reply.clone() };

@@ -13,7 +13,7 @@ const OVER_MAX: usize = 4096;
 
 /// What is known of one executor.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-struct Known {
+struct ExecutorState {
     epoch: u32,
     /// All of this epoch below have ended.
     floor: u64,
@@ -32,7 +32,7 @@ struct Stored {
 
 /// All executors that a shard has heard of: as many as a cluster has had frontends.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(super) struct Executors(BTreeMap<u32, Known>);
+pub(super) struct Executors(BTreeMap<u32, ExecutorState>);
 
 impl Executors {
     pub(super) fn load(map: &dyn OrderedMap) -> Result<Executors, MetadataError> {
@@ -47,19 +47,19 @@ impl Executors {
             let executor = executor.ok_or_else(|| MetadataError::Damaged("an executor's key".to_owned()))?;
             let Stored { epoch, floor, over } = record?;
             let over = over.into_iter().map(|number| floor.saturating_add(number)).collect();
-            executors.0.insert(executor, Known { epoch, floor, over });
+            executors.0.insert(executor, ExecutorState { epoch, floor, over });
         }
         Ok(executors)
     }
 
     /// What to say to a transaction that has ended here.
     pub(super) fn ended(&self, tx: TxId) -> Option<Answer> {
-        let known = self.0.get(&tx.executor)?;
-        if tx.epoch < known.epoch {
+        let state = self.0.get(&tx.executor)?;
+        if tx.epoch < state.epoch {
             return Some(Answer::Fenced);
         }
-        let same = tx.epoch == known.epoch;
-        let over = same && (tx.number < known.floor || known.over.contains(&tx.number));
+        let same = tx.epoch == state.epoch;
+        let over = same && (tx.number < state.floor || state.over.contains(&tx.number));
         over.then_some(Answer::Over)
     }
 
@@ -70,23 +70,23 @@ impl Executors {
 
     /// The transaction has ended here, as have all of its executor's life below `floor`.
     pub(super) fn end(&mut self, map: &mut dyn OrderedMapMut, tx: TxId, floor: u64) {
-        let known = self.0.entry(tx.executor).or_default();
-        if known.epoch > tx.epoch {
+        let state = self.0.entry(tx.executor).or_default();
+        if state.epoch > tx.epoch {
             return;
         }
-        if known.epoch < tx.epoch {
-            *known = Known { epoch: tx.epoch, ..Known::default() };
+        if state.epoch < tx.epoch {
+            *state = ExecutorState { epoch: tx.epoch, ..ExecutorState::default() };
         }
-        known.floor = known.floor.max(floor);
-        known.over.insert(tx.number);
-        if known.over.len() > OVER_MAX
-            && let Some(lowest) = known.over.pop_first()
+        state.floor = state.floor.max(floor);
+        state.over.insert(tx.number);
+        if state.over.len() > OVER_MAX
+            && let Some(lowest) = state.over.pop_first()
         {
-            known.floor = known.floor.max(lowest.saturating_add(1));
+            state.floor = state.floor.max(lowest.saturating_add(1));
         }
-        known.over = known.over.split_off(&known.floor);
-        let over = known.over.iter().map(|number| number - known.floor).collect();
-        let record = Stored { epoch: known.epoch, floor: known.floor, over };
+        state.over = state.over.split_off(&state.floor);
+        let over = state.over.iter().map(|number| number - state.floor).collect();
+        let record = Stored { epoch: state.epoch, floor: state.floor, over };
         map.put(&stored::executor(tx.executor), encode(&record));
     }
 }
@@ -135,8 +135,8 @@ mod tests {
         for number in 0..5000 {
             executors.end(&mut map, id(1, 1, 2 * number), 0);
         }
-        let known = &executors.0[&1];
-        assert!(known.over.len() <= OVER_MAX);
+        let state = &executors.0[&1];
+        assert!(state.over.len() <= OVER_MAX);
         assert!(executors.is_over(id(1, 1, 0)) && executors.is_over(id(1, 1, 9998)));
         assert!(!executors.is_over(id(1, 1, 9997)), "it may be on its way");
     }

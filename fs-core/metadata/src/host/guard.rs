@@ -24,7 +24,7 @@ pub(crate) enum Denied {
 }
 
 /// What a transaction brings along.
-pub(crate) struct Brought {
+pub(crate) struct ForeignReads {
     pub(crate) foreign: Foreign,
     pub(crate) guards: Vec<(Bytes, Digest)>,
     pub(crate) digest_key: DigestKey,
@@ -36,7 +36,7 @@ pub(crate) struct Guard<'a> {
     pub(crate) slots: &'a SlotTable,
     pub(crate) machine: &'a dyn Machine,
     pub(crate) shard: ShardId,
-    pub(crate) brought: Option<&'a Brought>,
+    pub(crate) reads: Option<&'a ForeignReads>,
     pub(crate) denied: Cell<Option<Denied>>,
 }
 
@@ -65,7 +65,7 @@ impl Guard<'_> {
     }
 
     fn of_others(&self, slot: Slot) -> Result<&Foreign, MapError> {
-        self.brought.map(|brought| &brought.foreign).ok_or_else(|| self.deny(Denied::Elsewhere(slot)))
+        self.reads.map(|reads| &reads.foreign).ok_or_else(|| self.deny(Denied::Elsewhere(slot)))
     }
 
     fn walk(&self, from: &[u8], to: &[u8], ascending: bool, visit: &mut Visit<'_>) -> Result<(), MapError> {
@@ -110,15 +110,15 @@ impl OrderedMap for Guard<'_> {
     /// shard is locked there, one of this shard is looked at here. Where none is named, all that comes is locked.
     fn get_under(&self, key: &[u8], guard: &[u8]) -> Result<Option<Bytes>, MapError> {
         let here = |key: &[u8]| self.slots.shard(slot_of(key)) == self.shard;
-        if let Some(brought) = self.brought
-            && !brought.guards.is_empty()
+        if let Some(reads) = self.reads
+            && !reads.guards.is_empty()
             && !here(key)
             && here(guard)
         {
             let now = self.get(guard)?;
-            let now = brought.digest_key.value(now.as_deref());
-            let as_it_was = brought.guards.iter().any(|(known, was)| known == guard && *was == now);
-            if !as_it_was {
+            let now = reads.digest_key.value(now.as_deref());
+            let is_unchanged = reads.guards.iter().any(|(known, was)| known == guard && *was == now);
+            if !is_unchanged {
                 return Err(self.deny(Denied::Changed));
             }
         }

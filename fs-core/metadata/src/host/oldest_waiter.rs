@@ -30,51 +30,46 @@ impl OldestWaiter {
     }
 }
 
-fn set(oldest_waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMut, new: Option<OldestWaiter>) {
+fn set(waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMut, new: Option<OldestWaiter>) {
     match &new {
         Some(new) => map.put(&stored::oldest_waiter(), encode(new)),
         None => map.delete(&stored::oldest_waiter()),
     }
-    *oldest_waiter = new;
+    *waiter = new;
 }
 
 /// A transaction of this age has to wait for `key`.
-pub(super) fn wait(
-    oldest_waiter: &mut Option<OldestWaiter>,
-    map: &mut dyn OrderedMapMut,
-    age: Age,
-    key: Bytes,
-) {
-    if oldest_waiter.as_ref().is_none_or(|oldest_waiter| age <= oldest_waiter.age) {
-        set(oldest_waiter, map, Some(OldestWaiter { age, key, turns: TURNS, held_back: Vec::new() }));
+pub(super) fn wait(waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMut, age: Age, key: Bytes) {
+    if waiter.as_ref().is_none_or(|waiter| age <= waiter.age) {
+        set(waiter, map, Some(OldestWaiter { age, key, turns: TURNS, held_back: Vec::new() }));
     }
 }
 
 /// Whether one of this age is held back for an older one that waits for something that it `wants`.
 pub(super) fn holds_back(
-    oldest_waiter: &mut Option<OldestWaiter>,
+    waiter: &mut Option<OldestWaiter>,
     map: &mut dyn OrderedMapMut,
     age: Age,
     wants: impl Fn(&[u8]) -> bool,
 ) -> bool {
-    let Some(known) = oldest_waiter.as_ref().filter(|known| known.age < age && wants(&known.key)) else {
+    let Some(oldest) = waiter.as_ref().filter(|oldest| oldest.age < age && wants(&oldest.key)) else {
         return false;
     };
-    let mut new = known.clone();
+    let mut new = oldest.clone();
     if new.held_back.contains(&age) || new.held_back.len() >= HELD_BACK_MAX {
         new.turns -= 1;
         new.held_back.clear();
     }
     new.held_back.push(age);
     let new = (new.turns > 0).then_some(new);
-    set(oldest_waiter, map, new);
+    set(waiter, map, new);
     true
 }
 
 /// One of this age has come through.
-pub(super) fn come(oldest_waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMut, age: Age) {
-    if oldest_waiter.as_ref().is_some_and(|known| known.age == age) {
-        set(oldest_waiter, map, None);
+pub(super) fn passed(waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMut, age: Age) {
+    if waiter.as_ref().is_some_and(|oldest| oldest.age == age) {
+        set(waiter, map, None);
     }
 }
 
@@ -89,43 +84,39 @@ mod tests {
 
     #[test]
     fn younger_ones_are_held_back_for_a_while() {
-        let (mut map, mut oldest_waiter) = (MemoryMap::default(), None);
+        let (mut map, mut waiter) = (MemoryMap::default(), None);
         let key = Bytes::from_static(b"k");
         let wants = |key: &[u8]| key == b"k";
-        wait(&mut oldest_waiter, &mut map, age(5), key.clone());
-        wait(&mut oldest_waiter, &mut map, age(7), key.clone());
-        assert!(!holds_back(&mut oldest_waiter, &mut map, age(3), wants), "an older one");
-        assert!(
-            !holds_back(&mut oldest_waiter, &mut map, age(9), |_| false),
-            "one that wants something else"
-        );
-        assert!(holds_back(&mut oldest_waiter, &mut map, age(9), wants));
-        assert_eq!(OldestWaiter::load(&map).unwrap(), oldest_waiter);
-        come(&mut oldest_waiter, &mut map, age(7));
-        assert!(holds_back(&mut oldest_waiter, &mut map, age(7), wants));
-        come(&mut oldest_waiter, &mut map, age(5));
-        assert!(!holds_back(&mut oldest_waiter, &mut map, age(9), wants));
+        wait(&mut waiter, &mut map, age(5), key.clone());
+        wait(&mut waiter, &mut map, age(7), key.clone());
+        assert!(!holds_back(&mut waiter, &mut map, age(3), wants), "an older one");
+        assert!(!holds_back(&mut waiter, &mut map, age(9), |_| false), "one that wants something else");
+        assert!(holds_back(&mut waiter, &mut map, age(9), wants));
+        assert_eq!(OldestWaiter::load(&map).unwrap(), waiter);
+        passed(&mut waiter, &mut map, age(7));
+        assert!(holds_back(&mut waiter, &mut map, age(7), wants));
+        passed(&mut waiter, &mut map, age(5));
+        assert!(!holds_back(&mut waiter, &mut map, age(9), wants));
         assert_eq!((OldestWaiter::load(&map).unwrap(), map.len()), (None, 0));
 
-        wait(&mut oldest_waiter, &mut map, age(5), key);
-        let held = (0..1000).filter(|_| holds_back(&mut oldest_waiter, &mut map, age(9), wants)).count();
+        wait(&mut waiter, &mut map, age(5), key);
+        let held = (0..1000).filter(|_| holds_back(&mut waiter, &mut map, age(9), wants)).count();
         assert_eq!(held, usize::from(TURNS) + 1, "not for ever");
     }
 
     #[test]
     fn many_at_once_take_one_turn_and_are_bounded() {
-        let (mut map, mut oldest_waiter) = (MemoryMap::default(), None);
+        let (mut map, mut waiter) = (MemoryMap::default(), None);
         let wants = |key: &[u8]| key == b"k";
-        wait(&mut oldest_waiter, &mut map, age(5), Bytes::from_static(b"k"));
+        wait(&mut waiter, &mut map, age(5), Bytes::from_static(b"k"));
         for _ in 0..TURNS {
             for younger in 10..60 {
-                assert!(holds_back(&mut oldest_waiter, &mut map, age(younger), wants));
+                assert!(holds_back(&mut waiter, &mut map, age(younger), wants));
             }
         }
         let size = map.get(&stored::oldest_waiter()).unwrap().unwrap().len();
         assert!(size < HELD_BACK_MAX * 20, "{size} bytes");
-        let held =
-            (100..1_000_000).find(|younger| !holds_back(&mut oldest_waiter, &mut map, age(*younger), wants));
+        let held = (100..1_000_000).find(|younger| !holds_back(&mut waiter, &mut map, age(*younger), wants));
         assert!(held.is_some(), "not for ever, however many there are");
     }
 }

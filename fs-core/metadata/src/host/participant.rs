@@ -84,9 +84,9 @@ impl Host {
         if is_new && self.pending.prepared.len() >= PREPARED_MAX {
             return Ok(Answer::Full);
         }
-        let whole = as_it_was(&stored::OfMachine(map), &prepare)?;
+        let whole = is_unchanged(&stored::OfMachine(map), &prepare)?;
         // Nothing fails from here on.
-        oldest_waiter::come(&mut self.oldest_waiter, map, age);
+        oldest_waiter::passed(&mut self.oldest_waiter, map, age);
         let Prepare { round, coordinator, writes, .. } = prepare;
         let writes = if whole { writes } else { writes.into_iter().map(|(key, _)| (key, None)).collect() };
         let Locks { reads, ranges, .. } = locks.clone();
@@ -162,7 +162,7 @@ impl Locks {
 }
 
 /// Whether everything that was read still is as it was.
-fn as_it_was(map: &dyn OrderedMap, prepare: &Prepare) -> Result<bool, MapError> {
+fn is_unchanged(map: &dyn OrderedMap, prepare: &Prepare) -> Result<bool, MapError> {
     for (key, digest) in &prepare.gets {
         if prepare.digest_key.value(map.get(key)?.as_deref()) != *digest {
             return Ok(false);

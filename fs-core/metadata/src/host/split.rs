@@ -23,8 +23,6 @@ use std::sync::Arc;
 use types::Slot;
 use types::limits::{COMMAND_BYTES_MAX, COMMAND_KEYS_MAX};
 
-/// The cluster version from which a shard may be split.
-pub const CLUSTER_VERSION: u32 = 12;
 /// The most keys that a step deletes, and that a page takes from the journal or from the store.
 const STEP_KEYS: usize = if cfg!(test) { 3 } else { COMMAND_KEYS_MAX / 2 - 1 };
 /// The bytes of a page's keys and values, unless it has only one.

@@ -13,7 +13,7 @@ const MACHINE: u8 = 1;
 const PREPARED: u8 = b'p';
 const DECIDED: u8 = b'd';
 const EXECUTOR: u8 = b'x';
-const ELDER: u8 = b'e';
+const OLDEST_WAITER: u8 = b'e';
 
 /// The key of the cluster version; absent at version 1.
 pub(crate) const CLUSTER_VERSION: [u8; 2] = [HOST, b'v'];
@@ -57,7 +57,7 @@ pub(crate) fn machine_key(stored: &[u8]) -> Option<&[u8]> {
 
 /// The oldest transaction that waits.
 pub(crate) fn oldest_waiter() -> Vec<u8> {
-    vec![HOST, ELDER]
+    vec![HOST, OLDEST_WAITER]
 }
 
 /// All keys of a kind of the host's: from, to.

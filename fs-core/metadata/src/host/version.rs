@@ -6,9 +6,7 @@ use crate::command::{Command, Kind};
 use crate::transaction::{Record, decode, encode};
 use bytes::Bytes;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut};
-
-/// The version of a shard that has never been raised.
-pub(crate) const FIRST: u32 = 1;
+use types::{FIRST_VERSION, Feature};
 
 /// The command that raises a shard to `version`.
 pub(crate) fn raise(version: u32) -> Command {
@@ -19,16 +17,16 @@ pub(crate) fn raise(version: u32) -> Command {
 pub(crate) fn required(machine: &dyn Machine, command: &Command) -> Result<u32, String> {
     match command.kind {
         Kind::Machine => machine.required_version(&command.bytes),
-        Kind::Version => known(machine, &command.bytes).map(|_| FIRST),
-        Kind::Split => split::Step::decode(&command.bytes).map(|_| split::CLUSTER_VERSION),
+        Kind::Version => decode_supported(machine, &command.bytes).map(|_| FIRST_VERSION),
+        Kind::Split => split::Step::decode(&command.bytes).map(|_| Feature::ShardSplits.version()),
         Kind::Record => match Record::decode(&command.bytes).map_err(|error| error.to_string())? {
             Record::Commit(commit) => machine.required_version(&commit.command),
-            _ => Ok(FIRST),
+            _ => Ok(FIRST_VERSION),
         },
     }
 }
 
-fn known(machine: &dyn Machine, bytes: &[u8]) -> Result<u32, String> {
+fn decode_supported(machine: &dyn Machine, bytes: &[u8]) -> Result<u32, String> {
     let version: u32 = decode("cluster version", bytes).map_err(|error| error.to_string())?;
     let newest = machine.newest_version();
     if version > newest {
@@ -38,8 +36,8 @@ fn known(machine: &dyn Machine, bytes: &[u8]) -> Result<u32, String> {
 }
 
 pub(super) fn load(machine: &dyn Machine, map: &dyn OrderedMap) -> Result<u32, MetadataError> {
-    let Some(value) = map.get(&stored::CLUSTER_VERSION)? else { return Ok(FIRST) };
-    known(machine, &value).map_err(MetadataError::Incompatible)
+    let Some(value) = map.get(&stored::CLUSTER_VERSION)? else { return Ok(FIRST_VERSION) };
+    decode_supported(machine, &value).map_err(MetadataError::Incompatible)
 }
 
 impl Host {
@@ -58,7 +56,7 @@ impl Host {
         map: &mut dyn OrderedMapMut,
         bytes: &[u8],
     ) -> Result<Bytes, MapError> {
-        let version = known(&*self.machine, bytes).map_err(MapError::Broken)?;
+        let version = decode_supported(&*self.machine, bytes).map_err(MapError::Broken)?;
         if version > self.cluster_version {
             map.put(&stored::CLUSTER_VERSION, encode(&version));
             self.cluster_version = version;

@@ -62,14 +62,14 @@ pub(super) fn plan(log_count: usize, found: &[Found]) -> Result<Plan, MetadataEr
     if found.len() == log_count && found.iter().all(Found::is_blank) {
         return Ok(Plan::Create);
     }
-    let counting = || found.iter().enumerate().filter(|(_, home)| home.counts);
+    let counting = || found.iter().enumerate().filter(|(_, replica)| replica.counts);
     let count = counting().count();
     if count < needed {
         return Err(MetadataError::TooFewHomes { found: count, needed });
     }
-    let ballot = counting().filter_map(|(_, home)| home.ballot).max();
-    let purged = counting().filter_map(|(_, home)| home.purged).max();
-    let source = counting().max_by_key(|(_, home)| home.last).map(|(at, _)| at);
+    let ballot = counting().filter_map(|(_, replica)| replica.ballot).max();
+    let purged = counting().filter_map(|(_, replica)| replica.purged).max();
+    let source = counting().max_by_key(|(_, replica)| replica.last).map(|(at, _)| at);
     source
         .map(|source| Plan::Recover(Common { source, ballot, purged }))
         .ok_or(MetadataError::TooFewHomes { found: count, needed })
@@ -79,7 +79,7 @@ pub(super) fn plan(log_count: usize, found: &[Found]) -> Result<Plan, MetadataEr
 mod tests {
     use super::*;
 
-    fn home(term: u64, index: u64) -> Found {
+    fn replica(term: u64, index: u64) -> Found {
         let ballot = Some(Ballot { term, committed: true, voter: 1 });
         Found { counts: true, ballot, last: Some(Place { term, index }), purged: None }
     }
@@ -90,37 +90,38 @@ mod tests {
     fn a_shard_is_new_only_when_every_home_is_there_and_empty() {
         assert_eq!(plan(3, &[BLANK; 3]).unwrap(), Plan::Create);
         assert!(matches!(plan(3, &[BLANK; 2]), Err(MetadataError::TooFewHomes { found: 0, needed: 2 })));
-        assert!(plan(3, &[BLANK, BLANK, home(1, 1)]).is_err());
+        assert!(plan(3, &[BLANK, BLANK, replica(1, 1)]).is_err());
         assert!(plan(1, &[]).is_err());
     }
 
     #[test]
     fn the_longest_log_by_term_then_index_wins() {
-        let found = [home(2, 5), home(1, 9), home(2, 6)];
+        let found = [replica(2, 5), replica(1, 9), replica(2, 6)];
         let ballot = Some(Ballot { term: 2, committed: true, voter: 1 });
         assert_eq!(plan(3, &found).unwrap(), Plan::Recover(Common { source: 2, ballot, purged: None }));
     }
 
     #[test]
     fn a_home_that_does_not_count_is_no_source_and_no_vote() {
-        let stale = Found { counts: false, ..home(9, 99) };
-        let found = [stale, home(1, 1), home(1, 2)];
+        let stale = Found { counts: false, ..replica(9, 99) };
+        let found = [stale, replica(1, 1), replica(1, 2)];
         let ballot = Some(Ballot { term: 1, committed: true, voter: 1 });
         assert_eq!(plan(3, &found).unwrap(), Plan::Recover(Common { source: 2, ballot, purged: None }));
-        assert!(plan(3, &[stale, home(1, 1), BLANK]).is_err());
+        assert!(plan(3, &[stale, replica(1, 1), BLANK]).is_err());
     }
 
     #[test]
     fn the_vote_may_be_ahead_of_the_log() {
-        let voted = Found { ballot: Some(Ballot { term: 7, committed: false, voter: 1 }), ..home(1, 1) };
-        let Plan::Recover(common) = plan(3, &[voted, home(1, 2)]).unwrap() else { panic!() };
+        let voted = Found { ballot: Some(Ballot { term: 7, committed: false, voter: 1 }), ..replica(1, 1) };
+        let Plan::Recover(common) = plan(3, &[voted, replica(1, 2)]).unwrap() else { panic!() };
         assert_eq!((common.source, common.ballot.unwrap().term), (1, 7));
     }
 
     #[test]
     fn what_one_home_has_forgotten_all_forget() {
         let place = |index| Some(Place { term: 1, index });
-        let found = [Found { purged: place(4), ..home(1, 9) }, Found { purged: place(7), ..home(1, 8) }];
+        let found =
+            [Found { purged: place(4), ..replica(1, 9) }, Found { purged: place(7), ..replica(1, 8) }];
         let Plan::Recover(common) = plan(3, &found).unwrap() else { panic!() };
         assert_eq!((common.source, common.purged), (0, place(7)));
     }

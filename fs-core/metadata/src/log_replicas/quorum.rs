@@ -6,9 +6,9 @@
 pub(super) struct Quorum {
     needed: usize,
     /// The last write that each home has; none for a home that is out.
-    log_replicas: Vec<Option<u64>>,
+    acked: Vec<Option<u64>>,
     /// Those that are written to at once: as many as are needed, while there are so many.
-    prompt: Vec<usize>,
+    preferred: Vec<usize>,
     last: u64,
     durable: u64,
     /// All that take part are needed, however few.
@@ -16,22 +16,15 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
-    /// `log_replicas` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
-    pub(super) fn new(log_replicas: usize, needed: usize, first: usize) -> Quorum {
-        let prompt = (0..needed.min(log_replicas)).map(|next| (first + next) % log_replicas).collect();
-        Quorum {
-            needed,
-            log_replicas: vec![Some(0); log_replicas],
-            prompt,
-            last: 0,
-            durable: 0,
-            is_mirror: false,
-        }
+    /// `acked` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
+    pub(super) fn new(count: usize, needed: usize, first: usize) -> Quorum {
+        let preferred = (0..needed.min(count)).map(|next| (first + next) % count).collect();
+        Quorum { needed, acked: vec![Some(0); count], preferred, last: 0, durable: 0, is_mirror: false }
     }
 
-    /// `log_replicas` with equal logs, of which all that take part make a write durable.
-    pub(super) fn mirror(log_replicas: usize) -> Quorum {
-        Quorum { is_mirror: true, ..Quorum::new(log_replicas, log_replicas, 0) }
+    /// `acked` with equal logs, of which all that take part make a write durable.
+    pub(super) fn mirror(count: usize) -> Quorum {
+        Quorum { is_mirror: true, ..Quorum::new(count, count, 0) }
     }
 
     /// The next write's number.
@@ -40,33 +33,37 @@ impl Quorum {
         self.last
     }
 
-    /// Whether `home` takes part.
-    pub(super) fn takes_part(&self, home: usize) -> bool {
-        self.log_replicas.get(home).is_some_and(Option::is_some)
+    /// Whether `replica` takes part.
+    pub(super) fn takes_part(&self, replica: usize) -> bool {
+        self.acked.get(replica).is_some_and(Option::is_some)
     }
 
     /// The homes that take part, and whether each is waited for; those first.
     pub(super) fn current(&self) -> Vec<(usize, bool)> {
-        let others = (0..self.log_replicas.len())
-            .filter(|home| self.log_replicas[*home].is_some() && !self.prompt.contains(home));
-        self.prompt.iter().map(|home| (*home, true)).chain(others.map(|home| (home, false))).collect()
+        let others = (0..self.acked.len())
+            .filter(|replica| self.acked[*replica].is_some() && !self.preferred.contains(replica));
+        self.preferred
+            .iter()
+            .map(|replica| (*replica, true))
+            .chain(others.map(|replica| (replica, false)))
+            .collect()
     }
 
     /// The homes that have all that is durable.
     pub(super) fn complete(&self) -> Vec<usize> {
-        (0..self.log_replicas.len()).filter(|home| self.log_replicas[*home] >= Some(self.durable)).collect()
+        (0..self.acked.len()).filter(|replica| self.acked[*replica] >= Some(self.durable)).collect()
     }
 
-    /// `home` has everything up to `write`.
-    pub(super) fn acknowledged(&mut self, home: usize, write: u64) {
-        if let Some(Some(has)) = self.log_replicas.get_mut(home) {
+    /// `replica` has everything up to `write`.
+    pub(super) fn acknowledged(&mut self, replica: usize, write: u64) {
+        if let Some(Some(has)) = self.acked.get_mut(replica) {
             *has = write.max(*has);
         }
         self.count();
     }
 
     fn count(&mut self) {
-        let mut has: Vec<u64> = self.log_replicas.iter().filter_map(|h| *h).collect();
+        let mut has: Vec<u64> = self.acked.iter().filter_map(|h| *h).collect();
         has.sort_unstable_by(|a, b| b.cmp(a));
         if let Some(enough) = self.needed.checked_sub(1).and_then(|n| has.get(n)) {
             self.durable = self.durable.max(*enough);
@@ -74,11 +71,11 @@ impl Quorum {
         self.choose();
     }
 
-    /// `home` is out, until the voter is opened again; whether it was in.
-    pub(super) fn failed(&mut self, home: usize) -> bool {
-        let was_in = self.log_replicas.get_mut(home).is_some_and(|has| has.take().is_some());
+    /// `replica` is out, until the voter is opened again; whether it was in.
+    pub(super) fn failed(&mut self, replica: usize) -> bool {
+        let was_in = self.acked.get_mut(replica).is_some_and(|has| has.take().is_some());
         if self.is_mirror {
-            self.needed = self.log_replicas.iter().flatten().count().max(1);
+            self.needed = self.acked.iter().flatten().count().max(1);
         }
         self.count();
         was_in
@@ -86,20 +83,20 @@ impl Quorum {
 
     /// Puts others in the place of those that are out, or that were overtaken by homes that nobody waits for.
     fn choose(&mut self) {
-        for at in (0..self.prompt.len()).rev() {
-            let has = self.log_replicas[self.prompt[at]];
+        for at in (0..self.preferred.len()).rev() {
+            let has = self.acked[self.preferred[at]];
             if has.is_some_and(|has| has >= self.durable) {
                 continue;
             }
-            let others = (0..self.log_replicas.len()).filter(|home| !self.prompt.contains(home));
+            let others = (0..self.acked.len()).filter(|replica| !self.preferred.contains(replica));
             let best = others
-                .filter(|home| self.log_replicas[*home] > has)
-                .max_by_key(|home| self.log_replicas[*home]);
+                .filter(|replica| self.acked[*replica] > has)
+                .max_by_key(|replica| self.acked[*replica]);
             match best {
-                Some(best) if has.is_none() || self.log_replicas[best] >= Some(self.durable) => {
-                    self.prompt[at] = best
+                Some(best) if has.is_none() || self.acked[best] >= Some(self.durable) => {
+                    self.preferred[at] = best
                 }
-                None if has.is_none() => drop(self.prompt.remove(at)),
+                None if has.is_none() => drop(self.preferred.remove(at)),
                 _ => {}
             }
         }
@@ -112,7 +109,7 @@ impl Quorum {
 
     /// Whether nothing more can become durable.
     pub(super) fn is_lost(&self) -> bool {
-        self.log_replicas.iter().flatten().count() < self.needed
+        self.acked.iter().flatten().count() < self.needed
     }
 }
 
@@ -132,8 +129,8 @@ mod tests {
         assert!(quorum.is_lost());
     }
 
-    fn prompt(quorum: &Quorum) -> Vec<usize> {
-        quorum.current().into_iter().filter_map(|(home, prompt)| prompt.then_some(home)).collect()
+    fn preferred(quorum: &Quorum) -> Vec<usize> {
+        quorum.current().into_iter().filter_map(|(replica, preferred)| preferred.then_some(replica)).collect()
     }
 
     #[test]
@@ -166,7 +163,7 @@ mod tests {
         quorum.acknowledged(2, 1);
         assert_eq!(quorum.durable(), 1);
         quorum.begin();
-        assert_eq!(prompt(&quorum), [2, 1]);
+        assert_eq!(preferred(&quorum), [2, 1]);
         quorum.failed(2);
         assert!(quorum.is_lost());
         quorum.acknowledged(1, 2);
@@ -192,11 +189,11 @@ mod tests {
         quorum.acknowledged(0, 1);
         quorum.acknowledged(1, 1);
         quorum.acknowledged(3, 1);
-        assert_eq!((quorum.durable(), prompt(&quorum)), (1, vec![0, 1, 3]));
+        assert_eq!((quorum.durable(), preferred(&quorum)), (1, vec![0, 1, 3]));
         assert_eq!(quorum.complete(), [0, 1, 3]);
         quorum.acknowledged(2, 1);
         quorum.begin();
         quorum.acknowledged(4, 2);
-        assert_eq!(prompt(&quorum), [0, 1, 3], "nobody waits while nothing is durable without them");
+        assert_eq!(preferred(&quorum), [0, 1, 3], "nobody waits while nothing is durable without them");
     }
 }

@@ -19,16 +19,16 @@ const MATCH_ENTRIES: u64 = 256;
 const FILLING: u8 = 0;
 const WHOLE: u8 = 1;
 
-fn home_mark(incarnation: u128, state: u8) -> (Mark, Bytes) {
+fn replica_mark(incarnation: u128, state: u8) -> (Mark, Bytes) {
     let mut value = Vec::with_capacity(17);
     value.put_u128(incarnation);
     value.put_u8(state);
-    (Mark::LogReplica, value.into())
+    (Mark::Home, value.into())
 }
 
 /// The mark of a complete log replica.
-pub(crate) fn complete_mark(home: &LogReplica) -> (Mark, Bytes) {
-    home_mark(home.incarnation, WHOLE)
+pub(crate) fn complete_mark(replica: &LogReplica) -> (Mark, Bytes) {
+    replica_mark(replica.incarnation, WHOLE)
 }
 
 fn place(mut id: Bytes) -> Result<Place, MetadataError> {
@@ -61,14 +61,14 @@ fn forgotten(purged: Place) -> (Mark, Bytes) {
     (Mark::Purged, value.into())
 }
 
-/// Reads what `home` has; every entry is checked on the way, so that a home that cannot give
+/// Reads what `replica` has; every entry is checked on the way, so that a home that cannot give
 /// what it claims does not count.
-fn find(home: &LogReplica) -> Result<Found, MetadataError> {
-    let counts = home.log.mark(Mark::LogReplica)? == Some(home_mark(home.incarnation, WHOLE).1);
-    let ballot = home.log.mark(Mark::Vote)?.map(ballot).transpose()?;
-    let purged = home.log.mark(Mark::Purged)?.filter(|id| !id.is_empty()).map(place).transpose()?;
+fn find(replica: &LogReplica) -> Result<Found, MetadataError> {
+    let counts = replica.log.mark(Mark::Home)? == Some(replica_mark(replica.incarnation, WHOLE).1);
+    let ballot = replica.log.mark(Mark::Vote)?.map(ballot).transpose()?;
+    let purged = replica.log.mark(Mark::Purged)?.filter(|id| !id.is_empty()).map(place).transpose()?;
     let mut last = purged;
-    if let Some(bounds) = home.log.bounds() {
+    if let Some(bounds) = replica.log.bounds() {
         let follows = purged.map_or(0, |p| p.index + 1);
         if bounds.first > follows {
             return Err(MetadataError::Damaged(format!(
@@ -78,10 +78,10 @@ fn find(home: &LogReplica) -> Result<Found, MetadataError> {
         }
         let mut next = bounds.first;
         while next <= bounds.last {
-            let records = home.log.read(next, bounds.last + 1, COPY_BYTES)?;
+            let records = replica.log.read(next, bounds.last + 1, COPY_BYTES)?;
             if records.is_empty() {
                 // A write that the shard had queued before it closed has purged them, and changed the marks.
-                return find(home);
+                return find(replica);
             }
             for record in records {
                 if last.is_some_and(|l| record.term < l.term && record.index > l.index) {
@@ -98,9 +98,9 @@ fn find(home: &LogReplica) -> Result<Found, MetadataError> {
     Ok(Found { counts, ballot, last, purged })
 }
 
-/// The index at which the log would begin after recovery from `log_replicas`; `None` if too few of them count.
-pub(crate) fn first_index(log_count: usize, log_replicas: &[LogReplica]) -> Option<u64> {
-    let found: Vec<Found> = log_replicas.iter().filter_map(|home| find(home).ok()).collect();
+/// The index at which the log would begin after recovery from `replicas`; `None` if too few of them count.
+pub(crate) fn first_index(log_count: usize, replicas: &[LogReplica]) -> Option<u64> {
+    let found: Vec<Found> = replicas.iter().filter_map(|replica| find(replica).ok()).collect();
     let Plan::Recover(common) = plan(log_count, &found).ok()? else { return None };
     Some(common.purged.map_or(0, |purged| purged.index + 1))
 }
@@ -128,14 +128,14 @@ impl Failed {
 pub(crate) async fn recover(
     config: &ShardConfig,
     needed: usize,
-    replica_status: Arc<StatusTable>,
+    status_table: Arc<StatusTable>,
 ) -> Result<LogReplicas, MetadataError> {
-    let mut log_replicas: Vec<&LogReplica> = config.log_replicas.iter().collect();
+    let mut replicas: Vec<&LogReplica> = config.log_replicas.iter().collect();
     let mut failed = Failed { shard: config.id, first: None };
     loop {
         let mut found = Vec::new();
-        log_replicas.retain(|home| {
-            let state = find(home).map_err(|e| failed.note(e));
+        replicas.retain(|replica| {
+            let state = find(replica).map_err(|e| failed.note(e));
             found.extend(state.as_ref().ok());
             state.is_ok()
         });
@@ -144,10 +144,10 @@ pub(crate) async fn recover(
             Err(too_few) => return Err(failed.or(too_few)),
         };
         let equal = match decided {
-            Plan::Create => begun(&log_replicas, &mut failed).await,
+            Plan::Create => begun(&replicas, &mut failed).await,
             Plan::Recover(common) => {
-                let Some(equal) = equalized(&log_replicas, &found, common, &mut failed).await else {
-                    log_replicas.remove(common.source);
+                let Some(equal) = equalized(&replicas, &found, common, &mut failed).await else {
+                    replicas.remove(common.source);
                     continue;
                 };
                 equal
@@ -156,21 +156,21 @@ pub(crate) async fn recover(
         if equal.len() < needed {
             return Err(failed.or(MetadataError::TooFewHomes { found: equal.len(), needed }));
         }
-        let log_replicas = LogReplicas::new(&equal, needed, replica_status);
+        let replicas = LogReplicas::new(&equal, needed, status_table);
         if config.log_count == crate::MIRRORED_LOGS && needed == 1 {
-            log_replicas.mirror();
+            replicas.mirror();
         }
-        return Ok(log_replicas);
+        return Ok(replicas);
     }
 }
 
 /// Marks empty homes as whole; those that took it.
-async fn begun<'a>(log_replicas: &[&'a LogReplica], failed: &mut Failed) -> Vec<&'a LogReplica> {
+async fn begun<'a>(replicas: &[&'a LogReplica], failed: &mut Failed) -> Vec<&'a LogReplica> {
     let mut begun = Vec::new();
-    for home in log_replicas {
-        let marks = vec![home_mark(home.incarnation, WHOLE)];
-        match home.log.write_durably(LogWrite { marks, ..LogWrite::default() }).await {
-            Ok(()) => begun.push(*home),
+    for replica in replicas {
+        let marks = vec![replica_mark(replica.incarnation, WHOLE)];
+        match replica.log.write_durably(LogWrite { marks, ..LogWrite::default() }).await {
+            Ok(()) => begun.push(*replica),
             Err(e) => failed.note(e),
         }
     }
@@ -179,29 +179,29 @@ async fn begun<'a>(log_replicas: &[&'a LogReplica], failed: &mut Failed) -> Vec<
 
 /// Gives all homes what they are to have in common; those that took it, or nothing if the source cannot be read.
 async fn equalized<'a>(
-    log_replicas: &[&'a LogReplica],
+    replicas: &[&'a LogReplica],
     found: &[Found],
     Common { source, ballot, purged }: Common,
     failed: &mut Failed,
 ) -> Option<Vec<&'a LogReplica>> {
     let mut equal = Vec::new();
-    for (home, state) in log_replicas.iter().zip(found) {
+    for (replica, state) in replicas.iter().zip(found) {
         let same = state.counts && state.last == found[source].last;
-        let filled = if same { Ok(()) } else { fill(&log_replicas[source].log, home, *state).await };
+        let filled = if same { Ok(()) } else { fill(&replicas[source].log, replica, *state).await };
         let written = match filled {
             Ok(()) if same && state.ballot == ballot && state.purged == purged => Ok(()),
             Ok(()) => {
-                let whole = home_mark(home.incarnation, WHOLE);
+                let whole = replica_mark(replica.incarnation, WHOLE);
                 let marks =
                     ballot.map(vote).into_iter().chain(purged.map(forgotten)).chain([whole]).collect();
                 let purge_to = purged.map(|purged| purged.index);
                 let write = LogWrite { marks, purge_to, ..LogWrite::default() };
-                home.log.write_durably(write).await.map_err(Broken::target)
+                replica.log.write_durably(write).await.map_err(Broken::target)
             }
             Err(e) => Err(e),
         };
         match written {
-            Ok(()) => equal.push(*home),
+            Ok(()) => equal.push(*replica),
             Err(Broken::Target(e)) => failed.note(e),
             Err(Broken::Source(e)) => {
                 failed.note(e);
@@ -268,7 +268,7 @@ async fn fill(source: &ShardLog, target: &LogReplica, found: Found) -> Result<()
 async fn replace(target: &LogReplica, found: Found, purged: Option<Bytes>) -> Result<(), Broken> {
     let mut marks: Vec<(Mark, Bytes)> = purged.map(|p| (Mark::Purged, p)).into_iter().collect();
     if !found.counts {
-        marks.push(home_mark(target.incarnation, FILLING));
+        marks.push(replica_mark(target.incarnation, FILLING));
     }
     let purge_to = target.log.bounds().map(|b| b.last);
     let write = LogWrite { marks, purge_to, ..LogWrite::default() };

@@ -26,7 +26,7 @@ const READ_BYTES: usize = 1 << 20;
 /// The voter's log; storage and reader at once. Clones share it.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
-    log_replicas: Arc<LogReplicas>,
+    replicas: Arc<LogReplicas>,
     gate: Arc<Gate>,
     state: Arc<Mutex<State>>,
     /// One past the last index known to be durable.
@@ -50,15 +50,15 @@ fn other(error: impl Into<MetadataError>) -> io::Error {
 }
 
 impl RaftLog {
-    /// The log on `log_replicas`, recovered.
-    pub(crate) fn open(log_replicas: LogReplicas, gate: Arc<Gate>) -> Result<RaftLog, MetadataError> {
-        let vote = log_replicas.mark(Mark::Vote)?.map(encode::read_vote).transpose()?;
-        let purged = log_replicas.mark(Mark::Purged)?.map(encode::read_id).transpose()?;
+    /// The log on `replicas`, recovered.
+    pub(crate) fn open(replicas: LogReplicas, gate: Arc<Gate>) -> Result<RaftLog, MetadataError> {
+        let vote = replicas.mark(Mark::Vote)?.map(encode::read_vote).transpose()?;
+        let purged = replicas.mark(Mark::Purged)?.map(encode::read_id).transpose()?;
         let mut last = purged;
         let mut end = purged.map_or(0, |p| p.index + 1);
         let mut first = None;
-        if let Some(bounds) = log_replicas.bounds() {
-            let newest = log_replicas.read(bounds.last, bounds.last + 1, READ_BYTES)?;
+        if let Some(bounds) = replicas.bounds() {
+            let newest = replicas.read(bounds.last, bounds.last + 1, READ_BYTES)?;
             if let Some(newest) = newest.first().filter(|n| n.index >= end) {
                 last = Some(log_id(newest.term, newest.index));
                 first = Some(bounds.first.max(end));
@@ -68,7 +68,7 @@ impl RaftLog {
         let state = State { vote, purged, last, first, tail: VecDeque::new() };
         let state = Arc::new(Mutex::new(state));
         let durable = Arc::new(AtomicU64::new(end));
-        Ok(RaftLog { log_replicas: Arc::new(log_replicas), gate, state, durable, flushed: Arc::default() })
+        Ok(RaftLog { replicas: Arc::new(replicas), gate, state, durable, flushed: Arc::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -94,19 +94,19 @@ impl RaftLog {
     /// Records durably that a snapshot that ends with `id` is about to replace the store.
     pub(super) async fn announce_snapshot(&self, id: &LogId) -> Result<(), MetadataError> {
         let write = LogWrite { marks: vec![(Mark::Snapshot, encode::id(id))], ..LogWrite::default() };
-        Ok(self.log_replicas.write_durably(write).await?)
+        Ok(self.replicas.write_durably(write).await?)
     }
 
     /// The value of [`Mark::Incomplete`], if it is set.
     pub(super) fn incomplete(&self) -> Result<Option<bytes::Bytes>, MetadataError> {
-        Ok(self.log_replicas.mark(Mark::Incomplete)?)
+        Ok(self.replicas.mark(Mark::Incomplete)?)
     }
 
     /// Sets that mark durably, after all entries that were appended before.
     pub(super) async fn set_incomplete(&self, value: &'static [u8]) -> Result<(), MetadataError> {
         self.until_durable(self.ends().1.map_or(0, |last| last.index + 1)).await?;
         let write = LogWrite { marks: vec![(Mark::Incomplete, value.into())], ..LogWrite::default() };
-        Ok(self.log_replicas.write_durably(write).await?)
+        Ok(self.replicas.write_durably(write).await?)
     }
 
     /// Waits until the entries before `to` are durable. A quorum can commit an entry before this voter has
@@ -138,12 +138,12 @@ impl RaftLog {
 
     /// See [`LogReplicas::even_out`].
     pub(crate) fn even_out(&self) {
-        self.log_replicas.even_out();
+        self.replicas.even_out();
     }
 
     /// See [`LogReplicas::pressed`].
     pub(crate) async fn pressed(&self) {
-        self.log_replicas.pressed().await;
+        self.replicas.pressed().await;
     }
 
     /// Shows all entries `next..to` that there are, some at a time.
@@ -178,7 +178,7 @@ impl RaftLog {
                 None => (from, to),
             }
         };
-        let records = self.log_replicas.read(from, to, READ_BYTES)?;
+        let records = self.replicas.read(from, to, READ_BYTES)?;
         records.into_iter().map(encode::entry).collect()
     }
 }
@@ -285,7 +285,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let write = LogWrite { marks: vec![(Mark::Vote, encode::vote(vote))], ..LogWrite::default() };
-        self.log_replicas.write_durably(write).await.map_err(other)?;
+        self.replicas.write_durably(write).await.map_err(other)?;
         self.state().vote = Some(*vote);
         Ok(())
     }
@@ -324,7 +324,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             flushed.notify_waiters();
             callback.io_completed(result.map_err(other));
         };
-        self.log_replicas.write(write, Box::new(done));
+        self.replicas.write(write, Box::new(done));
         Ok(())
     }
 
@@ -343,7 +343,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             self.durable.fetch_min(from, Ordering::AcqRel);
         }
         let write = LogWrite { cut_from: Some(from), ..LogWrite::default() };
-        self.log_replicas.write_durably(write).await.map_err(other)?;
+        self.replicas.write_durably(write).await.map_err(other)?;
         // An earlier append may have ended meanwhile and counted entries that are gone now.
         self.durable.fetch_min(from, Ordering::AcqRel);
         Ok(())
@@ -365,7 +365,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let write = LogWrite { marks, purge_to: Some(log_id.index), ..LogWrite::default() };
         let gate = self.gate.clone();
         // Nobody needs to wait: a purge that a crash takes is done again.
-        self.log_replicas.write(
+        self.replicas.write(
             write,
             Box::new(move |result| {
                 if let Err(e) = result {

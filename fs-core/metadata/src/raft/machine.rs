@@ -1,10 +1,10 @@
 //! Raft's state machine: commands to the machine, their changes to the maps, all or nothing.
 
-use super::ahead::Ahead;
 use super::execute::{self, COMMIT_KEYS};
 use super::mark::Progress;
 use super::persist::Persist;
 use super::snapshot::Received;
+use super::speculation::Speculation;
 use super::types::{Entry, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::batch::{Batch, Replies};
 use crate::command::Command;
@@ -90,7 +90,7 @@ pub(crate) struct Applier {
     progress: Progress,
     since: Arc<Since>,
     persisted: Persisted,
-    ahead: Option<Ahead>,
+    speculation: Option<Speculation>,
 }
 
 type Answers = Vec<(ApplyResponder<TypeConfig>, Replies)>;
@@ -125,7 +125,7 @@ impl Applier {
             progress,
             since: Arc::new(since),
             persisted,
-            ahead: None,
+            speculation: None,
         })
     }
 
@@ -146,17 +146,20 @@ impl Applier {
     }
 
     /// Runs a batch that is likely to be the next entry. Where the map cannot be read, applying it finds that out again.
-    pub(crate) fn run_ahead(&mut self, batch: Batch) {
-        self.ahead =
-            Ahead::run(self.host.clone(), &self.stores.primary().map, self.progress.applied, batch).ok();
+    pub(crate) fn speculate(&mut self, batch: Batch) {
+        self.speculation =
+            Speculation::run(self.host.clone(), &self.stores.primary().map, self.progress.applied, batch)
+                .ok();
     }
 
     async fn entry(&mut self, changes: &mut WriteSet, entry: &Entry) -> Result<Replies, MetadataError> {
         let mut replies = Replies::default();
         if let EntryPayload::Normal(batch) = &entry.payload {
-            if let Some(ahead) = self.ahead.take().filter(|ahead| ahead.is_of(self.progress.applied, batch)) {
-                changes.merge(ahead.changes);
-                (self.host, replies) = (ahead.host, ahead.replies);
+            if let Some(speculation) =
+                self.speculation.take().filter(|speculation| speculation.is_of(self.progress.applied, batch))
+            {
+                changes.merge(speculation.changes);
+                (self.host, replies) = (speculation.host, speculation.replies);
             } else {
                 for command in batch.0.iter() {
                     replies.0.push(self.command(changes, command).await?);
@@ -213,7 +216,7 @@ impl Applier {
         self.pending_transactions.show(host.pending());
         self.gate.set_cluster_version(host.cluster_version());
         self.persisted.set(progress.meta());
-        (self.host, self.progress, self.ahead) = (host, progress, None);
+        (self.host, self.progress, self.speculation) = (host, progress, None);
         Ok(())
     }
 

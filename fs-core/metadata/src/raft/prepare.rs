@@ -24,7 +24,7 @@ pub(crate) async fn prepare(
 ) -> Result<bool, MetadataError> {
     if config.log_count > 1 {
         // Opening compares the replicas, but would take blank ones for a new shard.
-        if config.log_replicas.iter().any(|home| matches!(home.log.mark(Mark::Vote), Ok(Some(_)))) {
+        if config.log_replicas.iter().any(|replica| matches!(replica.log.mark(Mark::Vote), Ok(Some(_)))) {
             return Ok(false);
         }
         return Err(MetadataError::Damaged(format!("no drive has the log of shard {}", config.id.0)));
@@ -87,14 +87,18 @@ pub async fn keep_one_log(
     incarnation: u128,
 ) -> Result<(), MetadataError> {
     let complete = complete_mark(&LogReplica { log: kept.log.clone(), incarnation });
-    if kept.log.mark(Mark::LogReplica)?.as_ref() == Some(&complete.1) {
+    if kept.log.mark(Mark::Home)?.as_ref() == Some(&complete.1) {
         return Ok(());
     }
     prepare(config, false, &[]).await?;
-    let replica_status = Arc::new(StatusTable::new(config.id));
-    log_replicas::recover(config, 1, replica_status.clone()).await?;
-    let is_filled =
-        replica_status.watch().borrow().log_replicas.iter().any(|home| home.incarnation == kept.incarnation);
+    let status_table = Arc::new(StatusTable::new(config.id));
+    log_replicas::recover(config, 1, status_table.clone()).await?;
+    let is_filled = status_table
+        .watch()
+        .borrow()
+        .log_replicas
+        .iter()
+        .any(|replica| replica.incarnation == kept.incarnation);
     if !is_filled {
         return Err(MetadataError::Damaged(format!("the log of shard {} cannot be completed", config.id.0)));
     }
@@ -127,13 +131,13 @@ async fn erase_log(log: &ShardLog) -> Result<(), MetadataError> {
 
 /// Replaces the store, if there is one, with an empty one. That is marked complete, so it wins if a deleted
 /// generation is back after a power loss.
-fn erase_store(shard: ShardId, seat: &StoreReplica) -> Result<(), MetadataError> {
-    let Some(newest) = seat.map.generations(shard).into_iter().max() else { return Ok(()) };
-    let map = seat.map.create(shard, newest + 1).map_err(store_error)?;
-    let copy = Copy { map, incarnation: seat.incarnation };
+fn erase_store(shard: ShardId, replica: &StoreReplica) -> Result<(), MetadataError> {
+    let Some(newest) = replica.map.generations(shard).into_iter().max() else { return Ok(()) };
+    let map = replica.map.create(shard, newest + 1).map_err(store_error)?;
+    let copy = Copy { map, incarnation: replica.incarnation };
     copy.commit(&WriteSet::default(), &Progress::default())?;
     copy.map.persist()?;
-    seat.map.keep_only(shard, Some(&copy.map)).map_err(store_error)
+    replica.map.keep_only(shard, Some(&copy.map)).map_err(store_error)
 }
 
 async fn recover_transfer(config: &ShardConfig) -> Result<(), MetadataError> {

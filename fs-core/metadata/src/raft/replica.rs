@@ -317,9 +317,9 @@ impl Replica {
         loop {
             let (responder, outcome) = ProgressResponder::<TypeConfig, _>::complete_only();
             self.raft.write(batch.clone()).with_leader(term).responder(responder).await.map_err(stopped)?;
-            let ahead = batch.clone();
+            let next = batch.clone();
             let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
-                Box::pin(async move { applier.run_ahead(ahead) })
+                Box::pin(async move { applier.speculate(next) })
             });
             run.await.map_err(stopped)?;
             match outcome.await.map_err(|_| stopped("Raft has ended during a write"))? {

@@ -35,8 +35,8 @@ async fn fresh(log_count: usize) -> Result<(Folders, RaftLog, Applier), Metadata
     let dir = tempfile::tempdir().unwrap();
     let id = ShardId(0);
     let mut logs = Vec::new();
-    for home in 0..log_count {
-        logs.push(DriveLog::open(&dir.path().join(format!("log{home}")), LogOptions::default())?);
+    for replica in 0..log_count {
+        logs.push(DriveLog::open(&dir.path().join(format!("log{replica}")), LogOptions::default())?);
     }
     let map = DriveMap::open(&dir.path().join("map"), &MapOptions::default()).unwrap();
     let config = ShardConfig {
@@ -52,12 +52,12 @@ async fn fresh(log_count: usize) -> Result<(Folders, RaftLog, Applier), Metadata
         workers: env::Workers::default(),
     };
     let gate = Arc::new(Gate::new(id));
-    let replica_status = Arc::new(StatusTable::new(id));
-    let log = RaftLog::open(log_replicas::recover(&config, 1, replica_status.clone()).await?, gate.clone())?;
+    let status_table = Arc::new(StatusTable::new(id));
+    let log = RaftLog::open(log_replicas::recover(&config, 1, status_table.clone()).await?, gate.clone())?;
     let opened = stores::open(&config, &log).await?;
     let progress = opened.progress.clone();
     let stores =
-        Arc::new(Stores::start(opened, replica_status, config.options.fill_bytes, config.workers.clone()));
+        Arc::new(Stores::start(opened, status_table, config.options.fill_bytes, config.workers.clone()));
     let since = Since::new(Arc::default());
     let host = config.hosting().over(&stores.primary().map)?;
     let applier =

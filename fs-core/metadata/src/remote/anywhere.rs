@@ -25,10 +25,10 @@ pub enum AnyView<V> {
 impl<M: Member> Member for Anywhere<M> {
     type View = AnyView<M::View>;
 
-    async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
+    async fn submit(&self, command: Bytes, background: bool) -> Result<Bytes, MetadataError> {
         match self {
-            Anywhere::Here(member) => member.submit(command, aside).await,
-            Anywhere::There(remote) => Box::pin(remote.submit(command, aside)).await,
+            Anywhere::Here(member) => member.submit(command, background).await,
+            Anywhere::There(remote) => Box::pin(remote.submit(command, background)).await,
         }
     }
 

@@ -1,7 +1,7 @@
 //! What comes over the fabric, for a fuzzer.
 
 use super::entries::Packer;
-use super::member::Way;
+use super::member::Channels;
 use super::wire::{Ask, Found, ShardAsk, ShardTell, Tell, Want};
 use super::{RemoteView, ShardService};
 use crate::sim::MemoryShard;
@@ -41,15 +41,15 @@ pub(crate) fn message(small: &[u8], payload: &Bytes) {
     if let Ok(ShardAsk(ask)) = postcard::from_bytes(small) {
         let Ok(slots) = SlotTable::even(1) else { return };
         let Ok(shard) = MemoryShard::new(ShardId(0), Arc::new(slots), Arc::new(Echo)) else { return };
-        let door = ShardService::new(shard);
+        let service = ShardService::new(shard);
         for _ in 0..2 {
             // One that waits for others waits for ever.
-            let _ = door.answer(&Peer::of_this_process(), ask.clone(), payload.clone()).now_or_never();
+            let _ = service.answer(&Peer::of_this_process(), ask.clone(), payload.clone()).now_or_never();
         }
     }
     if let Ok(ShardTell(Ok(Tell::Read(found)))) = postcard::from_bytes(small) {
         for want in wants() {
-            let view = RemoteView::new(Arc::new(Way::nowhere()), Locking::Nobody);
+            let view = RemoteView::new(Arc::new(Channels::nowhere()), Locking::Nobody);
             if view.learns(std::slice::from_ref(&want), found.clone(), payload.clone()).is_ok() {
                 let begins_known = match &want {
                     Want::Key { .. } => view.get(KEY).is_ok(),
@@ -67,7 +67,7 @@ pub(crate) fn messages() -> Vec<(Vec<u8>, Bytes)> {
     let read = |open| Ask::Read { view: 7, open, wants: wants().to_vec(), released: vec![1, 2] };
     let ended = Ask::Ended(TxId { executor: 1, epoch: 2, number: 3 });
     let asks = [
-        (Ask::Submit { aside: false }, command.clone()),
+        (Ask::Submit { background: false }, command.clone()),
         (read(Some(Locking::AllOthers(None))), Bytes::new()),
         (read(None), Bytes::new()),
         (Ask::UnderWay, Bytes::new()),

@@ -1,6 +1,6 @@
 //! A shard elsewhere, as a member of the shards.
 
-use super::line::{Line, ShardDialer, await_lease};
+use super::connection::{Connection, ShardDialer, await_lease};
 use super::view::RemoteView;
 use super::wire::{Ask, Failure, ShardAsk, ShardLimits, ShardTell, Tell, VIEWS_MAX, service};
 use crate::{Answer, Locking, Member, MetadataError, Record, Run, Tenure, TxId, UnderWay};
@@ -30,13 +30,13 @@ const RELEASE: Duration = Duration::from_millis(200);
 /// Uses a shard over the fabric. Clones are handles of the same.
 #[derive(Clone)]
 pub struct RemoteShard {
-    way: Arc<Way>,
+    channels: Arc<Channels>,
 }
 
 /// The connections to a shard: what reads does not wait behind what writes.
-pub(crate) struct Way {
-    commands: Line,
-    reads: Line,
+pub(crate) struct Channels {
+    commands: Connection,
+    reads: Connection,
     /// Each view that the server knows has a clone, since it would end with an idle connection.
     pub(super) views: Arc<()>,
     numbers: AtomicU64,
@@ -50,29 +50,36 @@ impl RemoteShard {
     #[must_use]
     pub fn new(address: &Address, cluster: &[u8; 16], shard: ShardId) -> RemoteShard {
         let (service, limits) = (service(cluster, shard), ShardLimits::of_connection());
-        let line = || Line::Fixed(Box::new(Link::new(address.clone(), service.clone(), limits.clone())));
-        RemoteShard { way: Arc::new(Way::new(line, None)) }
+        let connection =
+            || Connection::Fixed(Box::new(Link::new(address.clone(), service.clone(), limits.clone())));
+        RemoteShard { channels: Arc::new(Channels::new(connection, None)) }
     }
 
     /// Over a connection that there is, and never another.
     #[must_use]
     pub fn over(client: &Client<ShardAsk, ShardTell>) -> RemoteShard {
-        RemoteShard { way: Arc::new(Way::new(|| Line::Fixed(Box::new(Link::over(client.clone()))), None)) }
+        RemoteShard {
+            channels: Arc::new(Channels::new(
+                || Connection::Fixed(Box::new(Link::over(client.clone()))),
+                None,
+            )),
+        }
     }
 
     /// A shard of another group, for the owner that has `tenure` and is `run`. Nothing is connected yet.
     #[must_use]
     pub fn of_peer(tenure: Tenure, run: Run, dialer: Arc<dyn ShardDialer>) -> RemoteShard {
-        let line = move || Line::Dialed { dialer: dialer.clone(), run, state: Default::default() };
-        RemoteShard { way: Arc::new(Way::new(line, Some((tenure, run)))) }
+        let connection =
+            move || Connection::Dialed { dialer: dialer.clone(), run, state: Default::default() };
+        RemoteShard { channels: Arc::new(Channels::new(connection, Some((tenure, run)))) }
     }
 }
 
-impl Way {
-    fn new(line: impl Fn() -> Line, caller: Option<(Tenure, Run)>) -> Way {
-        Way {
-            commands: line(),
-            reads: line(),
+impl Channels {
+    fn new(connection: impl Fn() -> Connection, caller: Option<(Tenure, Run)>) -> Channels {
+        Channels {
+            commands: connection(),
+            reads: connection(),
             views: Arc::default(),
             numbers: AtomicU64::new(1),
             released: Mutex::default(),
@@ -82,12 +89,12 @@ impl Way {
 
     /// To nobody.
     #[cfg(feature = "fuzz")]
-    pub(crate) fn nowhere() -> Way {
-        let line = || {
+    pub(crate) fn nowhere() -> Channels {
+        let connection = || {
             let address = Address::Unix(std::path::PathBuf::new());
-            Line::Fixed(Box::new(Link::new(address, String::new(), ShardLimits::of_connection())))
+            Connection::Fixed(Box::new(Link::new(address, String::new(), ShardLimits::of_connection())))
         };
-        Way::new(line, None)
+        Channels::new(connection, None)
     }
 
     /// For a new view.
@@ -104,11 +111,11 @@ impl Way {
         };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if first {
-            let way = Arc::downgrade(self);
+            let channels = Arc::downgrade(self);
             runtime.spawn_boxed(async move {
                 tokio::time::sleep(RELEASE).await;
-                if let Some(way) = way.upgrade() {
-                    way.tell_released().await;
+                if let Some(channels) = channels.upgrade() {
+                    channels.tell_released().await;
                 }
             });
         }
@@ -196,32 +203,32 @@ fn away(error: &FabricError) -> String {
 impl Member for RemoteShard {
     type View = RemoteView;
 
-    async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-        let ask = match self.way.caller {
-            Some((_, run)) => Ask::SubmitAs { run, aside },
-            None => Ask::Submit { aside },
+    async fn submit(&self, command: Bytes, background: bool) -> Result<Bytes, MetadataError> {
+        let ask = match self.channels.caller {
+            Some((_, run)) => Ask::SubmitAs { run, background },
+            None => Ask::Submit { background },
         };
-        self.way.command(ask, command).await
+        self.channels.command(ask, command).await
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
         let record = record.encode().ok_or(MetadataError::TooLarge(COMMAND_BYTES_MAX + 1))?;
-        let ask = self.way.caller.as_ref().map_or(Ask::Tell, |(_, run)| Ask::TellAs(*run));
-        Answer::decode(&self.way.command(ask, record).await?)
+        let ask = self.channels.caller.as_ref().map_or(Ask::Tell, |(_, run)| Ask::TellAs(*run));
+        Answer::decode(&self.channels.command(ask, record).await?)
     }
 
     fn view(&self, locking: Locking) -> Result<RemoteView, MetadataError> {
-        Ok(RemoteView::new(self.way.clone(), locking))
+        Ok(RemoteView::new(self.channels.clone(), locking))
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        match self.way.read(Ask::UnderWay).await? {
+        match self.channels.read(Ask::UnderWay).await? {
             (Tell::UnderWay(under_way), _) => Ok(under_way),
             _ => Err(Failure::Nonsense.into()),
         }
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        self.way.read_once(Ask::Ended(tx), None).await.map(drop)
+        self.channels.read_once(Ask::Ended(tx), None).await.map(drop)
     }
 }

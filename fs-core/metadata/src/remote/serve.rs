@@ -1,8 +1,8 @@
 //! A shard's end of the fabric.
 
+use super::cache::after;
+use super::connection::await_lease;
 use super::entries::Packer;
-use super::known::after;
-use super::line::await_lease;
 use super::view::one;
 use super::wire::{
     Ask, Failure, Found, PAGE_BYTES, PAGE_ENTRIES, ShardAsk, ShardTell, Stopped, Tell, VIEWS_MAX, WANTS_MAX,
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 /// How long a view is kept that nobody uses.
 const UNUSED_MAX: Duration = Duration::from_secs(600);
 /// How often such views are looked for.
-const LOOK: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The views of one connection, each with when it was used last.
 type Views<V> = HashMap<u64, (Arc<V>, Instant)>;
@@ -30,7 +30,7 @@ type Views<V> = HashMap<u64, (Arc<V>, Instant)>;
 /// The views of all connections.
 struct Table<V> {
     of: HashMap<u64, Views<V>>,
-    looked: Instant,
+    swept: Instant,
 }
 
 /// Answers for a shard.
@@ -46,7 +46,7 @@ impl<M: Member> ShardService<M> {
     /// For `member`.
     #[must_use]
     pub fn new(member: M) -> ShardService<M> {
-        let table = Table { of: HashMap::new(), looked: Instant::now() };
+        let table = Table { of: HashMap::new(), swept: Instant::now() };
         ShardService { member, table: Mutex::new(table), fence: Arc::default(), tenure: None }
     }
 
@@ -61,15 +61,15 @@ impl<M: Member> ShardService<M> {
 
     /// The view of that number, opened where `open` says so.
     fn view(&self, peer: &Peer, number: u64, open: Option<Locking>) -> Result<Arc<M::View>, Failure> {
-        let known = {
+        let existing = {
             let mut table = self.table.lock();
-            let known = table.of.get_mut(&peer.connection).and_then(|views| views.get_mut(&number));
-            known.map(|(view, used)| {
+            let existing = table.of.get_mut(&peer.connection).and_then(|views| views.get_mut(&number));
+            existing.map(|(view, used)| {
                 *used = Instant::now();
                 view.clone()
             })
         };
-        match (known, open) {
+        match (existing, open) {
             (Some(view), None) => Ok(view),
             (Some(_), Some(_)) => Err(Failure::Nonsense),
             (None, None) => Err(Failure::NoView),
@@ -84,8 +84,8 @@ impl<M: Member> ShardService<M> {
     fn keep(&self, peer: &Peer, number: u64, view: Arc<M::View>) {
         let (now, mut gone) = (Instant::now(), Vec::new());
         let mut table = self.table.lock();
-        if now - table.looked >= LOOK {
-            table.looked = now;
+        if now - table.swept >= SWEEP_INTERVAL {
+            table.swept = now;
             gone = table.unused(now);
         }
         let views = table.of.entry(peer.connection).or_default();
@@ -116,15 +116,15 @@ impl<M: Member> ShardService<M> {
         payload: Bytes,
     ) -> Result<(Tell, Bytes), Failure> {
         match ask {
-            Ask::Submit { aside } => Ok((Tell::Reply, self.member.submit(payload, aside).await?)),
+            Ask::Submit { background } => Ok((Tell::Reply, self.member.submit(payload, background).await?)),
             Ask::Tell => self.tell(&payload).await,
             Ask::Greet(run) => {
                 self.fence.advance(run).await;
                 Ok((Tell::Reply, Bytes::new()))
             }
-            Ask::SubmitAs { run, aside } => {
+            Ask::SubmitAs { run, background } => {
                 let _admitted = self.fence.admit(vec![run])?;
-                Ok((Tell::Reply, self.member.submit(payload, aside).await?))
+                Ok((Tell::Reply, self.member.submit(payload, background).await?))
             }
             Ask::TellAs(run) => {
                 let _admitted = self.fence.admit(vec![run])?;

@@ -1,6 +1,6 @@
 //! A view from afar reads as the view that it is of.
 
-use super::slowly::far_away;
+use super::delayed::far_away;
 use super::wire::{Ask, Found, Tell, Want};
 use super::*;
 use crate::host::Unlocked;
@@ -290,8 +290,8 @@ async fn a_shard_is_served_over_a_socket_and_found_again() {
     let server = serve(listener, ShardId(3));
     assert_eq!(shard.submit(Bytes::from_static(b"again"), false).await.unwrap(), "again");
     // The server has forgotten the view; a new one is as good.
-    let (known, unknown) = (view.get(b"key"), read(&view, |map| map.get(b"other")).await.0);
-    assert_eq!(known, Ok(Some(Bytes::from_static(b"value"))));
+    let (cache, unknown) = (view.get(b"key"), read(&view, |map| map.get(b"other")).await.0);
+    assert_eq!(cache, Ok(Some(Bytes::from_static(b"value"))));
     assert!(matches!(unknown, Err(MapError::Away(_))), "{unknown:?}");
     let view = shard.view(Locking::Nobody).unwrap();
     assert_eq!(read(&view, |map| map.get(b"other")).await.0, Ok(None));
@@ -342,8 +342,8 @@ async fn answers_that_do_not_fit_are_not_believed() {
 
 #[tokio::test]
 async fn questions_that_make_no_sense_are_refused() {
-    let door = Arc::new(ShardService::new(Fixed::default()));
-    let client = fabric::Client::in_process(door, &ShardLimits::of_connection());
+    let service = Arc::new(ShardService::new(Fixed::default()));
+    let client = fabric::Client::in_process(service, &ShardLimits::of_connection());
     let ask = async |ask: Ask, payload: &'static [u8]| {
         let (ShardTell(tell), _) =
             client.call(ShardAsk(ask), Bytes::from_static(payload), None).await.unwrap();

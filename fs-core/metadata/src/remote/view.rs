@@ -1,8 +1,8 @@
 //! A view of a shard elsewhere.
 
+use super::cache::{RangeCache, after};
 use super::entries::unpack;
-use super::known::{Known, after};
-use super::member::Way;
+use super::member::Channels;
 use super::wire::{Ask, Found, PAGE_ENTRIES, Tell, WANTS_MAX, Want};
 use crate::{Locking, ShardView};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ const BEHIND: [u32; 3] = [0, 64, 256];
 /// A shard's map as it was when this was first asked for something. Empty at first: what is read and not here gives
 /// [`MapError::Absent`], and is here after [`ShardView::fetch`].
 pub struct RemoteView {
-    way: Arc<Way>,
+    channels: Arc<Channels>,
     number: u64,
     locking: Locking,
     state: Mutex<State>,
@@ -30,7 +30,7 @@ pub struct RemoteView {
 
 #[derive(Default)]
 struct State {
-    known: Arc<Known>,
+    cache: Arc<RangeCache>,
     wants: Vec<Want>,
     bytes: usize,
     /// Set once the server may know the view. It keeps the connection open.
@@ -42,13 +42,19 @@ struct State {
 }
 
 impl RemoteView {
-    pub(crate) fn new(way: Arc<Way>, locking: Locking) -> RemoteView {
-        let number = way.number();
-        RemoteView { way, number, locking, state: Mutex::default(), fetching: tokio::sync::Mutex::default() }
+    pub(crate) fn new(channels: Arc<Channels>, locking: Locking) -> RemoteView {
+        let number = channels.number();
+        RemoteView {
+            channels,
+            number,
+            locking,
+            state: Mutex::default(),
+            fetching: tokio::sync::Mutex::default(),
+        }
     }
 
-    fn known(&self) -> Arc<Known> {
-        self.state.lock().known.clone()
+    fn cache(&self) -> Arc<RangeCache> {
+        self.state.lock().cache.clone()
     }
 
     fn want(&self, want: impl FnOnce(&mut State) -> Want) -> MapError {
@@ -64,12 +70,12 @@ impl RemoteView {
     async fn ask(&self, wants: Vec<Want>) -> Result<(), MapError> {
         let open = {
             let mut state = self.state.lock();
-            state.asked = Some(self.way.views.clone());
+            state.asked = Some(self.channels.views.clone());
             (!state.open).then_some(self.locking)
         };
-        let released = self.way.released();
+        let released = self.channels.released();
         let ask = Ask::Read { view: self.number, open, wants: wants.clone(), released };
-        let answer = self.way.read(ask).await;
+        let answer = self.channels.read(ask).await;
         let (tell, payload) = answer.map_err(|error| MapError::Away(error.to_string()))?;
         let mut state = self.state.lock();
         state.open = true;
@@ -91,7 +97,7 @@ impl RemoteView {
         if found.len() != wants.len() {
             return Err(confused());
         }
-        let known = Arc::make_mut(&mut state.known);
+        let cache = Arc::make_mut(&mut state.cache);
         for (want, found) in wants.iter().zip(found) {
             if let Some(stopped) = found.stopped {
                 return Err(stopped.into());
@@ -108,7 +114,7 @@ impl RemoteView {
                 }
                 entries.push((key, value));
             }
-            known.learn(&found.from, &found.to, entries);
+            cache.learn(&found.from, &found.to, entries);
         }
         if payload.is_empty() { Ok(()) } else { Err(confused()) }
     }
@@ -128,11 +134,11 @@ impl RemoteView {
 
     /// Whether anything is known.
     pub(crate) fn begins(&self, ascending: bool) -> bool {
-        let known = self.known();
+        let cache = self.cache();
         if ascending {
-            known.end_behind(b"\0\x07key").is_some()
+            cache.end_behind(b"\0\x07key").is_some()
         } else {
-            known.begin_before(b"\0\x08").is_some()
+            cache.begin_before(b"\0\x08").is_some()
         }
     }
 }
@@ -156,7 +162,7 @@ fn confused() -> MapError {
 impl Drop for RemoteView {
     fn drop(&mut self) {
         if self.state.get_mut().asked.is_some() {
-            self.way.release(self.number);
+            self.channels.release(self.number);
         }
     }
 }
@@ -169,7 +175,7 @@ impl ShardView for RemoteView {
 
     fn forget(&self) {
         let mut state = self.state.lock();
-        (state.known, state.bytes) = Default::default();
+        (state.cache, state.bytes) = Default::default();
     }
 
     async fn fetch(&self) -> Result<bool, MapError> {
@@ -184,9 +190,9 @@ impl ShardView for RemoteView {
 
 impl OrderedMap for RemoteView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        let known = self.known();
-        if known.end_behind(key).is_some() {
-            return Ok(known.get(key).cloned());
+        let cache = self.cache();
+        if cache.end_behind(key).is_some() {
+            return Ok(cache.get(key).cloned());
         }
         Err(self.want(|state| {
             // One key is often all that is needed. Of many that are read one by one, those that are near each
@@ -201,10 +207,10 @@ impl OrderedMap for RemoteView {
         if from >= to {
             return Ok(());
         }
-        let known = self.known();
-        let end = known.end_behind(from).map_or(from, |end| &end[..]).min(to);
+        let cache = self.cache();
+        let end = cache.end_behind(from).map_or(from, |end| &end[..]).min(to);
         let entries = page(end > from);
-        for (key, value) in known.entries(from, end) {
+        for (key, value) in cache.entries(from, end) {
             if !visit(key, value) {
                 return Ok(());
             }
@@ -220,10 +226,10 @@ impl OrderedMap for RemoteView {
         if from >= to {
             return Ok(());
         }
-        let known = self.known();
-        let begin = known.begin_before(to).map_or(to, |begin| &begin[..]).max(from);
+        let cache = self.cache();
+        let begin = cache.begin_before(to).map_or(to, |begin| &begin[..]).max(from);
         let entries = page(begin < to);
-        for (key, value) in known.entries(begin, to).rev() {
+        for (key, value) in cache.entries(begin, to).rev() {
             if !visit(key, value) {
                 return Ok(());
             }

@@ -35,7 +35,7 @@ pub(crate) enum Ask {
     /// The command is the payload.
     Submit {
         /// See [`crate::Shard::submit_aside`].
-        aside: bool,
+        background: bool,
     },
     /// The record is the payload, as it stands in the log.
     Tell,
@@ -58,7 +58,7 @@ pub(crate) enum Ask {
     /// `Submit` from another group's owner.
     SubmitAs {
         run: Run,
-        aside: bool,
+        background: bool,
     },
     /// `Tell` from another group's owner.
     TellAs(Run),

@@ -3,7 +3,6 @@
 use super::{Group, Voter};
 use crate::raft::Replica;
 use crate::raft::wire::{self, Envelope, Position, Reply, Request};
-use env::SpawnOn;
 use std::sync::Arc;
 use types::ShardId;
 
@@ -85,14 +84,7 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             promise_leader(shard, step.term);
             replica(voter, shard)?.on_snapshot(from, step).await
         }
-        Request::Offer { tenure, .. } => {
-            // The leader ignores the reply, and would wait for seconds before it goes on without this voter.
-            let (peers, decline) = (voter.peers.clone(), Request::End { tenure, blamed: Some(voter.id) });
-            voter.runtime.spawn_boxed(async move { peers.call(from, decline).await });
-            Ok(Reply::Conflict)
-        }
-        Request::End { .. } => Ok(Reply::Done),
-        Request::Reserved | Request::InGroup { .. } => {
+        Request::Offer { .. } | Request::Reserved | Request::End { .. } | Request::InGroup { .. } => {
             return Err("malformed Raft message: unknown request".to_owned());
         }
     };

@@ -264,8 +264,8 @@ impl LeaderShard {
 impl Member for LeaderShard {
     type View = View;
 
-    async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-        self.request(Command::of_machine(command), aside).await
+    async fn submit(&self, command: Bytes, background: bool) -> Result<Bytes, MetadataError> {
+        self.request(Command::of_machine(command), background).await
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {

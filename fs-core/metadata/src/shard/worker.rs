@@ -1,6 +1,6 @@
 //! The shard's worker: starts Raft, folds commands into entries, one entry at a time.
 
-use super::aside::Aside;
+use super::background::BackgroundQueue;
 use crate::batch::{Batch, COMMANDS_MAX, Replies};
 use crate::command::Command;
 use crate::fence::{Fence, tenure_ended};
@@ -28,13 +28,13 @@ const ELECTION: Duration = Duration::from_secs(60);
 
 /// The part of what may be applied before the maps are made durable that an opening may have to apply again: beyond it
 /// they are made durable then, so that short lives do not each take longer than the one before.
-const AGAIN: u64 = 64;
+const REPLAY_DIVISOR: u64 = 64;
 
 /// Of so few callers the shard's thread goes on with what they do next, mostly to send a reply: to wake others for that takes
 /// longer. Where more wait, they are worth the processors that there are.
-const FEW: usize = 2;
+const INLINE_CALLERS_MAX: usize = 2;
 /// What they do is one task within another.
-const STEPS: usize = 4 * FEW;
+const INLINE_STEPS: usize = 4 * INLINE_CALLERS_MAX;
 
 /// How often a follower, which gets no commands, checks whether its store is due to be synced.
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -55,9 +55,9 @@ type Reply = oneshot::Sender<Result<Bytes, MetadataError>>;
 
 pub(super) enum Request {
     Command {
-        asked: Asked,
+        queued: QueuedCommand,
         /// Nobody waits for it.
-        aside: bool,
+        background: bool,
     },
     Barrier {
         fence: Fence,
@@ -73,7 +73,7 @@ pub(super) enum Request {
 }
 
 /// A command, and who has it.
-pub(super) struct Asked {
+pub(super) struct QueuedCommand {
     pub(super) command: Command,
     pub(super) reply: Reply,
     pub(super) budget: OwnedSemaphorePermit,
@@ -82,7 +82,7 @@ pub(super) struct Asked {
 
 /// Commands of the next entry, and who waits for them.
 #[derive(Default)]
-pub(super) struct Group {
+pub(super) struct EntryBuilder {
     commands: Vec<Command>,
     replies: Vec<Reply>,
     budgets: Vec<OwnedSemaphorePermit>,
@@ -91,9 +91,9 @@ pub(super) struct Group {
     fence: Option<Fence>,
 }
 
-impl Group {
-    pub(super) fn add(&mut self, asked: Asked) {
-        let Asked { command, reply, budget, fence } = asked;
+impl EntryBuilder {
+    pub(super) fn add(&mut self, queued: QueuedCommand) {
+        let QueuedCommand { command, reply, budget, fence } = queued;
         if let Some(fence) = fence {
             if fence.has_ended() {
                 return drop(reply.send(Err(tenure_ended())));
@@ -149,14 +149,14 @@ impl Drop for Ending {
 pub(super) fn run(
     (config, mode): (ShardConfig, Mode),
     requests: mpsc::Receiver<Request>,
-    (gate, replica_status, pending_transactions): (Arc<Gate>, Arc<StatusTable>, Arc<PendingTransactions>),
+    (gate, status_table, pending_transactions): (Arc<Gate>, Arc<StatusTable>, Arc<PendingTransactions>),
     opened: oneshot::Sender<Result<Started, MetadataError>>,
 ) -> impl Future<Output = ()> + Send {
     // Made here, so that it ends with a future that never ran, too.
     let ending = Ending(gate.clone());
     async move {
         let _ending = ending;
-        match start((config, mode), gate.clone(), (replica_status, pending_transactions)).await {
+        match start((config, mode), gate.clone(), (status_table, pending_transactions)).await {
             Ok(running) => {
                 gate.open();
                 let _ = opened.send(Ok((running.stores.shared(), running.replica.clone())));
@@ -177,18 +177,18 @@ fn stopped(e: impl std::fmt::Display) -> MetadataError {
 async fn start(
     (config, mode): (ShardConfig, Mode),
     gate: Arc<Gate>,
-    (replica_status, pending_transactions): (Arc<StatusTable>, Arc<PendingTransactions>),
+    (status_table, pending_transactions): (Arc<StatusTable>, Arc<PendingTransactions>),
 ) -> Result<Running, MetadataError> {
     let (needed, peers) = match mode {
         Mode::Lone { needed } => (needed, None),
         Mode::Replicated(peers) => (crate::log_quorum(config.log_count), Some(peers)),
     };
-    let log_replicas = log_replicas::recover(&config, needed, replica_status.clone()).await?;
+    let log_replicas = log_replicas::recover(&config, needed, status_table.clone()).await?;
     let log = RaftLog::open(log_replicas, gate.clone())?;
     let opened = stores::open(&config, &log).await?;
     let progress = opened.progress.clone();
     let stores =
-        Arc::new(Stores::start(opened, replica_status, config.options.fill_bytes, config.workers.clone()));
+        Arc::new(Stores::start(opened, status_table, config.options.fill_bytes, config.workers.clone()));
     let settings = raft::config(peers.is_none()).map_err(stopped)?;
     let running = async {
         let host = config.hosting().over(&stores.primary().map)?;
@@ -245,7 +245,8 @@ impl Running {
         // Waits until the first entry of its own term is applied, and so all before it.
         self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(stopped)?;
         let (commands, bytes) = (self.options.persist_commands, self.options.persist_bytes);
-        if self.since.commands() >= commands / AGAIN || self.since.bytes() >= bytes / AGAIN {
+        if self.since.commands() >= commands / REPLAY_DIVISOR || self.since.bytes() >= bytes / REPLAY_DIVISOR
+        {
             self.raft.trigger().snapshot().await.map_err(stopped)?;
         }
         Ok(())
@@ -253,7 +254,7 @@ impl Running {
 
     async fn serve(self, mut requests: mpsc::Receiver<Request>) {
         let mut closing = None;
-        let mut aside = Aside::default();
+        let mut background = BackgroundQueue::default();
         let mut persist_at = (self.options.persist_commands, self.options.persist_bytes);
         let mut upkeep_at = Instant::now() + UPKEEP;
         loop {
@@ -294,18 +295,18 @@ impl Running {
                     Some(first) => Some(first),
                     None => break,
                 },
-                () = aside.is_due() => None,
+                () = background.is_due() => None,
             };
             let is_due = next.is_none();
-            let mut group = Group::default();
+            let mut builder = EntryBuilder::default();
             while let Some(request) = next.take() {
                 match request {
-                    Request::Command { asked, aside: true } => {
-                        aside.take(asked).into_iter().for_each(|alone| group.add(alone));
+                    Request::Command { queued, background: true } => {
+                        background.take(queued).into_iter().for_each(|alone| builder.add(alone));
                     }
-                    Request::Command { asked, aside: false } => {
-                        aside.meets();
-                        group.add(asked);
+                    Request::Command { queued, background: false } => {
+                        background.note_foreground();
+                        builder.add(queued);
                     }
                     Request::Barrier { fence, done } => {
                         let passed = self.write(Batch(Arc::default()), Some(&fence)).await;
@@ -318,25 +319,25 @@ impl Running {
                     }
                     Request::Settle { done } => drop(done.send(())),
                 }
-                if !group.is_full() {
+                if !builder.is_full() {
                     next = requests.try_recv().ok();
                 }
             }
-            if is_due || !group.commands.is_empty() {
-                aside.join(&mut group);
+            if is_due || !builder.commands.is_empty() {
+                background.join(&mut builder);
             }
-            if !group.commands.is_empty() && !self.entry(group).await {
+            if !builder.commands.is_empty() && !self.entry(builder).await {
                 break;
             }
             if !self.persist_when_due(&mut persist_at).await {
                 break;
             }
         }
-        while !aside.is_empty() {
-            let mut group = Group::default();
-            aside.join(&mut group);
-            if !group.commands.is_empty() {
-                self.entry(group).await;
+        while !background.is_empty() {
+            let mut builder = EntryBuilder::default();
+            background.join(&mut builder);
+            if !builder.commands.is_empty() {
+                self.entry(builder).await;
             }
         }
         // Dropping the receiver alone would leave a request that is on its way into the queue just
@@ -354,23 +355,27 @@ impl Running {
     }
 
     /// Writes one entry and answers; whether the shard goes on.
-    async fn entry(&self, mut group: Group) -> bool {
+    async fn entry(&self, mut builder: EntryBuilder) -> bool {
         let outcome = match self.gate.check() {
             Ok(()) => {
-                self.write(Batch(std::mem::take(&mut group.commands).into()), group.fence.as_ref()).await
+                self.write(Batch(std::mem::take(&mut builder.commands).into()), builder.fence.as_ref()).await
             }
             Err(e) => Err(e),
         };
         match outcome {
             Ok(None) => {
-                group.refuse(&tenure_ended());
+                builder.refuse(&tenure_ended());
                 true
             }
             Ok(Some(written)) => {
                 // A tenure's tasks stay off this thread: it outlives their runtime.
-                let steps = if group.replies.len() <= FEW && group.fence.is_none() { STEPS } else { 0 };
+                let steps = if builder.replies.len() <= INLINE_CALLERS_MAX && builder.fence.is_none() {
+                    INLINE_STEPS
+                } else {
+                    0
+                };
                 answer_and_go_on(steps, || {
-                    for (reply, result) in group.replies.into_iter().zip(written.0) {
+                    for (reply, result) in builder.replies.into_iter().zip(written.0) {
                         let _ = reply.send(result.map_err(MetadataError::from));
                     }
                 });
@@ -378,7 +383,7 @@ impl Running {
             }
             Err(e) => {
                 self.gate.stop(&e);
-                group.refuse(&self.gate.reason());
+                builder.refuse(&self.gate.reason());
                 false
             }
         }
@@ -392,7 +397,7 @@ impl Running {
         }
         let written = self.raft.client_write(batch.clone());
         let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
-            Box::pin(async move { applier.run_ahead(batch) })
+            Box::pin(async move { applier.speculate(batch) })
         });
         // In this order, so that the homes have it first. That Raft has ended is told by the write.
         let (written, _) = join(written, run).await;

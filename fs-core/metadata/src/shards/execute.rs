@@ -1,8 +1,8 @@
 //! The executor: runs a command that needs several shards until it has taken effect in all of them, or in none.
 
 use super::active::Begun;
-use super::recover::SILENCE;
-use super::{Courier, Inner, MEETINGS, PATIENCE, ShardSet, Views};
+use super::recover::ABANDON_TIMEOUT;
+use super::{CONFLICTS_MAX, Courier, Inner, ShardSet, TRANSACTION_TIMEOUT, Views};
 use crate::transaction::{AfterCommit, AfterPrepare, Attempt, Plan, Trial, run};
 use crate::{Age, Answer, Locking, Member, MetadataError, Record, TxId};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use types::ShardId;
 use types::limits::COMMAND_BYTES_MAX;
 
 /// Times that a try looks again before it lets go of what it holds.
-const LOOKS: u32 = 8;
+const REPLANS_MAX: u32 = 8;
 /// Pause when nobody can be waited for by name.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -30,7 +30,7 @@ enum End {
 
 /// A command with all that stays the same over its tries.
 struct Operation {
-    home: ShardId,
+    coordinator: ShardId,
     command: Bytes,
     age: Age,
     deadline: Instant,
@@ -41,61 +41,62 @@ impl<M: Member> ShardSet<M> {
     /// Runs a command over all shards. Goes on when the caller gives up.
     pub(super) async fn transact(
         &self,
-        home: ShardId,
+        coordinator: ShardId,
         command: Bytes,
         courier: Option<Arc<dyn Courier>>,
     ) -> Result<Bytes, MetadataError> {
-        let (told, outcome) = oneshot::channel();
-        let (set, age, deadline) = (self.inner.clone(), self.inner.age(), Instant::now() + PATIENCE);
+        let (reply_to, outcome) = oneshot::channel();
+        let (set, age, deadline) =
+            (self.inner.clone(), self.inner.age(), Instant::now() + TRANSACTION_TIMEOUT);
         self.tasks.spawn(async move {
-            set.operate(&Operation { home, command, age, deadline, courier }, told).await;
+            set.operate(&Operation { coordinator, command, age, deadline, courier }, reply_to).await;
         });
         outcome.await.unwrap_or_else(|_| Err(MetadataError::InDoubt("its executor has ended".to_owned())))
     }
 }
 
-type Told = oneshot::Sender<Result<Bytes, MetadataError>>;
+type ReplySender = oneshot::Sender<Result<Bytes, MetadataError>>;
 
 impl<M: Member> Inner<M> {
-    async fn operate(self: Arc<Self>, operation: &Operation, told: Told) {
-        let mut told = Some(told);
-        let mut tell = |outcome| {
+    async fn operate(self: Arc<Self>, operation: &Operation, reply_to: ReplySender) {
+        let mut reply_to = Some(reply_to);
+        let mut respond = |outcome| {
             // Who gave up waiting need not be told.
-            drop(told.take().map(|told| told.send(outcome)));
+            drop(reply_to.take().map(|reply_to| reply_to.send(outcome)));
         };
         // Whoever is quick comes first at a look. Who was in vain so often asks the shards, which go by age.
-        let mut in_vain = 0;
+        let mut tries = 0;
         while Instant::now() < operation.deadline {
-            let manner = if in_vain < MEETINGS { Manner::Waiting } else { Manner::Queueing };
-            in_vain += 1;
-            let plan = match self.look(operation, None, manner).await {
-                Ok(Looked::Plan(plan)) => plan,
-                Ok(Looked::Reply(reply)) => return tell(Ok(reply)),
-                Ok(Looked::Again(Some(locked))) => {
+            let on_lock = if tries < CONFLICTS_MAX { OnLock::Wait } else { OnLock::Queue };
+            tries += 1;
+            let plan = match self.dry_run(operation, None, on_lock).await {
+                Ok(DryRun::Plan(plan)) => plan,
+                Ok(DryRun::Reply(reply)) => return respond(Ok(reply)),
+                Ok(DryRun::Again(Some(locked))) => {
                     self.unlocked(locked).await;
                     continue;
                 }
-                Ok(Looked::Again(None)) => {
+                Ok(DryRun::Again(None)) => {
                     tokio::task::yield_now().await;
                     continue;
                 }
-                Err(error) => return tell(Err(error)),
+                Err(error) => return respond(Err(error)),
             };
             let moving = self.still.read().await;
             let begun = self.active.begin().await;
             let key = (begun.tx, operation.age);
-            let mut attempt = Attempt::new(key, operation.home, operation.command.clone(), plan);
+            let mut attempt = Attempt::new(key, operation.coordinator, operation.command.clone(), plan);
             let end = self.attempt(operation, &mut attempt).await;
             let (wait, ended) = match end {
                 End::Done(reply) => {
-                    tell(Ok(reply));
+                    respond(Ok(reply));
                     (None, self.conclude(&attempt, &begun, true).await)
                 }
                 End::Again(wait) => (Some(wait), self.conclude(&attempt, &begun, false).await),
                 End::Failed(error) => {
                     // What is in doubt is ended from what the coordinator says when it answers again.
                     let in_doubt = matches!(error, MetadataError::InDoubt(_));
-                    tell(Err(error));
+                    respond(Err(error));
                     (None, !in_doubt && self.conclude(&attempt, &begun, false).await)
                 }
             };
@@ -109,61 +110,64 @@ impl<M: Member> Inner<M> {
                 Some(None) => tokio::time::sleep(PAUSE).await,
             }
         }
-        tell(Err(MetadataError::Busy));
+        respond(Err(MetadataError::Busy));
     }
 
     /// Runs the command over views; as `tx` where that holds something already.
-    async fn look(
+    async fn dry_run(
         self: &Arc<Self>,
         operation: &Operation,
         tx: Option<TxId>,
-        manner: Manner,
-    ) -> Result<Looked, MetadataError> {
-        match self.look_at_unlocked(operation, tx, manner).await? {
+        on_lock: OnLock,
+    ) -> Result<DryRun, MetadataError> {
+        match self.dry_run_unlocked(operation, tx, on_lock).await? {
             // Who holds something already must not lose it to whoever is quicker.
-            Looked::Again(Some(locked)) if manner == Manner::Queueing || tx.is_some() => {
-                let plan = self.look_past_locks(operation).await?;
-                Ok(plan.map_or(Looked::Again(Some(locked)), Looked::Plan))
+            DryRun::Again(Some(locked)) if on_lock == OnLock::Queue || tx.is_some() => {
+                let plan = self.dry_run_past_locks(operation).await?;
+                Ok(plan.map_or(DryRun::Again(Some(locked)), DryRun::Plan))
             }
-            looked => Ok(looked),
+            other => Ok(other),
         }
     }
 
-    async fn look_at_unlocked(
+    async fn dry_run_unlocked(
         self: &Arc<Self>,
         operation: &Operation,
         tx: Option<TxId>,
-        manner: Manner,
-    ) -> Result<Looked, MetadataError> {
+        on_lock: OnLock,
+    ) -> Result<DryRun, MetadataError> {
         let views = Views::new(self.clone(), Locking::AllOthers(tx));
         let Trial { outcome, mut reads, writes } = self.try_out(&views, operation).await;
         if let Err(MapError::Locked(locked)) = outcome {
-            return Ok(Looked::Again(Some(locked)));
+            return Ok(DryRun::Again(Some(locked)));
         }
         if outcome.is_ok() && !writes.is_empty() {
-            if manner == Manner::Queueing {
+            if on_lock == OnLock::Queue {
                 reads.unguard();
             }
             match self.still_peeked(&reads, tx).await {
                 Ok(true) => {}
-                Ok(false) => return Ok(Looked::Again(None)),
-                Err(MapError::Locked(locked)) => return Ok(Looked::Again(Some(locked))),
+                Ok(false) => return Ok(DryRun::Again(None)),
+                Err(MapError::Locked(locked)) => return Ok(DryRun::Again(Some(locked))),
                 Err(error) => return Err(unseen(error)),
             }
-            return self.plan(operation, reads, &writes).map(Looked::Plan);
+            return self.plan(operation, reads, &writes).map(DryRun::Plan);
         }
         // Nothing is written. Views of several moments may show what never was.
         match views.hold(reads).await {
-            Ok(true) => outcome.map(Looked::Reply).map_err(unseen),
-            Ok(false) => Ok(Looked::Again(None)),
-            Err(MapError::Locked(locked)) => Ok(Looked::Again(Some(locked))),
+            Ok(true) => outcome.map(DryRun::Reply).map_err(unseen),
+            Ok(false) => Ok(DryRun::Again(None)),
+            Err(MapError::Locked(locked)) => Ok(DryRun::Again(Some(locked))),
             Err(error) => Err(unseen(error)),
         }
     }
 
     /// What the command would write if nobody held anything. It may be wrong: so all that was read is for the
     /// shards to compare, what is under a guard too, and an answer that writes nothing does not count.
-    async fn look_past_locks(self: &Arc<Self>, operation: &Operation) -> Result<Option<Plan>, MetadataError> {
+    async fn dry_run_past_locks(
+        self: &Arc<Self>,
+        operation: &Operation,
+    ) -> Result<Option<Plan>, MetadataError> {
         let views = Views::new(self.clone(), Locking::Nobody);
         let Trial { outcome, mut reads, writes } = self.try_out(&views, operation).await;
         if outcome.is_err() || writes.is_empty() {
@@ -174,7 +178,7 @@ impl<M: Member> Inner<M> {
     }
 
     fn plan(&self, operation: &Operation, reads: Reads, writes: &WriteSet) -> Result<Plan, MetadataError> {
-        Plan::new(operation.home, &self.slots, &*self.machine, self.digest_key, reads, writes)
+        Plan::new(operation.coordinator, &self.slots, &*self.machine, self.digest_key, reads, writes)
     }
 
     /// A guard vouches for what is read after it. A view is of the moment at which its shard was first asked, which may
@@ -220,12 +224,12 @@ impl<M: Member> Inner<M> {
             return Answer::decode(&sending.await?);
         }
         // The courier waits for a successor, while other participants have their keys locked.
-        Answer::decode(&timeout(SILENCE, sending).await.map_err(|_| MetadataError::Busy)??)
+        Answer::decode(&timeout(ABANDON_TIMEOUT, sending).await.map_err(|_| MetadataError::Busy)??)
     }
 
     /// One try, up to the decision.
     async fn attempt(self: &Arc<Self>, operation: &Operation, attempt: &mut Attempt) -> End {
-        let mut looks = 0;
+        let mut replans = 0;
         loop {
             let asked = attempt.prepares().into_iter().map(|(shard, record)| async move {
                 match self.propose(operation, shard, record).await {
@@ -250,14 +254,14 @@ impl<M: Member> Inner<M> {
                 AfterPrepare::GiveWay(wait) => return End::Again(wait.map(locked)),
                 AfterPrepare::Fail(refused) => return End::Failed(refused.into()),
                 AfterPrepare::Stop => return End::Failed(ended_by_another()),
-                AfterPrepare::Look if looks == LOOKS => return End::Again(None),
-                AfterPrepare::Look => {
-                    looks += 1;
-                    match self.look(operation, Some(attempt.tx), Manner::Waiting).await {
-                        Ok(Looked::Plan(plan)) => attempt.look(plan),
+                AfterPrepare::Replan if replans == REPLANS_MAX => return End::Again(None),
+                AfterPrepare::Replan => {
+                    replans += 1;
+                    match self.dry_run(operation, Some(attempt.tx), OnLock::Wait).await {
+                        Ok(DryRun::Plan(plan)) => attempt.replan(plan),
                         // It has nothing to write any more: found again without what is held.
-                        Ok(Looked::Reply(_)) => return End::Again(None),
-                        Ok(Looked::Again(wait)) => return End::Again(wait),
+                        Ok(DryRun::Reply(_)) => return End::Again(None),
+                        Ok(DryRun::Again(wait)) => return End::Again(wait),
                         Err(error) => return End::Failed(error),
                     }
                 }
@@ -267,12 +271,12 @@ impl<M: Member> Inner<M> {
 
     /// Everything is held: asks the coordinator.
     async fn decide(&self, operation: &Operation, attempt: &Attempt) -> End {
-        let (home, alone) = (operation.home, attempt.participants().is_empty());
+        let (coordinator, alone) = (operation.coordinator, attempt.participants().is_empty());
         loop {
-            let answer = match self.propose(operation, home, attempt.commit()).await {
+            let answer = match self.propose(operation, coordinator, attempt.commit()).await {
                 Ok(answer) => answer,
                 Err(error @ (MetadataError::TooLarge(_) | MetadataError::Busy)) => return End::Failed(error),
-                Err(error) => return self.ask(home, attempt, None, alone.then_some(error)).await,
+                Err(error) => return self.ask(coordinator, attempt, None, alone.then_some(error)).await,
             };
             match attempt.committed(answer) {
                 AfterCommit::Done(reply) => return End::Done(reply),
@@ -280,9 +284,9 @@ impl<M: Member> Inner<M> {
                     self.unlocked(Locked { shard, holder: tx.as_u128() }).await;
                 }
                 AfterCommit::Hold(shard, tx) => {
-                    return self.give_way(home, attempt, alone, Some((shard, tx))).await;
+                    return self.give_way(coordinator, attempt, alone, Some((shard, tx))).await;
                 }
-                AfterCommit::GiveWay(wait) => return self.give_way(home, attempt, alone, wait).await,
+                AfterCommit::GiveWay(wait) => return self.give_way(coordinator, attempt, alone, wait).await,
                 AfterCommit::Again => return End::Again(None),
                 AfterCommit::Fail(refused) => return End::Failed(refused.into()),
                 AfterCommit::InDoubt => return End::Failed(ended_by_another()),
@@ -292,19 +296,19 @@ impl<M: Member> Inner<M> {
 
     async fn give_way(
         &self,
-        home: ShardId,
+        coordinator: ShardId,
         attempt: &Attempt,
         alone: bool,
         wait: Option<(ShardId, TxId)>,
     ) -> End {
         let wait = wait.map(locked);
-        if alone { End::Again(wait) } else { self.ask(home, attempt, wait, None).await }
+        if alone { End::Again(wait) } else { self.ask(coordinator, attempt, wait, None).await }
     }
 
     /// The coordinator was asked to commit, and has not said that it did: after this, it has or never will.
     async fn ask(
         &self,
-        home: ShardId,
+        coordinator: ShardId,
         attempt: &Attempt,
         wait: Option<Locked>,
         lost: Option<MetadataError>,
@@ -313,7 +317,7 @@ impl<M: Member> Inner<M> {
         if let Some(error) = lost {
             return End::Failed(MetadataError::InDoubt(error.to_string()));
         }
-        match self.tell(home, Record::Resolve { tx: attempt.tx }).await {
+        match self.tell(coordinator, Record::Resolve { tx: attempt.tx }).await {
             Ok(Answer::Committed(reply)) => End::Done(reply),
             Ok(Answer::Aborted) => End::Again(wait),
             Ok(_) => End::Failed(ended_by_another()),
@@ -329,7 +333,7 @@ impl<M: Member> Inner<M> {
         }
         let forget = Record::Forget { tx, floor: begun.floor() };
         let decided = commit && !participants.is_empty();
-        !decided || self.tell(attempt.home(), forget).await.is_ok()
+        !decided || self.tell(attempt.coordinator(), forget).await.is_ok()
     }
 
     /// Whether all participants have finished.
@@ -342,14 +346,14 @@ impl<M: Member> Inner<M> {
 
 /// What a look does about locks that it meets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Manner {
+enum OnLock {
     /// It waits, and tries again when they are gone.
-    Waiting,
+    Wait,
     /// It has itself queued by the shards, and has all locked that it reads.
-    Queueing,
+    Queue,
 }
 
-enum Looked {
+enum DryRun {
     /// It would write this.
     Plan(Plan),
     /// It writes nothing.

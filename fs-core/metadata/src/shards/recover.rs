@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use types::ShardId;
 
 /// How long another executor may be silent.
-pub(super) const SILENCE: Duration = Duration::from_secs(3);
+pub(super) const ABANDON_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause while there is something to end; grows up to the second.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -133,7 +133,7 @@ async fn end_overdue<M: Member>(set: &Inner<M>, due: &mut BTreeMap<Left, Instant
         Ok(left) => {
             due.retain(|one, _| left.contains(one));
             for one in left {
-                due.entry(one).or_insert(now + SILENCE);
+                due.entry(one).or_insert(now + ABANDON_TIMEOUT);
             }
         }
         Err(error) => tracing::warn!(%error, "cannot poll a shard for pending transactions"),

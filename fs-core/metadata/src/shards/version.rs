@@ -100,8 +100,8 @@ mod tests {
     impl Member for At {
         type View = MemoryView;
 
-        async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-            self.0.submit(command, aside).await
+        async fn submit(&self, command: Bytes, background: bool) -> Result<Bytes, MetadataError> {
+            self.0.submit(command, background).await
         }
 
         async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {

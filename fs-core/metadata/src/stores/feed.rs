@@ -19,10 +19,10 @@ const STEPS: usize = 1024;
 const BYTES: usize = 8 << 20;
 
 /// How long a follower that has all there is lets more come together: it is not woken for each step.
-const BREATH: Duration = Duration::from_millis(20);
+const GATHER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Steps of one commit, at most.
-const TOGETHER: usize = 32;
+const COMMIT_STEPS_MAX: usize = 32;
 
 /// What a follower is told, in the order of the log.
 pub(super) enum Step {
@@ -130,19 +130,19 @@ async fn within<T, E>(waiting: impl Future<Output = Result<T, E>>) -> Result<T, 
 async fn run(shared: Arc<Shared>, copy: Copy, work: Work, mut steps: mpsc::Receiver<Step>) {
     if let Work::Fill(progress) = work {
         match fill(&shared, &copy, progress, &mut steps).await {
-            Ok(true) => shared.replica_status.set_map(copy.incarnation, StoreState::Whole),
+            Ok(true) => shared.status_table.set_store(copy.incarnation, StoreState::Whole),
             Ok(false) => return,
-            Err(e) => return shared.replica_status.map_out(copy.incarnation, &e),
+            Err(e) => return shared.status_table.store_out(copy.incarnation, &e),
         }
     }
     if let Err(e) = follow(&shared, &copy, &mut steps).await {
-        shared.replica_status.map_out(copy.incarnation, &e);
+        shared.status_table.store_out(copy.incarnation, &e);
     }
 }
 
 async fn follow(shared: &Shared, copy: &Copy, steps: &mut mpsc::Receiver<Step>) -> Result<(), MetadataError> {
     let (mut taken, mut gathered) = (Vec::new(), Gathered::default());
-    while steps.recv_many(&mut taken, TOGETHER).await > 0 {
+    while steps.recv_many(&mut taken, COMMIT_STEPS_MAX).await > 0 {
         for step in taken.drain(..) {
             match step {
                 Step::Apply { changes, progress, .. } => gathered.add(changes, progress),
@@ -159,7 +159,7 @@ async fn follow(shared: &Shared, copy: &Copy, steps: &mut mpsc::Receiver<Step>) 
         }
         gathered.commit(copy)?;
         if steps.is_empty() {
-            tokio::time::sleep(BREATH).await;
+            tokio::time::sleep(GATHER_PAUSE).await;
         }
     }
     Ok(())

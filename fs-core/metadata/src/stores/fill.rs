@@ -31,7 +31,7 @@ struct Filling<'a> {
     copy: &'a Copy,
     /// Keys below are in the copy; none: all are.
     below: Option<Vec<u8>>,
-    heard: Progress,
+    received: Progress,
     /// Who waits for what was heard to be durable.
     waiting: Vec<oneshot::Sender<Result<(), MetadataError>>>,
 }
@@ -44,7 +44,7 @@ pub(super) async fn fill(
     progress: Progress,
     steps: &mut mpsc::Receiver<Step>,
 ) -> Result<bool, MetadataError> {
-    let mut filling = Filling { copy, below: Some(Vec::new()), heard: progress, waiting: Vec::new() };
+    let mut filling = Filling { copy, below: Some(Vec::new()), received: progress, waiting: Vec::new() };
     copy.commit_part(&WriteSet::default())?;
     let mut seen = Progress::default();
     let mut tries = 0;
@@ -73,13 +73,13 @@ pub(super) async fn fill(
         return Ok(false);
     }
     // From here on the log is purged only behind this copy; what was purged before is in the primary now.
-    shared.replica_status.set_map(copy.incarnation, StoreState::Joining);
+    shared.status_table.set_store(copy.incarnation, StoreState::Joining);
     if !filling.catch_up(&shared.progress()?, steps).await? {
         return Ok(false);
     }
     // The content first: the mark must not be durable without it.
     copy.map.persist()?;
-    copy.commit(&WriteSet::default(), &filling.heard)?;
+    copy.commit(&WriteSet::default(), &filling.received)?;
     copy.map.persist()?;
     for done in filling.waiting {
         let _ = done.send(Ok(()));
@@ -124,13 +124,13 @@ impl Filling<'_> {
     fn take(&mut self, step: Step) -> Result<(), MetadataError> {
         match step {
             Step::Apply { changes, progress, .. } => {
-                self.heard = progress;
+                self.received = progress;
                 let Some(below) = &self.below else { return self.copy.commit_part(&changes) };
-                let mut known = WriteSet::default();
+                let mut copied = WriteSet::default();
                 for (key, change) in changes.iter().take_while(|(key, _)| *key < &below[..]) {
-                    known.record(key, change.clone());
+                    copied.record(key, change.clone());
                 }
-                if known.is_empty() { Ok(()) } else { self.copy.commit_part(&known) }
+                if copied.is_empty() { Ok(()) } else { self.copy.commit_part(&copied) }
             }
             Step::Persist { done } => {
                 self.waiting.push(done);
@@ -147,7 +147,7 @@ impl Filling<'_> {
         place: &Progress,
         steps: &mut mpsc::Receiver<Step>,
     ) -> Result<bool, MetadataError> {
-        while !self.heard.reaches(place) {
+        while !self.received.reaches(place) {
             match steps.recv().await {
                 Some(step) => self.take(step)?,
                 None => return Ok(false),

@@ -20,7 +20,7 @@ pub(crate) struct Opened {
 }
 
 /// A seat as it was found.
-struct Looked {
+struct Inspected {
     found: Found<LogId>,
     progress: Progress,
     map: Option<ShardMap>,
@@ -32,27 +32,28 @@ struct Looked {
 /// [`MetadataError::Damaged`] when no copy and the log belong together.
 pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, MetadataError> {
     let (purged, last) = log.ends();
-    let mut looked = Vec::new();
-    for seat in &config.stores {
-        looked.push(look(config, seat, log)?);
+    let mut inspected = Vec::new();
+    for replica in &config.stores {
+        inspected.push(inspect(config, replica, log)?);
     }
-    let found: Vec<Found<LogId>> = looked.iter().map(|seat| seat.found).collect();
+    let found: Vec<Found<LogId>> = inspected.iter().map(|replica| replica.found).collect();
     let fates = plan(&found, purged, last).map_err(|unfit| misfit(unfit, purged, last))?;
     // A run has a term of its own, and what is begun before its vote is durable is counted on from.
-    let newest = looked.iter().filter_map(|seat| Some(seat.map.as_ref()?.generation())).max().unwrap_or(0);
+    let newest =
+        inspected.iter().filter_map(|replica| Some(replica.map.as_ref()?.generation())).max().unwrap_or(0);
     let generation = log.term().max(newest) + 1;
     let mut primary = None;
     let (mut followers, mut filling, mut out) = (Vec::new(), Vec::new(), Vec::new());
-    for ((seat, found), fate) in config.stores.iter().zip(looked).zip(fates) {
+    for ((replica, found), fate) in config.stores.iter().zip(inspected).zip(fates) {
         let progress = found.progress.clone();
-        match (make(config, seat, found, fate, generation), fate) {
+        match (make(config, replica, found, fate, generation), fate) {
             (Ok(copy), Fate::Primary) => primary = Some((copy, progress)),
             (Err(e), Fate::Primary) => return Err(e),
             (Ok(copy), Fate::Follow) => followers.push((copy, progress)),
             (Ok(copy), Fate::Fill) => filling.push(copy),
             (Err(e), _) => {
                 tracing::error!(shard = config.id.0, error = %e, "a metadata store replica is unusable");
-                out.push(seat.incarnation);
+                out.push(replica.incarnation);
             }
         }
     }
@@ -62,13 +63,13 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
     Ok(Opened { primary, progress, followers, filling, out })
 }
 
-fn look(config: &ShardConfig, seat: &StoreReplica, log: &RaftLog) -> Result<Looked, MetadataError> {
+fn inspect(config: &ShardConfig, replica: &StoreReplica, log: &RaftLog) -> Result<Inspected, MetadataError> {
     let useless = |map, why: &dyn std::fmt::Display| {
         tracing::warn!(shard = config.id.0, %why, "a metadata store replica is unusable and will be rebuilt");
-        Looked { found: Found::Useless, progress: Progress::default(), map }
+        Inspected { found: Found::Useless, progress: Progress::default(), map }
     };
-    let blank = |map| Looked { found: Found::Blank, progress: Progress::default(), map };
-    let map = match seat.map.newest(config.id) {
+    let blank = |map| Inspected { found: Found::Blank, progress: Progress::default(), map };
+    let map = match replica.map.newest(config.id) {
         Ok(Some(map)) => map,
         Ok(None) => return Ok(blank(None)),
         Err(e) => return Ok(useless(None, &e)),
@@ -78,7 +79,7 @@ fn look(config: &ShardConfig, seat: &StoreReplica, log: &RaftLog) -> Result<Look
         Ok(None) => return Ok(blank(Some(map))),
         Err(e) => return Ok(useless(Some(map), &e)),
     };
-    if mark.incarnation != seat.incarnation {
+    if mark.incarnation != replica.incarnation {
         return Ok(useless(Some(map), &"it belongs to an earlier replica placement"));
     }
     if !mark.is_whole {
@@ -93,7 +94,7 @@ fn look(config: &ShardConfig, seat: &StoreReplica, log: &RaftLog) -> Result<Look
     if Some(at) >= purged && Some(at) <= last && !log.has(&at)? {
         return Err(MetadataError::Damaged(format!("the metadata store has {at}, which is not in the log")));
     }
-    Ok(Looked { found: Found::Whole(at), progress: mark.progress, map: Some(map) })
+    Ok(Inspected { found: Found::Whole(at), progress: mark.progress, map: Some(map) })
 }
 
 fn misfit(unfit: Unfit<LogId>, purged: Option<LogId>, last: Option<LogId>) -> MetadataError {
@@ -110,18 +111,18 @@ fn misfit(unfit: Unfit<LogId>, purged: Option<LogId>, last: Option<LogId>) -> Me
 /// The copy of a seat: the one that was found or a new one, and the only one then.
 fn make(
     config: &ShardConfig,
-    seat: &StoreReplica,
-    found: Looked,
+    replica: &StoreReplica,
+    found: Inspected,
     fate: Fate,
     generation: u64,
 ) -> Result<Copy, MetadataError> {
     let failed = |e: drive::map::MapOpenError| MetadataError::Stopped(e.to_string());
     let map = match found.map.filter(|_| fate != Fate::Fill) {
         Some(map) => map,
-        None => seat.map.create(config.id, generation).map_err(failed)?,
+        None => replica.map.create(config.id, generation).map_err(failed)?,
     };
-    seat.map.keep_only(config.id, Some(&map)).map_err(failed)?;
-    Ok(Copy { map, incarnation: seat.incarnation })
+    replica.map.keep_only(config.id, Some(&map)).map_err(failed)?;
+    Ok(Copy { map, incarnation: replica.incarnation })
 }
 
 /// Brings the followers to where the primary is, side by side.

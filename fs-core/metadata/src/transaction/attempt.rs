@@ -12,7 +12,7 @@ use types::ShardId;
 pub(crate) struct Attempt {
     pub(crate) tx: TxId,
     age: Age,
-    home: ShardId,
+    coordinator: ShardId,
     command: Bytes,
     plan: Plan,
     round: u32,
@@ -26,7 +26,7 @@ pub(crate) enum AfterPrepare {
     /// Everything is held.
     Commit,
     /// Something has changed: look again, with what is held.
-    Look,
+    Replan,
     /// A younger one is in the way: wait for it and ask again, keeping what is held.
     Hold(ShardId, TxId),
     /// Let go of everything, wait for what is in the way, and begin anew.
@@ -55,13 +55,13 @@ pub(crate) enum AfterCommit {
 }
 
 impl Attempt {
-    pub(crate) fn new((tx, age): (TxId, Age), home: ShardId, command: Bytes, plan: Plan) -> Attempt {
+    pub(crate) fn new((tx, age): (TxId, Age), coordinator: ShardId, command: Bytes, plan: Plan) -> Attempt {
         let asked = plan.parts.keys().map(|shard| (*shard, false)).collect();
-        Attempt { tx, age, home, command, plan, round: 0, asked }
+        Attempt { tx, age, coordinator, command, plan, round: 0, asked }
     }
 
-    pub(crate) fn home(&self) -> ShardId {
-        self.home
+    pub(crate) fn coordinator(&self) -> ShardId {
+        self.coordinator
     }
 
     #[cfg(test)]
@@ -79,7 +79,7 @@ impl Attempt {
         let missing = self.asked.iter().filter(|(_, holds)| !**holds);
         let key = (self.tx, self.age, self.round);
         missing
-            .map(|(shard, _)| (*shard, Record::Prepare(self.plan.prepare(*shard, self.home, key))))
+            .map(|(shard, _)| (*shard, Record::Prepare(self.plan.prepare(*shard, self.coordinator, key))))
             .collect()
     }
 
@@ -103,13 +103,13 @@ impl Attempt {
         match (give_way, younger) {
             (Some(wait), _) => AfterPrepare::GiveWay(wait),
             (None, Some((shard, tx))) => AfterPrepare::Hold(shard, tx),
-            (None, None) if stale => AfterPrepare::Look,
+            (None, None) if stale => AfterPrepare::Replan,
             (None, None) => AfterPrepare::Commit,
         }
     }
 
     /// The command was run again, with what is held: asks anew where that makes a difference.
-    pub(crate) fn look(&mut self, plan: Plan) {
+    pub(crate) fn replan(&mut self, plan: Plan) {
         self.round += 1;
         for (shard, holds) in &mut self.asked {
             *holds = *holds && self.plan.parts.get(shard) == plan.parts.get(shard);
@@ -131,9 +131,11 @@ impl Attempt {
         match answer {
             Answer::Committed(reply) => AfterCommit::Done(reply),
             Answer::Blocked(Some(holder)) if self.is_older(&holder) => {
-                AfterCommit::Hold(self.home, holder.tx)
+                AfterCommit::Hold(self.coordinator, holder.tx)
             }
-            Answer::Blocked(holder) => AfterCommit::GiveWay(holder.map(|holder| (self.home, holder.tx))),
+            Answer::Blocked(holder) => {
+                AfterCommit::GiveWay(holder.map(|holder| (self.coordinator, holder.tx)))
+            }
             Answer::Refused(refused) => AfterCommit::Fail(refused),
             // Nobody else sends a Commit, and all before were blocked: it was ended as one that never happens.
             Answer::Stale | Answer::Over => AfterCommit::Again,

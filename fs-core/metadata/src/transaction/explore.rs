@@ -64,7 +64,7 @@ enum State {
 #[derive(Clone, Debug)]
 struct Executor {
     command: Bytes,
-    home: ShardId,
+    coordinator: ShardId,
     born: u64,
     tries: u64,
     done: bool,
@@ -153,7 +153,7 @@ impl World {
         };
         let executor = |(n, keys): (usize, &&[[u8; 3]])| Executor {
             command: keys.concat().into(),
-            home: slots.shard(slot_of(&keys[0])),
+            coordinator: slots.shard(slot_of(&keys[0])),
             born: n as u64,
             tries: 0,
             done: false,
@@ -200,20 +200,22 @@ impl World {
     }
 
     fn plan(&self, n: usize, tx: Option<TxId>) -> Result<Plan, Locked> {
-        let Executor { command, home, .. } = &self.executors[n];
+        let Executor { command, coordinator, .. } = &self.executors[n];
         let Trial { outcome, reads, writes } = run(&Adder, &Everything(self, tx), command);
         match outcome {
-            Ok(_) => Ok(Plan::new(*home, &self.slots, &Adder, DigestKey([1; 16]), reads, &writes).unwrap()),
+            Ok(_) => {
+                Ok(Plan::new(*coordinator, &self.slots, &Adder, DigestKey([1; 16]), reads, &writes).unwrap())
+            }
             Err(MapError::Locked(locked)) => Err(locked),
             Err(error) => panic!("{error}"),
         }
     }
 
     fn plan_past_locks(&self, n: usize) -> Plan {
-        let Executor { command, home, .. } = &self.executors[n];
+        let Executor { command, coordinator, .. } = &self.executors[n];
         let stored = Stored(self);
         let Trial { reads, writes, .. } = run(&Adder, &stored, command);
-        Plan::new(*home, &self.slots, &Adder, DigestKey([1; 16]), reads, &writes).unwrap()
+        Plan::new(*coordinator, &self.slots, &Adder, DigestKey([1; 16]), reads, &writes).unwrap()
     }
 
     /// Asks, and waits for nothing else any more.
@@ -230,7 +232,7 @@ impl World {
         let id = TxId { executor: n as u32, epoch: 1, number: executor.tries };
         executor.tries += 1;
         let age = Age { born: executor.born, executor: n as u32, number: 0 };
-        let attempt = Attempt::new((id, age), executor.home, executor.command.clone(), plan);
+        let attempt = Attempt::new((id, age), executor.coordinator, executor.command.clone(), plan);
         self.ask_to_prepare(n, attempt);
     }
 
@@ -253,17 +255,17 @@ impl World {
         match after {
             AfterPrepare::Commit => {
                 let question = (attempt.tx.number, 0, 1);
-                self.put(n, question, vec![(attempt.home(), attempt.commit())]);
+                self.put(n, question, vec![(attempt.coordinator(), attempt.commit())]);
                 self.executors[n].state = State::Committing { attempt };
             }
-            AfterPrepare::Look => match self.plan(n, Some(attempt.tx)) {
+            AfterPrepare::Replan => match self.plan(n, Some(attempt.tx)) {
                 Ok(plan) => {
-                    attempt.look(plan);
+                    attempt.replan(plan);
                     self.ask_to_prepare(n, attempt);
                 }
                 // It goes on as if nothing was locked, and is stopped where it has to be.
                 Err(_) => {
-                    attempt.look(self.plan_past_locks(n));
+                    attempt.replan(self.plan_past_locks(n));
                     self.ask_to_prepare(n, attempt);
                 }
             },
@@ -302,7 +304,7 @@ impl World {
                 self.executors[n].state = State::Preparing { attempt, missing, answers };
                 self.all_prepared(n);
             }
-            State::Committing { attempt } if attempt.home() == shard => match answer {
+            State::Committing { attempt } if attempt.coordinator() == shard => match answer {
                 None => self.ask(n, attempt),
                 Some(answer) => match attempt.committed(answer) {
                     AfterCommit::Done(_) => self.committed(n, attempt),
@@ -312,7 +314,7 @@ impl World {
                     AfterCommit::Fail(refused) => panic!("{refused}"),
                 },
             },
-            State::Asking { attempt } if attempt.home() == shard => match answer {
+            State::Asking { attempt } if attempt.coordinator() == shard => match answer {
                 Some(Answer::Committed(_)) => self.committed(n, attempt),
                 Some(Answer::Aborted) => self.let_go(n, &attempt),
                 // In doubt for ever; recovery knows.
@@ -324,7 +326,7 @@ impl World {
                 }
                 if missing.is_empty() {
                     let forget = Record::Forget { tx: attempt.tx, floor: attempt.tx.number };
-                    self.wire.push(Message::Ask(attempt.home(), forget, Who::Nobody));
+                    self.wire.push(Message::Ask(attempt.coordinator(), forget, Who::Nobody));
                 } else {
                     self.executors[n].state = State::Finishing { attempt, missing };
                 }
@@ -335,7 +337,7 @@ impl World {
 
     fn ask(&mut self, n: usize, attempt: Attempt) {
         let resolve = Record::Resolve { tx: attempt.tx };
-        self.put(n, (attempt.tx.number, 0, 3), vec![(attempt.home(), resolve)]);
+        self.put(n, (attempt.tx.number, 0, 3), vec![(attempt.coordinator(), resolve)]);
         self.executors[n].state = State::Asking { attempt };
     }
 
@@ -418,12 +420,12 @@ impl World {
 
     /// Recovery runs to its end, with no executor left.
     fn recover(&mut self, asks: bool) {
-        for home in 0..3 {
-            for (tx, decided) in self.hosts[home].0.pending().decided.clone() {
+        for coordinator in 0..3 {
+            for (tx, decided) in self.hosts[coordinator].0.pending().decided.clone() {
                 for shard in &decided.participants {
                     self.apply(*shard, &Record::Finish { tx, commit: true, floor: 0 });
                 }
-                self.apply(ShardId(home as u16), &Record::Forget { tx, floor: 0 });
+                self.apply(ShardId(coordinator as u16), &Record::Forget { tx, floor: 0 });
             }
         }
         for shard in 0..3 {

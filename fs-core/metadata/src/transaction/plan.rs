@@ -69,10 +69,10 @@ impl Plan {
     /// Parts what was read and written.
     ///
     /// # Errors
-    /// [`MetadataError::TooLarge`] beyond the bounds of a command, counted over all shards but `home`;
+    /// [`MetadataError::TooLarge`] beyond the bounds of a command, counted over all shards but `coordinator`;
     /// [`Refused::Elsewhere`] for a range over the border of a shard.
     pub(crate) fn new(
-        home: ShardId,
+        coordinator: ShardId,
         slots: &SlotTable,
         machine: &dyn Machine,
         digest_key: DigestKey,
@@ -80,7 +80,7 @@ impl Plan {
         writes: &WriteSet,
     ) -> Result<Plan, MetadataError> {
         let away = |key: &[u8]| {
-            holders(slots, machine, key).all(|shard| shard != home).then(|| slots.shard(slot_of(key)))
+            holders(slots, machine, key).all(|shard| shard != coordinator).then(|| slots.shard(slot_of(key)))
         };
         let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
         let (mut peeks, mut guards) = (Vec::new(), BTreeMap::new());
@@ -105,14 +105,16 @@ impl Plan {
         for range in reads.ranges {
             let Some((first, last)) = slots_of_range(&range.from, &range.to) else { continue };
             let shard = slots.shard_of_all(first, last).ok_or(Refused::Elsewhere)?;
-            if shard != home {
+            if shard != coordinator {
                 parts.entry(shard).or_default().ranges.push(rows(range));
             }
         }
         parts.values_mut().for_each(|part| join(&mut part.ranges));
         let mut digester = digest_key.begin();
         for (key, change) in writes.iter() {
-            for (copy, shard) in holders(slots, machine, key).filter(|shard| *shard != home).enumerate() {
+            for (copy, shard) in
+                holders(slots, machine, key).filter(|shard| *shard != coordinator).enumerate()
+            {
                 if copy == 0 {
                     digester.write(key, change);
                 }

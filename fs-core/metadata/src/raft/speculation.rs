@@ -11,7 +11,7 @@ use map::{MapError, OrderedMap, WriteSet};
 use std::sync::Arc;
 
 /// What a batch does to a shard.
-pub(super) struct Ahead {
+pub(super) struct Speculation {
     /// The last entry that was applied then.
     after: Option<LogId>,
     batch: Batch,
@@ -20,7 +20,7 @@ pub(super) struct Ahead {
     pub(super) replies: Replies,
 }
 
-impl Ahead {
+impl Speculation {
     /// Runs `batch` with `host` over `map`, which are as the entry `after` has left them.
     ///
     /// # Errors
@@ -30,11 +30,11 @@ impl Ahead {
         map: &dyn OrderedMap,
         after: Option<LogId>,
         batch: Batch,
-    ) -> Result<Ahead, MapError> {
+    ) -> Result<Speculation, MapError> {
         let mut changes = WriteSet::default();
         let replies = batch.0.iter().map(|command| execute::command(&mut host, map, &mut changes, command));
         let replies = Replies(replies.collect::<Result<_, _>>()?);
-        Ok(Ahead { after, batch, host, changes, replies })
+        Ok(Speculation { after, batch, host, changes, replies })
     }
 
     /// Whether it is what this very batch does behind the entry `after`.

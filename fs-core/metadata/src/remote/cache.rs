@@ -6,7 +6,7 @@ use std::ops::Bound::{Excluded, Included};
 
 /// Entries, and the ranges of which no others are.
 #[derive(Clone, Default)]
-pub(crate) struct Known {
+pub(crate) struct RangeCache {
     entries: BTreeMap<Bytes, Bytes>,
     /// From each first key to one past the last; they neither overlap nor touch.
     ranges: BTreeMap<Bytes, Bytes>,
@@ -17,7 +17,7 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
     Bytes::from([key, &[0]].concat())
 }
 
-impl Known {
+impl RangeCache {
     /// All of `from..to` is in `entries`.
     pub(crate) fn learn(
         &mut self,

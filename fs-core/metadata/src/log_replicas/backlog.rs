@@ -7,7 +7,7 @@ const WRITES_MAX: usize = 16;
 const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
-pub(super) struct Later {
+pub(super) struct Backlog {
     /// Each with the number of the last write that is in it.
     writes: Vec<(u64, LogWrite)>,
     bytes: usize,
@@ -18,7 +18,7 @@ fn only_appends(write: &LogWrite) -> bool {
     cut_from.is_none() && marks.is_empty() && purge_to.is_none()
 }
 
-impl Later {
+impl Backlog {
     /// Entries that follow one another become one write: all shards share the queue of a drive's log.
     pub(super) fn add(&mut self, sequence: u64, write: &LogWrite) {
         self.bytes += write.bytes();

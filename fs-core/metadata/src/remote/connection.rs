@@ -20,7 +20,7 @@ pub trait ShardDialer: Send + Sync + 'static {
     fn dial(&self) -> BoxFuture<'_, Result<Client<ShardAsk, ShardTell>, FabricError>>;
 }
 
-pub(super) enum Line {
+pub(super) enum Connection {
     Fixed(Box<Link<ShardAsk, ShardTell>>),
     Dialed { dialer: Arc<dyn ShardDialer>, run: Run, state: Mutex<DialState> },
 }
@@ -31,12 +31,12 @@ pub(super) struct DialState {
     failed: Option<Instant>,
 }
 
-impl Line {
+impl Connection {
     /// The present connection, or a new one. It stays open while `views` has clones.
     pub(super) async fn client(&self, views: &Arc<()>) -> Result<Client<ShardAsk, ShardTell>, FabricError> {
         let (dialer, run, state) = match self {
-            Line::Fixed(link) => return link.client().await,
-            Line::Dialed { dialer, run, state } => (dialer, *run, state),
+            Connection::Fixed(link) => return link.client().await,
+            Connection::Dialed { dialer, run, state } => (dialer, *run, state),
         };
         let called = Instant::now();
         let mut state = state.lock().await;

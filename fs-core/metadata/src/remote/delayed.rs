@@ -10,23 +10,23 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 
-struct Slowly<M: Member, W> {
-    door: ShardService<M>,
+struct Delayed<M: Member, W> {
+    service: ShardService<M>,
     wait: W,
 }
 
 /// `member` as one sees it from afar: every message is written down and read again, and waits both ways.
 pub fn far_away<M: Member>(member: M, wait: impl Fn() -> Duration + Send + Sync + 'static) -> RemoteShard {
-    let slowly = Slowly { door: ShardService::new(member), wait };
-    RemoteShard::over(&Client::in_process(Arc::new(slowly), &ShardLimits::of_connection()))
+    let delayed = Delayed { service: ShardService::new(member), wait };
+    RemoteShard::over(&Client::in_process(Arc::new(delayed), &ShardLimits::of_connection()))
 }
 
-impl<M: Member, W: Fn() -> Duration + Send + Sync + 'static> Handler<ShardAsk, ShardTell> for Slowly<M, W> {
+impl<M: Member, W: Fn() -> Duration + Send + Sync + 'static> Handler<ShardAsk, ShardTell> for Delayed<M, W> {
     async fn handle(&self, peer: &Peer, ask: ShardAsk, payload: Bytes) -> (ShardTell, Bytes) {
         tokio::time::sleep((self.wait)()).await;
         let nonsense = || ShardTell(Err(Failure::Nonsense));
         let Some(ask) = carried(&ask) else { return (nonsense(), Bytes::new()) };
-        let (tell, payload) = self.door.handle(peer, ask, payload).await;
+        let (tell, payload) = self.service.handle(peer, ask, payload).await;
         tokio::time::sleep((self.wait)()).await;
         (carried(&tell).unwrap_or_else(nonsense), payload)
     }

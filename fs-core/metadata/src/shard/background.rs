@@ -1,0 +1,111 @@
+//! Commands that nobody waits for, until the entry of one that somebody waits for takes them along.
+
+use super::worker::{EntryBuilder, QueuedCommand};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// Who has had an answer is expected to have the next command within this time, and so long one of these waits for it.
+const DELAY_MAX: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+pub(super) struct BackgroundQueue {
+    waiting: VecDeque<QueuedCommand>,
+    /// Until when the first of them waits.
+    until: Option<Instant>,
+    /// When the last command came that somebody waits for.
+    last_foreground: Option<Instant>,
+}
+
+impl BackgroundQueue {
+    /// Somebody has a command who waits for it.
+    pub(super) fn note_foreground(&mut self) {
+        self.last_foreground = Some(Instant::now());
+    }
+
+    /// Takes what came aside, or gives it back because there is nobody to wait for.
+    pub(super) fn take(&mut self, queued: QueuedCommand) -> Option<QueuedCommand> {
+        let now = Instant::now();
+        if self.last_foreground.is_none_or(|at| now - at > DELAY_MAX) {
+            return Some(queued);
+        }
+        self.until.get_or_insert(now + DELAY_MAX);
+        self.waiting.push_back(queued);
+        None
+    }
+
+    /// Returns when one has waited for long enough.
+    pub(super) async fn is_due(&self) {
+        match self.until {
+            Some(until) => sleep_until(until).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Fills what is left of an entry.
+    pub(super) fn join(&mut self, builder: &mut EntryBuilder) {
+        while !builder.is_full()
+            && let Some(queued) = self.waiting.pop_front()
+        {
+            builder.add(queued);
+        }
+        if self.waiting.is_empty() {
+            self.until = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Command;
+    use bytes::Bytes;
+    use std::sync::Arc;
+    use tokio::sync::{Semaphore, oneshot};
+    use tokio::time::{advance, timeout};
+
+    fn queued() -> QueuedCommand {
+        let budget = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        QueuedCommand {
+            command: Command::of_machine(Bytes::new()),
+            reply: oneshot::channel().0,
+            budget,
+            fence: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_comes_aside_waits_for_who_is_at_work_and_for_nobody_else() {
+        let mut background = BackgroundQueue::default();
+        assert!(background.take(queued()).is_some(), "nobody is there");
+        background.note_foreground();
+        advance(DELAY_MAX).await;
+        assert!(background.take(queued()).is_none() && !background.is_empty());
+        assert!(timeout(DELAY_MAX / 2, background.is_due()).await.is_err());
+        timeout(DELAY_MAX, background.is_due()).await.unwrap();
+        advance(DELAY_MAX).await;
+        assert!(background.take(queued()).is_some(), "nobody has come since");
+        let mut builder = EntryBuilder::default();
+        background.join(&mut builder);
+        assert!(background.is_empty() && timeout(10 * DELAY_MAX, background.is_due()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_takes_no_more_than_it_can() {
+        let mut background = BackgroundQueue::default();
+        background.note_foreground();
+        (0..100).for_each(|_| drop(background.take(queued())));
+        let mut entries = 0;
+        while !background.is_empty() {
+            timeout(DELAY_MAX, background.is_due()).await.unwrap();
+            let mut builder = EntryBuilder::default();
+            background.join(&mut builder);
+            entries += 1;
+        }
+        assert_eq!(entries, 2);
+    }
+}
