@@ -263,6 +263,7 @@ impl Host {
     /// The transaction has ended here.
     fn end(&mut self, stored: &mut dyn OrderedMapMut, tx: TxId, floor: u64) {
         self.executors.end(stored, tx, floor);
+        debug_assert!(self.executors.ended(tx).is_some(), "a late record could revive {tx}");
     }
 
     /// To be changed; views that were taken before keep what they have.

@@ -237,6 +237,10 @@ fn settle(ledger: &Mutex<Ledger>, completion: Option<(usize, u64, Result<(), Log
         } else {
             let first_open = ledger.quorum.durable() + 1;
             let undecided = ledger.waiting.split_off(&first_open);
+            debug_assert!(
+                ledger.waiting.is_empty() || ledger.quorum.is_reached(),
+                "acknowledged without a quorum"
+            );
             (std::mem::replace(&mut ledger.waiting, undecided), Ok(()))
         }
     };

@@ -202,6 +202,7 @@ impl Stores {
             matches!(state, Some(StoreState::Whole | StoreState::Joining))
         };
         let feeds: Vec<Feed> = self.feeds().iter().filter(|feed| takes_part(feed)).cloned().collect();
+        let required: Vec<u128> = feeds.iter().map(|feed| feed.incarnation).collect();
         let mut asked = Vec::new();
         for feed in feeds {
             match feed.persist().await {
@@ -237,6 +238,11 @@ impl Stores {
                 self.shared.suspect(primary.incarnation);
             }
         }
+        debug_assert!(
+            required.iter().all(|id| durable.contains(id)
+                || self.shared.status_table.store_state(*id) != Some(StoreState::Whole)),
+            "the log would be purged beyond a follower's durable index"
+        );
         // Not so when another one has taken the primary's place meanwhile.
         Ok(durable.contains(&self.primary().incarnation))
     }

@@ -67,6 +67,7 @@ impl Host {
             return Ok(self.blocked(map, age, by, Some(key)));
         }
         oldest_waiter::passed(&mut self.oldest_waiter, map, age);
+        debug_assert!(!self.pending.decided.contains_key(&tx), "{tx} is committed twice");
         put_all(map, &own);
         if !alone {
             let record = Stored { participants: participants.clone(), reply: reply.clone() };
@@ -109,6 +110,7 @@ impl Host {
 
     /// The transaction ends without effect; nothing that is still on its way shall change that.
     fn end_undone(&mut self, map: &mut dyn OrderedMapMut, tx: TxId, alone: bool, answer: Answer) -> Answer {
+        debug_assert!(!self.pending.decided.contains_key(&tx), "{tx} is aborted after its commit");
         if !alone {
             self.end(map, tx, 0);
         }

@@ -72,6 +72,10 @@ impl Host {
             ranges: prepare.ranges.iter().map(|(from, to, _)| (from.clone(), to.clone())).collect(),
             writes: prepare.writes.iter().map(|(key, _)| key.clone()).collect(),
         };
+        debug_assert!(
+            locks.reads.is_sorted() && locks.writes.is_sorted(),
+            "locks are found by binary search"
+        );
         if let Some((held, key)) = self.pending.barring_any(tx, &locks) {
             let holder = held.holder();
             oldest_waiter::wait(&mut self.oldest_waiter, map, age, key);

@@ -18,6 +18,7 @@ pub(super) struct Quorum {
 impl Quorum {
     /// `acked` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
     pub(super) fn new(count: usize, needed: usize, first: usize) -> Quorum {
+        debug_assert!((1..=count).contains(&needed), "a write quorum of {needed} among {count} log replicas");
         let preferred = (0..needed.min(count)).map(|next| (first + next) % count).collect();
         Quorum { needed, acked: vec![Some(0); count], preferred, last: 0, durable: 0, is_mirror: false }
     }
@@ -56,6 +57,7 @@ impl Quorum {
 
     /// `replica` has everything up to `write`.
     pub(super) fn acknowledged(&mut self, replica: usize, write: u64) {
+        debug_assert!(write <= self.last, "a log replica acknowledged a write that was never issued");
         if let Some(Some(has)) = self.acked.get_mut(replica) {
             *has = write.max(*has);
         }
@@ -105,6 +107,11 @@ impl Quorum {
     /// The last write that is durable.
     pub(super) fn durable(&self) -> u64 {
         self.durable
+    }
+
+    /// Whether a write quorum has the last durable write.
+    pub(super) fn is_reached(&self) -> bool {
+        self.complete().len() >= self.needed
     }
 
     /// Whether nothing more can become durable.

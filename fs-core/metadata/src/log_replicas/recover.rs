@@ -146,6 +146,11 @@ pub(crate) async fn recover(
         let equal = match decided {
             Plan::Create => begun(&replicas, &mut failed).await,
             Plan::Recover(common) => {
+                debug_assert!(
+                    found.iter().filter(|it| it.counts).count() >= crate::log_quorum(config.log_count),
+                    "recovery without a read quorum"
+                );
+                debug_assert!(found[common.source].counts, "recovery from an incomplete log replica");
                 let Some(equal) = equalized(&replicas, &found, common, &mut failed).await else {
                     replicas.remove(common.source);
                     continue;

@@ -36,6 +36,7 @@ pub(super) fn command(
 
 /// Notes that `entry` is applied.
 pub(super) fn advance(progress: &mut Progress, entry: &Entry) {
+    debug_assert!(progress.applied.is_none_or(|id| id.index < entry.log_id.index), "an entry applied twice");
     if let EntryPayload::Membership(membership) = &entry.payload {
         progress.membership = Arc::new(StoredMembership::new(Some(entry.log_id), membership.clone()));
     }

@@ -284,6 +284,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        debug_assert!(vote.leader_id().term >= self.term(), "the term went back");
         let write = LogWrite { marks: vec![(Mark::Vote, encode::vote(vote))], ..LogWrite::default() };
         self.replicas.write_durably(write).await.map_err(other)?;
         self.state().vote = Some(*vote);

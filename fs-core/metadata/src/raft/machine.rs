@@ -195,6 +195,7 @@ impl Applier {
 
     /// Content and mark in one commit; only then does anybody hear of it.
     async fn commit(&self, changes: &mut WriteSet, answers: &mut Answers) -> Result<(), MetadataError> {
+        debug_assert!(self.host.cluster_version() >= self.gate.cluster_version(), "the version went back");
         let changes = Arc::new(std::mem::take(changes));
         while let Err(e) = self.stores.primary().commit(&changes, &self.progress) {
             self.stores.promote(e).await?;

@@ -300,6 +300,7 @@ impl Replica {
     /// Only the shard's worker calls this, one entry at a time. So an entry that passed the check of its
     /// tenure is in openraft's queue before the barrier of any later tenure.
     pub(crate) async fn write(&self, batch: Batch, fence: &Fence) -> Result<Option<Replies>, MetadataError> {
+        debug_assert!(self.write_in_flight().is_none(), "two entries of a shard are in flight");
         self.writes.fetch_add(1, Ordering::Relaxed);
         let written = tokio::select! {
             biased;

@@ -128,6 +128,7 @@ async fn next_groups(voter: &Arc<Voter>, dissolved: &[Arc<Group>]) -> Vec<Arc<Gr
         terms.push(it.replica.pending_term().await.unwrap_or(u64::MAX));
     }
     let grouping = voter.grouping.borrow().clone();
+    debug_assert!(grouping.generation > dissolved[0].generation, "the generation must rise");
     tracing::info!(groups = grouping.split_off.len() + 1, "the metadata shards are regrouped");
     // The last leader of each new anchor goes on without an election.
     install(voter, &grouping, |anchor| Promises::deferring(terms[anchor], voter.now()))

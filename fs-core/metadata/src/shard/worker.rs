@@ -356,6 +356,7 @@ impl Running {
 
     /// Writes one entry and answers; whether the shard goes on.
     async fn entry(&self, mut builder: EntryBuilder) -> bool {
+        debug_assert!(builder.commands.len() <= COMMANDS_MAX, "the entry would not decode");
         let outcome = match self.gate.check() {
             Ok(()) => {
                 self.write(Batch(std::mem::take(&mut builder.commands).into()), builder.fence.as_ref()).await
@@ -368,6 +369,7 @@ impl Running {
                 true
             }
             Ok(Some(written)) => {
+                debug_assert_eq!(written.0.len(), builder.replies.len(), "one reply for each command");
                 // A tenure's tasks stay off this thread: it outlives their runtime.
                 let steps = if builder.replies.len() <= INLINE_CALLERS_MAX && builder.fence.is_none() {
                     INLINE_STEPS

@@ -271,6 +271,7 @@ impl<M: Member> Inner<M> {
 
     /// Everything is held: asks the coordinator.
     async fn decide(&self, operation: &Operation, attempt: &Attempt) -> End {
+        debug_assert!(attempt.prepares().is_empty(), "a commit before all participants are prepared");
         let (coordinator, alone) = (operation.coordinator, attempt.participants().is_empty());
         loop {
             let answer = match self.propose(operation, coordinator, attempt.commit()).await {
@@ -328,6 +329,7 @@ impl<M: Member> Inner<M> {
     /// Tells everybody what was decided, and lets the coordinator forget. Whether all have heard.
     async fn conclude(&self, attempt: &Attempt, begun: &Begun, commit: bool) -> bool {
         let (tx, participants) = (attempt.tx, attempt.participants());
+        debug_assert!(begun.floor() <= tx.number, "the floor has passed a running transaction");
         if !self.finish(tx, &participants, commit, begun.floor()).await {
             return false;
         }

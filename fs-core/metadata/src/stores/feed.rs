@@ -174,6 +174,7 @@ struct Gathered {
 
 impl Gathered {
     fn add(&mut self, changes: Arc<WriteSet>, progress: Progress) {
+        debug_assert!(self.progress.iter().all(|last| progress.reaches(last)), "changes out of log order");
         self.changes.merge(Arc::unwrap_or_clone(changes));
         self.progress = Some(progress);
     }

@@ -124,6 +124,7 @@ impl Filling<'_> {
     fn take(&mut self, step: Step) -> Result<(), MetadataError> {
         match step {
             Step::Apply { changes, progress, .. } => {
+                debug_assert!(progress.reaches(&self.received), "changes out of log order");
                 self.received = progress;
                 let Some(below) = &self.below else { return self.copy.commit_part(&changes) };
                 let mut copied = WriteSet::default();

@@ -59,6 +59,11 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
     }
     let none = || MetadataError::Config("the shard has no metadata store".to_owned());
     let (primary, progress) = primary.ok_or_else(none)?;
+    debug_assert!((purged..=last).contains(&progress.at()), "the primary store is outside the log");
+    debug_assert!(
+        followers.iter().all(|(_, own)| progress.reaches(own)),
+        "a follower is ahead of the primary"
+    );
     let followers = bring_up(config, log, &progress, followers, &mut out).await;
     Ok(Opened { primary, progress, followers, filling, out })
 }
