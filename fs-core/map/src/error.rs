@@ -1,4 +1,4 @@
-//! Why a map gave no answer.
+//! The errors of reading a map.
 
 use types::{ShardId, Slot};
 
@@ -21,8 +21,7 @@ pub enum MapError {
     /// The map cannot be read now.
     #[error("{0}")]
     Away(String),
-    /// The map is somewhere else, and what was read of it is not here yet: it is known now what is missing; when it
-    /// has been fetched, the same is read again from the beginning.
+    /// The map is remote, and the key is not fetched yet. The miss is recorded: fetch, and repeat the query.
     #[error("it has to be fetched")]
     Absent,
     /// Keys of this slot are in another map.

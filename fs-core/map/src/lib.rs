@@ -1,8 +1,8 @@
-//! The ordered map that state machines run on: contract, write-set overlay, record of what was read,
+//! The ordered map that state machines run on: its traits, a write-set overlay, a recorder of reads, and an
 //! in-memory map.
 //!
-//! A deterministic machine sees nothing but [`OrderedMap`]; what stands behind it (an LSM on a
-//! drive, a simulation, a `BTreeMap`) is its host's business.
+//! A deterministic machine sees only [`OrderedMap`]. Its host chooses the implementation: an LSM tree, a
+//! simulation or a `BTreeMap`.
 
 #![forbid(unsafe_code)]
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
-/// A `BTreeMap` behind the contract.
+/// An [`OrderedMap`] in a `BTreeMap`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryMap(BTreeMap<Vec<u8>, Bytes>);
 

@@ -1,4 +1,4 @@
-//! What a command read, so that it can be seen later whether the same would be read again.
+//! Records a command's reads, so that they can be validated later.
 
 use crate::{MapError, OrderedMap, Visit};
 use bytes::Bytes;

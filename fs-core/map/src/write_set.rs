@@ -1,4 +1,4 @@
-//! Changes not yet in the map below, seen as if they were.
+//! Uncommitted changes, and an overlay that reads them over the map below.
 
 use crate::{MapError, OrderedMap, OrderedMapMut, Visit};
 use bytes::Bytes;

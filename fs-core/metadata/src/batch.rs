@@ -1,4 +1,4 @@
-//! The commands of one log entry, and what became of them.
+//! The commands of one log entry, their encoding, and their replies.
 
 use crate::command::{Command, Kind};
 use crate::{MetadataError, Refused};
@@ -15,7 +15,7 @@ pub(crate) const COMMANDS_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Batch(pub(crate) Arc<[Command]>);
 
-/// What was answered to each command of an entry; empty for entries without commands.
+/// The reply to each command of an entry; empty for entries without commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Replies(pub(crate) Vec<Result<Bytes, Refused>>);
 

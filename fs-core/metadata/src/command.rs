@@ -1,10 +1,10 @@
-//! What is written into a shard's log: the machine's commands, and what transactions have to say.
+//! The commands in a shard's log: the machine's, transaction records, version raises and steps of a split.
 
 use crate::transaction::Record;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Whose business the bytes of a command are.
+/// Selects the decoder of a command's bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// The machine's.
@@ -17,7 +17,7 @@ pub(crate) enum Kind {
     Split,
 }
 
-/// An entry of a shard's log asks for this.
+/// One command of a log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Command {
     pub(crate) kind: Kind,
@@ -25,19 +25,19 @@ pub struct Command {
 }
 
 impl Command {
-    /// One of the machine's.
+    /// A command for the state machine.
     #[must_use]
     pub fn of_machine(bytes: Bytes) -> Command {
         Command { kind: Kind::Machine, bytes }
     }
 
-    /// One of a transaction's; `None` where it is too large.
+    /// A transaction record; `None` if it is too large.
     #[must_use]
     pub fn of_transaction(record: &Record) -> Option<Command> {
         Some(Command { kind: Kind::Record, bytes: record.encode()? })
     }
 
-    /// Bytes of it.
+    /// Its length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -1,4 +1,4 @@
-//! What a shard is made of.
+//! The configuration of a shard: its log replicas, its store replicas and its budgets.
 
 use crate::MetadataError;
 use crate::host::Hosting;
@@ -21,26 +21,26 @@ pub fn log_quorum(count: usize) -> usize {
     if count == MIRRORED_LOGS { 1 } else { count / 2 + 1 }
 }
 
-/// A drive that keeps the voter's log.
+/// One drive's replica of the voter's log.
 #[derive(Clone)]
 pub struct LogReplica {
     /// The shard's log on the drive.
     pub log: ShardLog,
-    /// Which life of the drive's home this is: a drive that was wiped and comes back must come
-    /// with another one, else its empty log would count.
+    /// Identifies this use of the drive. A wiped drive needs a new incarnation, or its empty log would count
+    /// towards a quorum.
     pub incarnation: u128,
 }
 
-/// A drive that keeps a copy of the map.
+/// One drive's replica of the shard's store.
 #[derive(Clone)]
 pub struct StoreReplica {
-    /// The drive's maps.
+    /// The stores of all shards on the drive.
     pub map: DriveMap,
-    /// Which life of the seat this is: a copy that was made for another one is not taken.
+    /// Identifies this use of the drive. A store that was written under another incarnation is rebuilt.
     pub incarnation: u128,
 }
 
-/// What was applied and is not durable in maps.
+/// Counts the commands that are applied, and not yet durable in the stores.
 #[derive(Debug, Default)]
 pub(crate) struct Applied {
     commands: AtomicU64,
@@ -67,8 +67,9 @@ impl Applied {
     }
 }
 
-/// What shards may have applied, all together, before those with more than their share make their maps durable: until then it is in
-/// memory and in logs. One that is at work alone has all of it, so that what is soon replaced never comes to a table.
+/// Limits the unsynced commands of all shards together, which take memory and log space. Once it is spent,
+/// the shards over their own limit sync their stores. One busy shard may use all of it, so short-lived values
+/// never reach a table.
 #[derive(Debug, Default)]
 pub struct PersistBudget {
     commands_max: u64,
@@ -91,14 +92,14 @@ impl PersistBudget {
 /// Budgets of a shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardOptions {
-    /// Commands after which the map is made durable and the log purged, once [`ShardConfig::together`] is spent: what is applied again
-    /// after a power cut is at most about that.
+    /// Once [`ShardConfig::together`] is spent, the store is synced and the log purged after this many
+    /// commands. This roughly bounds the replay after a power loss.
     pub persist_commands: u64,
     /// Bytes of commands after which the same is done.
     pub persist_bytes: u64,
     /// Bytes of commands that wait or are in flight; more wait outside.
     pub queue_bytes: u32,
-    /// Bytes that go to a copy of the map at once while it is filled; the changes of the meantime wait as long.
+    /// Bytes copied in one step while a store replica is filled. New changes wait for the step.
     pub fill_bytes: usize,
 }
 
@@ -117,25 +118,25 @@ impl Default for ShardOptions {
 pub struct ShardConfig {
     /// Which shard.
     pub id: ShardId,
-    /// The voter: this shard in this process. Never reused for another, not even after the loss
-    /// of its homes; never 0.
+    /// The voter: this shard in this process. Never reused for another, not even after the loss of its log
+    /// replicas; never 0.
     pub voter: u64,
     /// What the commands mean.
     pub machine: Arc<dyn Machine>,
     /// Which shard holds which slot; never another table for the same log. A split stores the slots in the shard.
     pub slots: Arc<SlotTable>,
-    /// The homes of the log that can be reached, each on another drive.
+    /// The reachable log replicas, each on its own drive.
     pub log_replicas: Vec<LogReplica>,
-    /// How many homes the shard has, 2P + 1 or [`MIRRORED_LOGS`], the missing ones included.
+    /// How many log replicas the shard has, 2P + 1 or [`MIRRORED_LOGS`], the missing ones included.
     pub log_count: usize,
-    /// The copies of the map that can be reached, each on another drive, P + 1 when nothing is away.
-    /// The one that is most advanced is read from.
+    /// The reachable store replicas, each on its own drive: P + 1 if none is missing. The most advanced one
+    /// becomes the primary.
     pub stores: Vec<StoreReplica>,
     /// Budgets.
     pub options: ShardOptions,
-    /// What it may have applied together with other shards; nothing more than its own share by default.
+    /// The budget that it shares with other shards. By default it has only its own limits.
     pub together: Arc<PersistBudget>,
-    /// Who runs it.
+    /// Provides its threads.
     pub workers: Workers,
 }
 

@@ -1,24 +1,23 @@
-//! How a shard can fail.
+//! The errors of a shard, and whether the command may have taken effect.
 
 use crate::transaction::TxId;
 use drive::log::LogError;
 use map::MapError;
 use serde::{Deserialize, Serialize};
 
-/// Why a command was not applied, decided from the command and the map alone: every replica says
-/// the same.
+/// Why a command was not applied. This depends only on the command and the store, so all replicas agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
     /// It would change more than [`types::limits::COMMAND_KEYS_MAX`] keys.
     #[error("the command changes too many keys")]
     TooManyKeys,
-    /// It would write a key that the map cannot hold: empty, or over 65,534 bytes.
+    /// It would write a key that the store cannot hold: empty, or over 65,534 bytes.
     #[error("the command writes a key that the metadata store cannot hold")]
     BadKey,
     /// It needs slots of other shards.
     #[error("the command needs slots of other shards")]
     Elsewhere,
-    /// It needs what a transaction holds.
+    /// It needs a key that a transaction has locked.
     #[error("the command needs keys locked by transaction {0}")]
     Locked(TxId),
     /// It does not decode, and was not logged; or it is a transaction record that contradicts itself.
@@ -46,7 +45,7 @@ pub enum MetadataError {
     /// The shard was closed.
     #[error("the shard is closed")]
     Closed,
-    /// Nothing happened: others held what the command needs for too long.
+    /// Nothing happened: other transactions kept the command's keys locked for too long.
     #[error("the command needs keys locked by other transactions")]
     Busy,
     /// It is not known whether the command has taken effect, or will.
@@ -55,13 +54,13 @@ pub enum MetadataError {
     /// The configuration makes no sense.
     #[error("shard configuration: {0}")]
     Config(String),
-    /// Log and map do not belong together, or a record cannot be trusted. Nothing was changed.
+    /// Log and store do not belong together, or a record is corrupt. Nothing was changed.
     #[error("the shard is damaged: {0}")]
     Damaged(String),
     /// The log or the metadata store holds something that this release cannot interpret. Nothing was skipped.
     #[error("{0}; run the release that wrote this data, or a later one")]
     Incompatible(String),
-    /// Too few homes of the log can be read.
+    /// Too few log replicas can be read.
     #[error("{found} of the log's replicas can be read, {needed} are needed")]
     TooFewHomes {
         /// How many can be read.
@@ -72,7 +71,7 @@ pub enum MetadataError {
     /// The log failed.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The map failed.
+    /// The store failed.
     #[error(transparent)]
     Map(#[from] MapError),
 }

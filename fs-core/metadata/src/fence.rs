@@ -1,4 +1,4 @@
-//! Ties a command to the tenure and the Raft term in which it was submitted.
+//! Ties a command to the tenure and the Raft term in which it was submitted, so that no later tenure logs it.
 
 use crate::MetadataError;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Whether a shard may answer: opened once when it is recovered, shut once and for all when
-//! anything under it has failed.
+//! Decides whether a shard may serve. The gate opens after recovery, and closes for good at the first fatal
+//! error.
 
 use crate::MetadataError;
 use std::sync::OnceLock;
@@ -32,7 +32,7 @@ impl Gate {
         self.cluster_version.store(version, Ordering::Release);
     }
 
-    /// From here on the map has every acknowledged command.
+    /// From here on the store has every acknowledged command.
     pub(crate) fn open(&self) {
         self.open.store(true, Ordering::Release);
     }
@@ -50,8 +50,8 @@ impl Gate {
         }
     }
 
-    /// Whether an answer from the map would be right. A lone voter is its own quorum;
-    /// in a cluster the tenure and its lease must be checked as well.
+    /// Whether an answer from the store would be right. A lone voter is its own quorum; in a cluster the
+    /// tenure and its lease must be checked as well.
     pub(crate) fn check(&self) -> Result<(), MetadataError> {
         match self.stopped.get() {
             Some(reason) => Err(reason.clone()),
@@ -65,7 +65,7 @@ impl Gate {
         self.stopped.get().cloned()
     }
 
-    /// Why the shard stopped, for whoever was cut off.
+    /// The error for a request that the stop has interrupted.
     pub(crate) fn reason(&self) -> MetadataError {
         self.stopped.get().cloned().unwrap_or(MetadataError::Closed)
     }

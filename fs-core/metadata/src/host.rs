@@ -1,7 +1,8 @@
-//! The part of a shard that is decided by its log alone: the machine on its slots, and transactions on top.
+//! The deterministic part of a shard: the state machine on the shard's slots, transactions, splits and the
+//! cluster version.
 //!
-//! Pure: state in, state out. Everything that is known here is in the stored map too, and read from it when the
-//! shard is opened; the same commands in the same order leave the same map everywhere.
+//! The [`Host`] does no I/O beyond its store. All of its state is also in the store, and is loaded when the
+//! shard opens. So the same commands in the same order produce the same store on every replica.
 
 mod coordinator;
 mod executors;
@@ -69,7 +70,7 @@ pub fn slots_of_range(from: &[u8], to: &[u8]) -> Option<(Slot, Slot)> {
     Some((first, last))
 }
 
-/// What commands of a shard's log do to its map.
+/// Applies the commands of a shard's log to its store.
 #[derive(Clone)]
 pub struct Host {
     shard: ShardId,
@@ -83,7 +84,7 @@ pub struct Host {
     split: Option<split::State>,
 }
 
-/// What a host is made of, over any copy of its map.
+/// The parameters for loading a host from any store replica.
 #[derive(Clone)]
 pub(crate) struct Hosting {
     pub(crate) shard: ShardId,
@@ -97,17 +98,17 @@ impl Hosting {
     }
 }
 
-/// What a command of the machine did, before it counts.
+/// The outcome of a machine's command, before its writes are checked.
 enum Ran {
     Did(Bytes, WriteSet),
     Denied(Denied),
 }
 
 impl Host {
-    /// The host of `shard` over what its stored map has.
+    /// Loads the host of `shard` from its store.
     ///
     /// # Errors
-    /// [`MetadataError`] when the map cannot be read, or has what this version does not know.
+    /// [`MetadataError`] when the store cannot be read, or has what this version does not know.
     pub fn load(
         shard: ShardId,
         slots: Arc<SlotTable>,
@@ -140,8 +141,8 @@ impl Host {
     /// Applies a command: its reply, or why it changed nothing.
     ///
     /// # Errors
-    /// [`MapError::Broken`] when the map cannot be read or the command does not decode: the host is as it was,
-    /// and what was written to `stored` does not count.
+    /// [`MapError::Broken`] when the store cannot be read or the command does not decode: the host is as it
+    /// was, and what was written to `stored` does not count.
     pub fn apply(
         &mut self,
         stored: &mut dyn OrderedMapMut,
@@ -223,7 +224,7 @@ impl Host {
         }
     }
 
-    /// Whether the map can take `writes`, and all are of this shard.
+    /// Whether the store can take `writes`, and all are of this shard.
     fn check_writes(&self, writes: &WriteSet) -> Result<(), Refused> {
         let counted = || writes.iter().filter(|(key, _)| self.machine.is_counted(key)).count();
         if writes.len() > COMMAND_KEYS_MAX && counted() > COMMAND_KEYS_MAX {
@@ -266,7 +267,7 @@ impl Host {
         debug_assert!(self.executors.ended(tx).is_some(), "a late record could revive {tx}");
     }
 
-    /// To be changed; views that were taken before keep what they have.
+    /// Copies on write, so that existing views keep their locks.
     fn pending_mut(&mut self) -> &mut Pending {
         Arc::make_mut(&mut self.pending)
     }

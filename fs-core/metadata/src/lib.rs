@@ -1,15 +1,17 @@
-//! Shards: a replicated log and an ordered map under any deterministic machine, and transactions over them.
+//! Metadata shards: a Raft log and an ordered store under a deterministic state machine, and transactions
+//! between shards.
 //!
-//! A [`Shard`] takes encoded commands, makes them durable in its log, applies them in order to its
-//! map, and answers. It knows nothing of what the commands mean: that is the [`map::Machine`]'s.
-//! Consensus is openraft's, one voter per shard and process; the log lives on one or more homes
-//! (drives), the map, in one or more copies, on drives too, unsynced, and is brought up from the log
-//! after a crash.
+//! A [`Shard`] makes encoded commands durable in its log, applies them in order to its store, and replies.
+//! Only the [`map::Machine`] knows what a command means. The [`Host`] runs the machine on the shard's slots,
+//! and adds the locks and decisions of transactions. The store is written without syncs; after a crash, the
+//! log replays what it has lost.
 //!
-//! In a cluster, a [`ReplicaSet`] is one node's voter of a set of shards, and commands go through a [`Tenure`].
+//! Consensus is openraft's, with one voter for each shard and process. On a single node that voter is alone,
+//! and replicates its log and its store over drives (`log_replicas`, `stores`). In a cluster, a
+//! [`ReplicaSet`] is one node's voter of many shards, and commands go through a [`Tenure`].
 //!
-//! A command that needs the slots of several shards is a [`transaction`]. What a shard's log decides is the
-//! [`Host`]'s: the machine on the shard's slots, and what transactions hold of them.
+//! A [`ShardSet`] routes each command to its shard, and runs a command that needs several shards as a
+//! [`transaction`].
 
 #![forbid(unsafe_code)]
 

@@ -1,12 +1,17 @@
-//! The log of a voter on its homes: one drive, or 2P + 1 of which P + 1 make an entry durable.
+//! Replicates one voter's log over drives, with quorum writes and quorum recovery.
 //!
-//! What was acknowledged is on P + 1 homes. Recovery reads P + 1 homes that count, so at least
-//! one of them has it, takes the longest log by (term, index), and brings all others to the same
-//! before Raft runs. Because every run begins with a vote in a new term on P + 1 homes, the tail
-//! of a home that was away can never be longer by that measure than what was acknowledged since.
+//! Of 2P + 1 replicas, P + 1 must have synced a write before it is acknowledged (`quorum`). A mirror has two
+//! replicas, and waits for each that is in service. A replica that fails stays out until the shard is
+//! reopened.
 //!
-//! Only P + 1 homes are written to at once. The others have the same some milliseconds later, many writes together: that takes
-//! them one flush in the place of many. When one of the first is slow they have it sooner, and it is not waited for again.
+//! Recovery reads at least P + 1 complete replicas, so one of them has every acknowledged entry. It takes the
+//! longest log by (term, index), and makes the others equal to it before Raft starts (`plan`, `recover`).
+//! Every run begins with a vote in a new term on P + 1 replicas. So the stale tail of an absent replica never
+//! outranks entries acknowledged since.
+//!
+//! A write goes at once to only P + 1 *preferred* replicas. The others get their `backlog` within
+//! [`LAG_MAX`], which costs one sync for many writes. A write that is not durable after [`HEDGE_DELAY`] goes
+//! to all replicas, and a preferred replica that is overtaken loses its place.
 
 mod backlog;
 mod plan;
@@ -29,12 +34,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-/// How long homes that nobody waits for are behind, at most.
+/// How far the replicas that are not preferred may lag.
 const LAG_MAX: Duration = Duration::from_millis(50);
-/// How long a write waits for the first homes alone.
+/// How long a write waits for the preferred replicas alone.
 const HEDGE_DELAY: Duration = Duration::from_millis(5);
 
-/// The reachable homes of one voter, all with the same log.
+/// The reachable replicas of one voter, all with the same log.
 pub(crate) struct LogReplicas(Arc<Inner>);
 
 struct Inner {
@@ -46,13 +51,13 @@ struct Ledger {
     quorum: Quorum,
     /// Writes that are not durable yet, and since when.
     waiting: BTreeMap<u64, (Instant, Done)>,
-    /// What each home has not been given yet.
+    /// The writes not yet sent to each replica.
     backlog: Vec<Backlog>,
-    /// Whether somebody will give it to them.
+    /// Whether a task will flush the backlogs.
     flush_scheduled: bool,
     incarnations: Vec<u128>,
     status_table: Arc<StatusTable>,
-    /// Why a home fell out, the last time one did.
+    /// The latest error of a replica.
     reason: Option<LogError>,
 }
 
@@ -67,7 +72,7 @@ impl LogReplicas {
         let incarnations: Vec<u128> = replicas.iter().map(|replica| replica.incarnation).collect();
         let status = |&incarnation| LogStatus { incarnation, takes_part: true };
         status_table.set_logs(incarnations.iter().map(status).collect());
-        // Shards have their homes on the same drives, and each begins with another one.
+        // Shards share the drives, so each prefers different ones.
         let first = logs.first().map_or(0, |log| usize::from(log.shard().0));
         let ledger = Ledger {
             quorum: Quorum::new(logs.len(), needed, first),
@@ -86,8 +91,8 @@ impl LogReplicas {
         locked(&self.0.ledger).quorum = Quorum::mirror(self.0.logs.len());
     }
 
-    /// Writes to all homes that take part; `done` hears when enough have it, or never will.
-    /// Writes become durable in their order. Only for the thread of the shard.
+    /// Writes to all replicas in service. Calls `done` when a quorum has the write, or is lost. Writes become
+    /// durable in order. Only for the shard's thread.
     pub(crate) fn write(&self, write: LogWrite, done: Done) {
         let replicas = {
             let mut ledger = locked(&self.0.ledger);
@@ -114,7 +119,7 @@ impl LogReplicas {
         }
     }
 
-    /// Sees to it that the homes that have something to write later do so.
+    /// Starts the task that flushes the backlogs, unless it runs already.
     fn schedule_flush(&self) {
         if std::mem::replace(&mut locked(&self.0.ledger).flush_scheduled, true) {
             return;
@@ -142,12 +147,12 @@ impl LogReplicas {
         receiver.await.unwrap_or(Err(LogError::Closed))
     }
 
-    /// Gives every home all there is, so that the next opening finds them equal.
+    /// Flushes all backlogs, so that the next recovery finds the replicas equal.
     pub(crate) fn even_out(&self) {
         self.0.catch_all_up();
     }
 
-    /// Entries `from..to`, which are durable, from a home that has them. Blocks on a disk.
+    /// Entries `from..to`, which are durable, from a replica that has them. Blocks on a disk.
     pub(crate) fn read(&self, from: u64, to: u64, bytes: usize) -> Result<Vec<LogRecord>, LogError> {
         let replicas = locked(&self.0.ledger).quorum.complete();
         let mut error = LogError::Closed;
@@ -168,7 +173,7 @@ impl LogReplicas {
         Ok(self.0.logs.first().map_or(Ok(None), |log| log.mark(mark))?.filter(|value| !value.is_empty()))
     }
 
-    /// First and last index that the homes hold.
+    /// First and last index that the replicas hold.
     pub(crate) fn bounds(&self) -> Option<drive::log::LogBounds> {
         self.0.logs.first().and_then(ShardLog::bounds)
     }
@@ -190,7 +195,7 @@ impl Inner {
         locked(&self.ledger).waiting.first_key_value().map(|(_, (since, _))| *since)
     }
 
-    /// Gives a home what it has not been given yet, up to what it does not take: nothing may come behind a gap.
+    /// Sends a replica its backlog. Stops at the first refusal, since no write may follow a gap.
     fn catch_up(&self, replica: usize) {
         let backlog = {
             let mut ledger = locked(&self.ledger);
@@ -216,7 +221,7 @@ impl Inner {
     }
 }
 
-/// Takes a home's word into the ledger, and calls those whose write is decided, outside the lock.
+/// Records a replica's completion, and calls the callbacks of the decided writes outside the lock.
 fn settle(ledger: &Mutex<Ledger>, completion: Option<(usize, u64, Result<(), LogError>)>) {
     let (decided, result) = {
         let mut ledger = locked(ledger);
@@ -232,7 +237,7 @@ fn settle(ledger: &Mutex<Ledger>, completion: Option<(usize, u64, Result<(), Log
         }
         if ledger.quorum.is_lost() {
             let error = ledger.reason.clone().unwrap_or(LogError::Closed);
-            // What is durable was decided before; the others hear the end.
+            // Durable writes were acknowledged earlier. All others fail.
             (std::mem::take(&mut ledger.waiting), Err(error))
         } else {
             let first_open = ledger.quorum.durable() + 1;

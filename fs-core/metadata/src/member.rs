@@ -1,4 +1,4 @@
-//! A shard as transactions need it: in this process, in memory, or behind a network.
+//! The interface through which a [`crate::ShardSet`] uses a shard, whether local, simulated or remote.
 
 use crate::{Answer, Locking, MetadataError, Pending, Record, Shard, TxId, View};
 use bytes::Bytes;
@@ -9,10 +9,10 @@ use types::{ShardId, Slot};
 
 /// One of the shards that hold all slots together.
 pub trait Member: Send + Sync + 'static {
-    /// A consistent view of its map.
+    /// A consistent view of its store.
     type View: ShardView;
 
-    /// See [`Shard::submit`], and [`Shard::submit_aside`] for what is `background`.
+    /// See [`Shard::submit`], or with `background` [`Shard::submit_aside`].
     ///
     /// # Errors
     /// Those of [`Shard::submit`].
@@ -22,7 +22,7 @@ pub trait Member: Send + Sync + 'static {
         background: bool,
     ) -> impl Future<Output = Result<Bytes, MetadataError>> + Send;
 
-    /// See [`Shard::tell`]. A record may be lost, or take effect late; nobody but who calls this repeats it.
+    /// See [`Shard::tell`]. A record may be lost or take effect late; only the caller repeats it.
     ///
     /// # Errors
     /// Those of [`Shard::submit`].
@@ -34,7 +34,7 @@ pub trait Member: Send + Sync + 'static {
     /// Those of [`Shard::view`].
     fn view(&self, locking: Locking) -> Result<Self::View, MetadataError>;
 
-    /// What transactions have under way in it now.
+    /// Its unfinished transactions.
     ///
     /// # Errors
     /// Those of [`Shard::view`].
@@ -60,9 +60,9 @@ pub trait Member: Send + Sync + 'static {
     }
 }
 
-/// A view of a shard's map, be the shard here or elsewhere.
+/// A view of a shard's store, be the shard here or elsewhere.
 pub trait ShardView: OrderedMap + Send + Sync + 'static {
-    /// Asks the shard now, and not when something is first fetched.
+    /// Pins the snapshot now, and not at the first fetch.
     ///
     /// # Errors
     /// Those of reading.
@@ -70,11 +70,11 @@ pub trait ShardView: OrderedMap + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Lets go of what was fetched; it can be fetched again, and is the same.
+    /// Drops the cached entries. Fetching them again gives the same values.
     fn forget(&self) {}
 
-    /// Brings here what was read of it in vain, with [`MapError::Absent`]; whether there was anything. What comes is
-    /// of the moment at which the shard was first asked for something. A view of a shard in this process has all.
+    /// Fetches the keys whose reads failed with [`MapError::Absent`], from the pinned snapshot. Returns
+    /// whether there were any. A local view never has any.
     ///
     /// # Errors
     /// Those of reading.
@@ -83,19 +83,19 @@ pub trait ShardView: OrderedMap + Send + Sync + 'static {
     }
 }
 
-/// What transactions have under way in a shard: of [`Pending`], what others need to know.
+/// A summary of [`Pending`] for executors and recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UnderWay {
-    /// What is prepared, each with the shard that decides.
+    /// The prepared transactions, each with its coordinator.
     pub prepared: Vec<(TxId, ShardId)>,
-    /// What was decided here, each with the participants of which not all have heard it.
+    /// The commits that are not forgotten yet, each with its participants.
     pub decided: Vec<(TxId, Vec<ShardId>)>,
     /// Slots in which what is prepared is about to write, in order.
     pub written: Vec<Slot>,
 }
 
 impl UnderWay {
-    /// Whether nothing is.
+    /// Whether no transaction is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.prepared.is_empty() && self.decided.is_empty()

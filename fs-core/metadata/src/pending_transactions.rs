@@ -1,7 +1,7 @@
-//! Where a shard shows which transactions have not ended, for readers on any thread.
+//! Publishes a shard's unfinished transactions to readers on any thread.
 //!
-//! It is written when the map has been, and before anybody is answered. So who begins to read after a
-//! transaction was acknowledged, and looks here first and then at the map, finds the lock or the new value.
+//! The table is updated after the store and before any reply. A reader takes the table first and the store's
+//! snapshot second. So for every acknowledged transaction it finds either the lock or the new value.
 
 use crate::{Pending, TxId, UnderWay};
 use parking_lot::RwLock;
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 /// The transactions of a shard that have not ended, as they are now.
 #[derive(Default)]
 pub struct PendingTransactions {
-    /// Whether anything is prepared: most of the time nothing is, and nobody needs to look.
+    /// Whether anything is prepared. Mostly nothing is, and readers skip the lock.
     any: AtomicBool,
     pending: RwLock<Arc<Pending>>,
     changed: Notify,
@@ -36,13 +36,13 @@ impl PendingTransactions {
         if self.any.load(Ordering::Acquire) { Some(self.now()) } else { None }
     }
 
-    /// All of it.
+    /// The current table.
     #[must_use]
     pub fn now(&self) -> Arc<Pending> {
         self.pending.read().clone()
     }
 
-    /// What others need to know of it.
+    /// A summary of the current table.
     #[must_use]
     pub fn under_way(&self) -> UnderWay {
         UnderWay::from(&*self.now())
@@ -53,7 +53,7 @@ impl PendingTransactions {
         self.until(|pending| !pending.prepared.contains_key(&tx)).await;
     }
 
-    /// Waits until it is as told.
+    /// Waits until the table satisfies `told`.
     pub async fn until(&self, told: impl Fn(&Pending) -> bool) {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());

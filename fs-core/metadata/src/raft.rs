@@ -1,4 +1,10 @@
-//! openraft and the thin adapters around it. Nothing outside this module names its types.
+//! Adapts openraft to Plexus's log, store and transport. openraft's timers are off: Plexus triggers elections
+//! and snapshots.
+//!
+//! `log` is Raft's storage, on the log replicas. `machine` applies committed entries to the stores. A Raft
+//! snapshot is just the synced store (`persist`); data are copied only for a follower that is behind the
+//! purged log (`snapshot`). In a cluster, `replica` is one shard's voter, and reaches the others through
+//! `peers` and `wire`.
 
 mod encode;
 mod execute;
@@ -56,7 +62,7 @@ pub(crate) fn config(lone: bool) -> Result<Arc<Config>, String> {
         // A follower that was restored from an older copy is sent the log again. Otherwise the leader would
         // panic, or never catch it up.
         allow_log_reversion: Some(!lone),
-        // We say when: by commands and bytes, not by entries.
+        // The shard's worker triggers snapshots, by commands and bytes.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         replication_lag_threshold: 1_000_000,

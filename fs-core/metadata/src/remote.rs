@@ -1,8 +1,9 @@
-//! A shard behind the fabric.
+//! Access to a shard over the fabric: [`RemoteShard`] is the client, and [`ShardService`] the server.
 //!
-//! Commands and records travel as they stand in the log. A view cannot wait in the middle of a question: it keeps what
-//! it has of the shard's map, says [`map::MapError::Absent`] of what it has not, and fetches that when it is told to;
-//! the server keeps the snapshot, so that all of it is of one moment. See docs/internals/metadata.md.
+//! Commands and records travel in their log encoding. A query is synchronous and cannot wait for the network.
+//! So a [`RemoteView`] caches key ranges, and fails a read outside them with [`map::MapError::Absent`]. The
+//! caller fetches and repeats the query. The server pins one snapshot for each view, so all fetches are
+//! consistent. See docs/internals/metadata.md.
 
 mod anywhere;
 mod cache;

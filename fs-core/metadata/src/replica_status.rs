@@ -1,58 +1,59 @@
-//! Which copies of a shard's log and map take part, as of now.
+//! The live status of a shard's log replicas and store replicas. The drive manager watches it to replace
+//! failed ones.
 
 use tokio::sync::watch;
 use types::ShardId;
 
-/// A home of the log.
+/// The status of a log replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogStatus {
     /// Of [`crate::LogReplica`].
     pub incarnation: u128,
-    /// It has everything that was acknowledged, and gets what is to come.
+    /// Whether it is in service: it gets every write.
     pub takes_part: bool,
 }
 
-/// What a copy of the map is to the shard.
+/// The role of a store replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreState {
     /// Commands are applied to it, reads come from it.
     Primary,
     /// It follows the primary, and the log is purged only behind it.
     Whole,
-    /// Whole but for its last step; the log waits for it already.
+    /// Its fill is almost complete, and purges of the log already wait for it.
     Joining,
-    /// It is filled from the primary, and would be worth nothing if that were lost now.
+    /// It is being filled from the primary, and cannot replace it yet.
     Filling,
-    /// It failed, or lagged for good: until the shard is opened again it gets nothing more.
+    /// It has failed or stalled, and gets no changes until the shard is reopened.
     Out,
 }
 
-/// A copy of the map.
+/// The status of a store replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreStatus {
     /// Of [`crate::StoreReplica`].
     pub incarnation: u128,
-    /// What it is.
+    /// Its role.
     pub state: StoreState,
 }
 
-/// The copies that the shard was opened with.
+/// The status of the replicas that the shard was opened with.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaStatus {
     /// Of the log.
     pub log_replicas: Vec<LogStatus>,
-    /// Of the map.
+    /// Of the store.
     pub stores: Vec<StoreStatus>,
 }
 
 impl ReplicaStatus {
-    /// Homes that take part.
+    /// The number of log replicas in service.
     #[must_use]
     pub fn homes_in(&self) -> usize {
         self.log_replicas.iter().filter(|log| log.takes_part).count()
     }
 
-    /// Copies of the map from which, with the log, the shard can be opened.
+    /// The number of store replicas from which, with the log, the shard can be opened.
     #[must_use]
     pub fn maps_whole(&self) -> usize {
         self.stores
@@ -62,7 +63,7 @@ impl ReplicaStatus {
     }
 }
 
-/// Kept by those who find out.
+/// Publishes the [`ReplicaStatus`]. The log and the stores update it.
 pub(crate) struct StatusTable {
     shard: ShardId,
     now: watch::Sender<ReplicaStatus>,
@@ -85,7 +86,7 @@ impl StatusTable {
         self.now.send_modify(|now| now.stores = stores);
     }
 
-    /// A home is out, until the shard is opened again.
+    /// A log replica is out, until the shard is opened again.
     pub(crate) fn log_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
         let lost = self.now.send_if_modified(|now| {
             let log = now.log_replicas.iter_mut().find(|log| log.incarnation == incarnation);
@@ -101,13 +102,13 @@ impl StatusTable {
         self.now.borrow().maps_whole()
     }
 
-    /// What a copy of the map is.
+    /// The role of a store replica.
     pub(crate) fn store_state(&self, incarnation: u128) -> Option<StoreState> {
         let now = self.now.borrow();
         now.stores.iter().find(|store| store.incarnation == incarnation).map(|store| store.state)
     }
 
-    /// A copy of the map has become something else. One that is out stays out.
+    /// Changes a store replica's role, unless it is out of service.
     pub(crate) fn set_store(&self, incarnation: u128, state: StoreState) {
         self.now.send_if_modified(|now| {
             let store = now.stores.iter_mut().find(|store| store.incarnation == incarnation);
@@ -118,7 +119,7 @@ impl StatusTable {
         });
     }
 
-    /// A copy of the map is out, if it is not out already.
+    /// A store replica is out, if it is not out already.
     pub(crate) fn store_out(&self, incarnation: u128, why: &dyn std::fmt::Display) {
         if self.store_state(incarnation).is_none_or(|state| state == StoreState::Out) {
             return;

@@ -1,4 +1,5 @@
-//! A shard as its users see it.
+//! The handle of a running shard. Commands are checked and queued for the shard's worker thread. Reads take a
+//! snapshot of the primary store on the caller's thread.
 
 mod background;
 mod worker;
@@ -40,8 +41,8 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Opens a shard: reads its log on its homes, elects its voter, applies what the map has not,
-    /// and returns when it can be read. A shard whose homes are all empty is created.
+    /// Opens a lone voter's shard: recovers its log, elects the voter and replays what the store lacks.
+    /// Creates the shard if all its log replicas are empty.
     ///
     /// # Errors
     /// [`MetadataError`]; nothing that was acknowledged was changed.
@@ -64,7 +65,7 @@ impl Shard {
         Shard::open_counting(config, needed).await
     }
 
-    /// [`Shard::open`], where so many homes make an entry durable. That they are too few is a bug which tests plant.
+    /// [`Shard::open`] with a write quorum of `needed`. Tests plant a bug by passing too few.
     pub(crate) async fn open_counting(config: ShardConfig, needed: usize) -> Result<Shard, MetadataError> {
         Ok(Shard::start(config, Mode::Lone { needed }).await?.0)
     }
@@ -134,8 +135,8 @@ impl Shard {
         self.request(Command::of_machine(command), false, None).await
     }
 
-    /// [`Shard::submit`] for what nobody waits for: while others have commands, it goes into the log together with one of them,
-    /// some milliseconds later at most, so that none has to wait for an entry that is not its own.
+    /// [`Shard::submit`] for background work. On a busy shard the command waits a few milliseconds to share a
+    /// foreground command's entry, so that no client waits for a background entry.
     ///
     /// # Errors
     /// Those of [`Shard::submit`].
@@ -143,7 +144,7 @@ impl Shard {
         self.request(Command::of_machine(command), true, None).await
     }
 
-    /// Has a transaction's record decided here, as [`Shard::submit`] does with a command.
+    /// Logs and applies a transaction record, as [`Shard::submit`] does with a command.
     ///
     /// # Errors
     /// Those of [`Shard::submit`].
@@ -234,7 +235,7 @@ impl Shard {
         // The locks first: what they do not have any more is in the snapshot.
         let pending = self.pending_transactions.some();
         let view = View::new(self.id, self.stores.clone(), pending, locking);
-        // Who was stopped in between while the shard was opened anew has locks of before and a map of after.
+        // A caller that was suspended while the shard was reopened would have old locks and a new store.
         self.gate.check()?;
         Ok(view)
     }
@@ -245,7 +246,7 @@ impl Shard {
         self.pending_transactions.now()
     }
 
-    /// Where [`Shard::pending`] is shown.
+    /// The live table behind [`Shard::pending`].
     #[must_use]
     pub fn pending_transactions(&self) -> Arc<PendingTransactions> {
         self.pending_transactions.clone()
@@ -257,28 +258,28 @@ impl Shard {
         self.gate.check().is_ok()
     }
 
-    /// Which of the homes and copies of the map that the shard was opened with take part, now and as it changes.
+    /// Watches the status of the replicas that the shard was opened with.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<ReplicaStatus> {
         self.status_table.watch()
     }
 
-    /// Returns when the shard's own thread is not at work for those any more whose commands it has answered. To be called when no command is on its
-    /// way and none can come, before anything is locked that they may ask for.
+    /// Waits until the shard's thread runs no caller's continuation. Call it when no command is in flight or
+    /// can arrive, before taking a lock that those callers may need.
     pub async fn settle(&self) {
         let (done, settled) = oneshot::channel();
         if self.queue.send(Request::Settle { done }).await.is_ok() {
-            // One that has ended does nothing for anybody.
+            // A worker that has ended runs no continuation.
             let _ = settled.await;
         }
     }
 
-    /// Finishes what is queued, makes all copies of the map durable, and stops; the next opening has nothing to
-    /// apply again. Commands that come later are refused. Afterwards, also after an error, the
-    /// shard's threads hold neither log nor map any more.
+    /// Finishes what is queued, makes all store replicas durable, and stops; the next opening has nothing to
+    /// apply again. Commands that come later are refused. Afterwards, also after an error, the shard's
+    /// threads hold neither log nor store any more.
     ///
     /// # Errors
-    /// [`MetadataError`]: it had stopped before, or no copy of the map is known to be durable.
+    /// [`MetadataError`]: it had stopped before, or no store replica is known to be durable.
     #[env::boxed]
     pub async fn close(&self) -> Result<(), MetadataError> {
         let (done, closed) = oneshot::channel();

@@ -1,4 +1,8 @@
-//! All shards together: what holds every slot, and runs any command.
+//! The set of all shards, which together hold every slot.
+//!
+//! A [`ShardSet`] sends a command to the shard of the command's own slot. If the command needs other shards,
+//! or keeps meeting locks, the set runs it as a [`crate::transaction`] (`execute`). `recover` ends abandoned
+//! transactions, `views` reads across shards, and `runs` and `courier` fence the owners of other groups.
 
 mod active;
 mod courier;
@@ -31,14 +35,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use types::{ShardId, Slot};
 
-/// How long a command waits for what others hold.
+/// How long a command retries on locked keys.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a view for checking waits for what others have left.
+/// How long a checker waits for pending transactions to end.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Times that a command of one shard meets what others hold before it is queued by age with them.
+/// The lock conflicts after which a command competes by age, as a transaction.
 const CONFLICTS_MAX: u32 = 8;
 
-/// What shards are put together from.
+/// The configuration of a [`ShardSet`].
 pub struct ShardSetConfig<M> {
     /// Which shard holds which slot.
     pub slots: Arc<SlotTable>,
@@ -46,9 +50,9 @@ pub struct ShardSetConfig<M> {
     pub members: BTreeMap<ShardId, M>,
     /// What commands mean, the same as in the shards.
     pub machine: Arc<dyn Machine>,
-    /// Who runs transactions here: a number of its own in the cluster.
+    /// The id of this executor, unique in the cluster.
     pub executor: u32,
-    /// Which life of the executor; never again.
+    /// This run of the executor; higher than in all earlier runs.
     pub epoch: u32,
     /// For the age of transactions.
     pub clock: Arc<dyn Clock>,
@@ -82,9 +86,9 @@ impl Tasks {
 /// How a command goes to the shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Course {
-    /// To its home's shard, which probably has all that it needs.
+    /// To the shard of its own slot, which probably has all its keys.
     Home,
-    /// The same; nobody waits for it, see [`crate::Shard::submit_aside`].
+    /// The same, as background work: see [`crate::Shard::submit_aside`].
     Aside,
     /// As a transaction, as it is likely to need several shards.
     Across,
@@ -99,7 +103,7 @@ struct Inner<M> {
     active: Arc<Active>,
     /// Held while a transaction is anywhere between its beginning and its end.
     still: AsyncRwLock<()>,
-    /// Somebody's transaction may have to be ended for it.
+    /// Wakes recovery: a transaction may have been abandoned.
     recovery: Notify,
     /// Whether recovery asks the coordinator. That it does not is a bug which tests plant.
     asks: bool,
@@ -111,7 +115,7 @@ struct Inner<M> {
 }
 
 impl<M: Member> ShardSet<M> {
-    /// Ends what a former life of this executor has left, and serves.
+    /// Opens the set, and resolves the transactions of this executor's earlier runs.
     ///
     /// # Errors
     /// [`MetadataError`] when a shard is missing or does not answer.
@@ -210,9 +214,9 @@ impl<M: Member> ShardSet<M> {
         self.inner.members.iter().map(|(id, member)| (*id, member))
     }
 
-    /// Runs a command of the machine; when the reply comes back it is durable and every later view sees it,
-    /// in all shards. `own_slot` is the slot where the command's client is remembered. Waits for what others hold.
-    /// Giving up waiting does not take the command back.
+    /// Runs a command of the machine. After the reply it is durable, and every later view of any shard sees
+    /// it. `own_slot` is the slot that stores the client's replies. Waits for locks. Dropping the future does
+    /// not cancel the command.
     ///
     /// # Errors
     /// [`MetadataError::TooLarge`], [`MetadataError::Refused`], [`MetadataError::Busy`]: it changed nothing. All
@@ -295,8 +299,8 @@ impl<M: Member> ShardSet<M> {
         Ok(slots)
     }
 
-    /// What `open` has of all shards at one moment, at which no transaction of this executor is under way: for
-    /// checking. What others have under way, or what could not be ended for some seconds, is in it as it is.
+    /// Calls `open` while no transaction of this executor runs, for a checker. Transactions that are still
+    /// pending after some seconds stay visible.
     ///
     /// # Errors
     /// Those of the shards, and of `open`.
@@ -306,7 +310,7 @@ impl<M: Member> ShardSet<M> {
     ) -> Result<T, MetadataError> {
         let deadline = Instant::now() + QUIESCE_TIMEOUT;
         loop {
-            // Who waits here bars new transactions: those must not wait for the slowest that is under way.
+            // A waiter blocks new transactions, which must not wait long for a slow one.
             let none = timeout(QUIESCE_TIMEOUT / 20, self.inner.still.write()).await;
             let is_late = Instant::now() > deadline;
             if none.is_ok() || is_late {
@@ -324,13 +328,13 @@ impl<M: Member> ShardSet<M> {
         }
     }
 
-    /// Waits until a transaction holds nothing any more in a shard, but not for ever: look again afterwards.
+    /// Waits a bounded time for a transaction to release its locks in a shard. The caller must check again.
     pub async fn unlocked(&self, locked: Locked) {
         self.inner.unlocked(locked).await;
     }
 
-    /// Waits until all that transactions hold now has been let go, but not for ever: what was acknowledged before is
-    /// then in every view, whatever regard that has to locks. Says whether it has come to that.
+    /// Waits a bounded time for all current locks to be released, and returns whether they were. Then every
+    /// earlier acknowledged command is visible, also in views that ignore locks.
     pub async fn settled(&self) -> bool {
         self.settled_in(self.members().collect()).await
     }
@@ -384,9 +388,9 @@ impl<M: Member> Inner<M> {
         Age { born: born.saturating_add(u64::from(now.nanoseconds / 1000)), executor, number }
     }
 
-    /// Whether it has let go.
+    /// Returns whether the lock was released.
     async fn unlocked(&self, locked: Locked) -> bool {
-        /// A lock that is older may be nobody's any more.
+        /// A lock that is held for longer may be abandoned.
         const LOCK_WAIT: Duration = Duration::from_millis(500);
         let tx = crate::TxId::from_u128(locked.holder);
         let Ok(member) = self.member(locked.shard) else { return false };

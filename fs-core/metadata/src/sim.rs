@@ -1,4 +1,4 @@
-//! For simulations: a shard in memory, and what is wrong on purpose.
+//! For simulations: an in-memory shard, and planted bugs that the tests must find.
 
 pub use crate::remote::delayed::far_away;
 
@@ -47,7 +47,7 @@ impl MemoryShard {
     /// A shard over what [`MemoryShard::stored`] gave.
     ///
     /// # Errors
-    /// When the map has what cannot be.
+    /// When the store has what cannot be.
     pub fn over(
         id: ShardId,
         slots: Arc<SlotTable>,
@@ -68,7 +68,7 @@ impl MemoryShard {
         })))
     }
 
-    /// The map as it is stored, with the host's own keys.
+    /// The store as it is stored, with the host's own keys.
     #[must_use]
     pub fn stored(&self) -> Arc<MemoryMap> {
         self.0.state.lock().1.clone()
@@ -80,10 +80,10 @@ impl MemoryShard {
         self.0.reads.load(Ordering::Relaxed)
     }
 
-    /// As after a crash: what is not in the map is forgotten.
+    /// As after a crash: what is not in the store is forgotten.
     ///
     /// # Errors
-    /// When the map has what cannot be.
+    /// When the store has what cannot be.
     pub fn restart(&self) -> Result<(), MetadataError> {
         let (host, map) = &mut *self.0.state.lock();
         let again = Host::load(self.0.id, self.0.slots.clone(), self.0.machine.clone(), &**map)?;
@@ -118,14 +118,14 @@ impl MemoryShard {
 }
 
 impl MemoryShard {
-    /// Where it shows what transactions have under way.
+    /// The live table of its pending transactions.
     #[must_use]
     pub fn pending_transactions(&self) -> Arc<PendingTransactions> {
         self.0.pending_transactions.clone()
     }
 
-    /// A board on which what is let go of stays for a while: for somebody who always comes late. It needs a
-    /// runtime, and is kept up to date while it is there.
+    /// A table in which released locks stay visible for `by`, as they do to a slow reader. A task on the
+    /// current runtime updates it until it is dropped.
     #[must_use]
     pub fn board_of_the_late(&self, by: Duration) -> Arc<PendingTransactions> {
         let (pending_transactions, late) =
@@ -237,7 +237,7 @@ impl Member for MemoryShard {
     }
 }
 
-/// [`Shard::open`] with a bug that tests must find: an entry is acknowledged with one home too few.
+/// [`Shard::open`] with a bug that tests must find: an entry is acknowledged with one log replica too few.
 ///
 /// # Errors
 /// Those of [`Shard::open`].

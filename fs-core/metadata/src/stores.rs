@@ -1,9 +1,10 @@
-//! The copies of a shard's map: one that commands are applied to and read from, and P further ones that
-//! follow it, off the path.
+//! The replicas of a shard's store: a *primary*, which serves commands and reads, and P *followers*, which
+//! receive its changes asynchronously (`feed`). A new or outdated replica is copied from the primary first
+//! (`fill`).
 //!
-//! The log is purged only behind what every copy that takes part has made durable, so any one of them,
-//! with the log, is the shard. A copy that fails or takes nothing for [`STALLED`] is out until the shard
-//! is opened again; when it is the primary, a follower takes its place before anything else is answered.
+//! The log is purged only up to an entry that is durable in every replica in service. So any one of them,
+//! with the log, restores the shard. A replica that fails, or accepts nothing for [`STALLED`], is out until
+//! the shard is reopened. If the primary fails, a follower replaces it before the next command is answered.
 
 mod copy;
 mod feed;
@@ -27,13 +28,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long a copy may take nothing while the path waits for it.
+/// How long a follower may block the shard.
 const STALLED: Duration = Duration::from_secs(5);
 
 /// How long a copy may take to become durable.
 const PERSISTED: Duration = Duration::from_secs(120);
 
-/// What all who use the map share.
+/// The state that the applier, the followers and readers share.
 pub(crate) struct Shared {
     primary: RwLock<Copy>,
     status_table: Arc<StatusTable>,
@@ -51,7 +52,7 @@ impl Shared {
         self.primary.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The map as it is now, and whose copy it is read from.
+    /// The store as it is now, and whose copy it is read from.
     pub(crate) fn snapshot(&self) -> (MapSnapshot, u128) {
         let primary = self.primary.read().unwrap_or_else(PoisonError::into_inner);
         (primary.map.snapshot(), primary.incarnation)
@@ -62,7 +63,8 @@ impl Shared {
         mark.map_or_else(|| Ok(Progress::default()), |mark| Mark::decode(&mark).map(|mark| mark.progress))
     }
 
-    /// A copy could not be read; if it is the primary, another one should be. Whether there is another.
+    /// Reports an unreadable replica, so that it is replaced if it is the primary. Returns whether there is
+    /// another.
     pub(crate) fn suspect(&self, incarnation: u128) -> bool {
         *self.suspect.lock().unwrap_or_else(PoisonError::into_inner) = Some(incarnation);
         self.suspected.notify_one();
@@ -70,7 +72,7 @@ impl Shared {
     }
 }
 
-/// All copies, for those who write to them.
+/// The writer's handle of all store replicas.
 pub(crate) struct Stores {
     shared: Arc<Shared>,
     feeds: Mutex<Vec<Feed>>,
@@ -191,8 +193,8 @@ impl Stores {
         }
     }
 
-    /// Makes all copies durable that take part. Whether what was committed before is durable in every one
-    /// of them; a follower that fails is out.
+    /// Syncs all replicas in service, and drops followers that fail. Returns whether all earlier commits are
+    /// durable in every remaining replica.
     ///
     /// # Errors
     /// [`MetadataError`]: it is durable in none.

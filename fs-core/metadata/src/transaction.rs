@@ -1,16 +1,21 @@
-//! Transactions over shards: a command that needs several runs in all of them, or in none.
+//! Two-phase commit for a command that needs several shards.
 //!
-//! An **executor** runs the machine's command over views of all shards, and sees what it reads and writes in each.
-//! In every other shard than the command's home it asks to **prepare** that: the shard sees that the reads still
-//! hold, stores the writes and locks all of it. Then it asks the home shard, the **coordinator**, to **commit**:
-//! that one runs the command anew on its own map, with what the others have locked, and if the command does in
-//! the others what is prepared there, it takes effect here and the decision is recorded, in one log entry.
-//! Afterwards participants **finish** and the coordinator **forgets**.
+//! An *executor* makes a dry run of the command over views of all shards, and records its reads and writes.
+//! The shard of the command's own slot is the *coordinator*; the other shards that it touches are
+//! *participants*.
 //!
-//! So the coordinator locks nothing, many may run over one busy directory, and two rounds of the log pass before
-//! the caller is told. Whoever meets a lock whose executor is silent asks the coordinator to **resolve**: what
-//! is not decided by then never will be. Nobody waits while it holds something an older one waits for, so that
-//! there is no deadlock; a shard keeps what the oldest one waits for, so that nobody starves.
+//! 1. `Prepare`: each participant validates the reads, stores the writes, and locks both.
+//! 2. `Commit`: the coordinator runs the command again, on its own store and the values that the participants
+//!    have locked. If the writes to other shards equal the prepared ones, this one log entry applies the
+//!    local writes and records the decision.
+//! 3. `Finish`: the participants apply their writes and unlock. Then `Forget` deletes the decision.
+//!
+//! The caller gets its reply after two rounds of logging. The coordinator locks nothing, so many transactions
+//! can share a busy directory. If an executor falls silent, recovery sends `Resolve` to the coordinator,
+//! which aborts the transaction unless it has committed.
+//!
+//! In a conflict, an older transaction waits and keeps its locks, while a younger one releases them. So there
+//! is no deadlock. Each shard reserves the key that its oldest waiter needs, so no transaction starves.
 
 mod attempt;
 mod digest;

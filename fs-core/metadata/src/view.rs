@@ -1,4 +1,4 @@
-//! A consistent read of a shard.
+//! A snapshot of a local shard's primary store, which respects the locks of prepared transactions.
 
 use crate::host::{OfMachine, Pending, Unlocked};
 use crate::stores::Shared;
@@ -15,20 +15,20 @@ use types::ShardId;
 pub enum Locking {
     /// All but those of this transaction: what is read is what was acknowledged.
     AllOthers(Option<TxId>),
-    /// Nobody's: what is read was true a moment ago, and transactions may have been acknowledged since.
-    /// For counting and for looking for work, never for answers.
+    /// None: acknowledged transactions may be missing. For statistics and for finding work, never for replies
+    /// to clients.
     Nobody,
 }
 
-/// The shard's map as it was when the view was taken: every command acknowledged before is in it,
-/// every command is in it wholly or not at all. Keep it short.
+/// The shard's store as it was when the view was taken: every command acknowledged before is in it, every
+/// command is in it wholly or not at all. Keep it short.
 pub struct View {
     shard: ShardId,
     at: MapSnapshot,
-    /// Whose copy of the map it is of.
+    /// The store replica that it reads.
     incarnation: u128,
     stores: Arc<Shared>,
-    /// `None` where nobody holds anything.
+    /// `None` if there are no locks to respect.
     pending: Option<Arc<Pending>>,
     own: Option<TxId>,
 }
@@ -48,7 +48,7 @@ impl View {
         View { shard, at, incarnation, stores, pending, own }
     }
 
-    /// The map as it is stored, with what the host keeps in it; without regard to locks.
+    /// The store as it is stored, with what the host keeps in it; without regard to locks.
     #[must_use]
     pub fn stored(&self) -> &MapSnapshot {
         &self.at
@@ -60,7 +60,7 @@ impl View {
         self.at
     }
 
-    /// After an error of the map the next view is of another copy of it, if there is one: soon.
+    /// A read error reports the replica as suspect, so that later views soon use another one.
     fn read<T>(&self, ask: impl FnOnce(&dyn OrderedMap) -> Result<T, MapError>) -> Result<T, MapError> {
         let map = OfMachine(&self.at);
         let read = match &self.pending {

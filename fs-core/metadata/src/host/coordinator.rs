@@ -1,4 +1,7 @@
-//! A shard's decisions about transactions that reach into others.
+//! The coordinator's side of two-phase commit: `Commit`, `Resolve` and `Forget`.
+//!
+//! A commit is stored with its reply until all participants have finished. An abort only marks the
+//! transaction as ended, which refuses a late `Commit`.
 
 use super::{DECIDED_MAX, Decided, Denied, ForeignReads, Host, Ran, oldest_waiter, put_all, stored};
 use crate::MetadataError;
@@ -10,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::ShardId;
 
-/// What is kept of a decision: it is always the same, as nothing is kept of what did not happen.
+/// A stored decision. It is always a commit, since aborts leave no such record.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     participants: Vec<ShardId>,
@@ -108,7 +111,7 @@ impl Host {
         Answer::Blocked(Some(Holder { tx: by, age: held.age }))
     }
 
-    /// The transaction ends without effect; nothing that is still on its way shall change that.
+    /// Aborts the transaction, so that no delayed record can commit it.
     fn end_undone(&mut self, map: &mut dyn OrderedMapMut, tx: TxId, alone: bool, answer: Answer) -> Answer {
         debug_assert!(!self.pending.decided.contains_key(&tx), "{tx} is aborted after its commit");
         if !alone {
@@ -117,7 +120,7 @@ impl Host {
         answer
     }
 
-    /// Somebody asks what became of a transaction; what is not decided now never will be.
+    /// Returns the decision, and aborts the transaction if there is none yet.
     pub(super) fn resolve(&mut self, map: &mut dyn OrderedMapMut, tx: TxId) -> Answer {
         match self.pending.decided.get(&tx) {
             Some(decided) => Answer::Committed(decided.reply.clone()),

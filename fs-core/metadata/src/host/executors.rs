@@ -1,4 +1,5 @@
-//! Which transactions of an executor have ended in this shard: what arrives late is not taken for new.
+//! Records which transactions of each executor have ended in this shard, so that a delayed record cannot
+//! start one again.
 
 use super::stored;
 use crate::MetadataError;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// loses its oldest ones, which it tries again.
 const OVER_MAX: usize = 4096;
 
-/// What is known of one executor.
+/// The ended transactions of one executor.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 struct ExecutorState {
     epoch: u32,
@@ -30,7 +31,7 @@ struct Stored {
     over: Vec<u64>,
 }
 
-/// All executors that a shard has heard of: as many as a cluster has had frontends.
+/// Every executor that has used this shard: as many as the cluster has had frontends.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct Executors(BTreeMap<u32, ExecutorState>);
 
@@ -52,7 +53,7 @@ impl Executors {
         Ok(executors)
     }
 
-    /// What to say to a transaction that has ended here.
+    /// The answer for a transaction that has ended here.
     pub(super) fn ended(&self, tx: TxId) -> Option<Answer> {
         let state = self.0.get(&tx.executor)?;
         if tx.epoch < state.epoch {
@@ -68,7 +69,7 @@ impl Executors {
         self.ended(tx).is_some()
     }
 
-    /// The transaction has ended here, as have all of its executor's life below `floor`.
+    /// Marks the transaction as ended, and all of its epoch below `floor`.
     pub(super) fn end(&mut self, map: &mut dyn OrderedMapMut, tx: TxId, floor: u64) {
         let state = self.0.entry(tx.executor).or_default();
         if state.epoch > tx.epoch {
@@ -102,7 +103,8 @@ mod tests {
     }
 
     proptest! {
-        /// What has ended stays ended, also after the map was read anew; what is above and was not named has not.
+        /// What has ended stays ended, also after the store was read again; what is above and was not named
+        /// has not.
         #[test]
         fn what_has_ended_stays_ended(
             ends in prop::collection::vec((1u32..3, 1u32..4, 0u64..40, 0u64..30), 1..40),

@@ -1,5 +1,5 @@
-//! The map that a command sees: the shard's own slots as far as they are not locked, and of others what a
-//! transaction brings along.
+//! The map that a command runs on: the unlocked keys of the shard's own slots, and the values from other
+//! shards that a `Commit` carries. Any other read denies the command.
 
 use super::pending::{Pending, Unlocked};
 use super::slots_of_range;
@@ -11,8 +11,8 @@ use placement::SlotTable;
 use std::cell::Cell;
 use types::{ShardId, Slot};
 
-/// Why a command cannot run here and now. It is kept beside the error that the machine gets, so that it
-/// counts whatever the machine makes of that.
+/// Why a command cannot run here and now. It is recorded separately, since the machine might swallow the
+/// error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Denied {
     /// It needs a slot of another shard.
@@ -23,7 +23,7 @@ pub(crate) enum Denied {
     Changed,
 }
 
-/// What a transaction brings along.
+/// The values from other shards that a `Commit` carries.
 pub(crate) struct ForeignReads {
     pub(crate) foreign: Foreign,
     pub(crate) guards: Vec<(Bytes, Digest)>,
@@ -56,7 +56,7 @@ impl Guard<'_> {
         Unlocked { below: &self.stored, pending: self.pending, shard: self.shard, own: None }
     }
 
-    /// Hands an answer on; a lock is noted.
+    /// Passes a result on, and records a lock conflict.
     fn noted<T>(&self, answer: Result<T, MapError>) -> Result<T, MapError> {
         if let Err(MapError::Locked(locked)) = &answer {
             self.deny(Denied::Locked(TxId::from_u128(locked.holder)));
@@ -106,8 +106,9 @@ impl OrderedMap for Guard<'_> {
         self.walk(from, to, false, visit)
     }
 
-    /// What comes from another shard is worth something only while its guard is as it was: one of another
-    /// shard is locked there, one of this shard is looked at here. Where none is named, all that comes is locked.
+    /// A value from another shard is valid only while its guard key is unchanged. A foreign guard is locked
+    /// in its shard; a local one is compared here. If the `Commit` names no guards, all its values are
+    /// locked.
     fn get_under(&self, key: &[u8], guard: &[u8]) -> Result<Option<Bytes>, MapError> {
         let here = |key: &[u8]| self.slots.shard(slot_of(key)) == self.shard;
         if let Some(reads) = self.reads

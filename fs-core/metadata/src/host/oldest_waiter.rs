@@ -1,5 +1,5 @@
-//! The oldest transaction that waits for a key: younger ones are held back until it has come, so that nobody
-//! starves where many want the same.
+//! Prevents starvation. The shard stores the oldest transaction that waits for a key, and refuses younger
+//! `Prepare`s of that key until the waiter has passed, or has stayed away for [`TURNS`] turns.
 
 use super::stored;
 use crate::MetadataError;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use map::{OrderedMap, OrderedMapMut};
 use serde::{Deserialize, Serialize};
 
-/// Turns for which younger ones are held back for one that does not come any more.
+/// The turns after which a waiter that does not return is dropped.
 const TURNS: u8 = 32;
 /// Most that are held back in one turn.
 const HELD_BACK_MAX: usize = 64;
@@ -19,8 +19,8 @@ pub(super) struct OldestWaiter {
     /// What it waits for.
     pub(super) key: Bytes,
     turns: u8,
-    /// Who was held back in this turn. It ends when one of them comes again: so many that come at once take
-    /// one turn together, and the elder has as much time as any of them needs to come back.
+    /// The transactions held back in this turn, which ends when one of them retries. So a burst costs one
+    /// turn, and the waiter has as long to return as the others need.
     held_back: Vec<Age>,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn wait(waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMu
     }
 }
 
-/// Whether one of this age is held back for an older one that waits for something that it `wants`.
+/// Whether a transaction of this age must yield to an older waiter for a key that it `wants`.
 pub(super) fn holds_back(
     waiter: &mut Option<OldestWaiter>,
     map: &mut dyn OrderedMapMut,
@@ -66,7 +66,7 @@ pub(super) fn holds_back(
     true
 }
 
-/// One of this age has come through.
+/// Drops the waiter if it is the transaction that has just passed.
 pub(super) fn passed(waiter: &mut Option<OldestWaiter>, map: &mut dyn OrderedMapMut, age: Age) {
     if waiter.as_ref().is_some_and(|oldest| oldest.age == age) {
         set(waiter, map, None);

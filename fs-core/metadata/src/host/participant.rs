@@ -1,4 +1,5 @@
-//! A shard's part in transactions that another shard decides.
+//! A participant's side of two-phase commit. `Prepare` locks the keys, validates the reads and stores the
+//! writes. `Finish` applies or discards the writes, and unlocks.
 
 use super::pending::{Held, Locks};
 use super::{Host, PREPARED_MAX, oldest_waiter, slots_of_range, stored};
@@ -123,7 +124,7 @@ impl Host {
         Ok(())
     }
 
-    /// The decision has come.
+    /// Applies the coordinator's decision.
     pub(super) fn finish(
         &mut self,
         map: &mut dyn OrderedMapMut,

@@ -1,4 +1,5 @@
-//! The transactions that a shard has a part in and that have not ended: what they lock.
+//! A shard's unfinished transactions and their locks. A read lock blocks writes; a write lock blocks reads
+//! and writes.
 
 use crate::host::slot_of;
 use crate::transaction::{Age, Holder, TxId};
@@ -33,16 +34,16 @@ pub(crate) struct Locks {
     pub(crate) writes: Vec<Bytes>,
 }
 
-/// A decision that participants have not all heard of.
+/// A commit that some participants may not have applied yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Decided {
-    /// They.
+    /// The shards in which it was prepared.
     pub participants: Vec<ShardId>,
     /// What the machine replied.
     pub reply: Bytes,
 }
 
-/// All of it. Clones share what they have in common.
+/// The unfinished transactions of a shard. Clones share their records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Pending {
     /// What is prepared here.
@@ -92,7 +93,7 @@ impl Held {
         self.locks.writes.iter().map(|key| slot_of(key))
     }
 
-    /// Who holds it.
+    /// The transaction and its age.
     #[must_use]
     pub fn holder(&self) -> Holder {
         Holder { tx: self.tx, age: self.age }
@@ -100,7 +101,7 @@ impl Held {
 }
 
 impl Pending {
-    /// Whether nothing is.
+    /// Whether no transaction is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.prepared.is_empty() && self.decided.is_empty()
@@ -110,17 +111,17 @@ impl Pending {
         self.prepared.values().filter(move |held| Some(held.tx) != own)
     }
 
-    /// Who is about to write `key`.
+    /// The transaction with a write lock on `key`.
     pub(crate) fn writer(&self, own: Option<TxId>, key: &[u8]) -> Option<&Held> {
         self.others(own).find(|held| held.locks.bar_read(key)).map(|held| &**held)
     }
 
-    /// Who bars a write of `key`.
+    /// A transaction that blocks a write of `key`.
     pub(crate) fn barring(&self, own: Option<TxId>, key: &[u8]) -> Option<&Held> {
         self.others(own).find(|held| held.locks.bar_write(key)).map(|held| &**held)
     }
 
-    /// Who bars something of `locks`, and at which key.
+    /// A transaction that conflicts with `locks`, and the key of the conflict.
     pub(crate) fn barring_any(&self, own: TxId, locks: &Locks) -> Option<(&Held, Bytes)> {
         self.others(Some(own)).find_map(|held| Some((&**held, held.locks.bar(locks)?)))
     }
@@ -142,7 +143,7 @@ impl Pending {
     }
 }
 
-/// A map of which keys are locked: what a transaction other than `own` is about to write is not read.
+/// A map that refuses reads of keys which a transaction other than `own` has locked for writing.
 pub(crate) struct Unlocked<'a> {
     pub(crate) below: &'a dyn OrderedMap,
     pub(crate) pending: &'a Pending,

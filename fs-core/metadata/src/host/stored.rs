@@ -1,5 +1,5 @@
-//! How a shard's map is shared: the machine's keys stand behind one byte, the host's own behind another, so
-//! that neither can meet the other's (`docs/formats/log.md`).
+//! The key space of a shard's store. The host's keys and the machine's keys have different first bytes, so
+//! they cannot collide (`docs/formats/log.md`).
 
 use crate::transaction::TxId;
 use bytes::Bytes;
@@ -93,7 +93,7 @@ pub(crate) fn of_machine(key: &[u8]) -> Vec<u8> {
     stored
 }
 
-/// The machine's part of a stored map.
+/// The machine's part of a store.
 pub(crate) struct OfMachine<'a>(pub(crate) &'a dyn OrderedMap);
 
 impl OrderedMap for OfMachine<'_> {

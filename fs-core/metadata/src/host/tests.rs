@@ -4,8 +4,8 @@ use super::*;
 use crate::transaction::{Age, Answer, Commit, DigestKey, Prepare};
 use map::MemoryMap;
 
-/// `=KV`: sets a key of three bytes to a value of one, and replies with what was there. `?K`: reads it, whatever
-/// the map says. `>KGKV`: reads one key under the guard of another, and sets a third.
+/// `=KV`: sets a key of three bytes to a value of one, and replies with what was there. `?K`: reads it,
+/// whatever the store says. `>KGKV`: reads one key under the guard of another, and sets a third.
 struct Setter;
 
 impl Machine for Setter {

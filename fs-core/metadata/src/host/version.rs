@@ -45,7 +45,7 @@ impl Host {
         self.cluster_version
     }
 
-    /// Why this release cannot apply `command` to any map, if that is so.
+    /// Why this release cannot apply `command` to any store, if that is so.
     pub(crate) fn incompatibility(&self, command: &Command) -> Option<String> {
         required(&*self.machine, command).err()
     }

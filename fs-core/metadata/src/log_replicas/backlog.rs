@@ -1,8 +1,8 @@
-//! What a home has not been given yet.
+//! The writes that have not been sent to one log replica yet.
 
 use drive::log::LogWrite;
 
-/// With so many writes or bytes it is given them, though nobody waits for it.
+/// A backlog of so many writes or bytes is flushed at once.
 const WRITES_MAX: usize = 16;
 const BYTES_MAX: usize = 1 << 20;
 

@@ -1,4 +1,4 @@
-//! What to do with the homes that were found: pure.
+//! Chooses the log and the vote to recover, from the state of the reachable replicas. Does no I/O.
 
 use crate::MetadataError;
 
@@ -17,7 +17,7 @@ pub(super) struct Ballot {
     pub(super) voter: u64,
 }
 
-/// What a reachable home says of itself.
+/// The state of a reachable replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Found {
     /// It is marked as a whole copy, by the incarnation that is expected.
@@ -25,7 +25,7 @@ pub(super) struct Found {
     pub(super) ballot: Option<Ballot>,
     /// The last entry, or the last purged one where there is none.
     pub(super) last: Option<Place>,
-    /// The last entry that it was told to forget.
+    /// The last purged entry.
     pub(super) purged: Option<Place>,
 }
 
@@ -38,24 +38,25 @@ impl Found {
 /// How the voter's log begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Plan {
-    /// No home has anything: the shard is new.
+    /// No replica has anything: the shard is new.
     Create,
-    /// All homes become like one of them, with the highest vote.
+    /// All replicas become like one of them, with the highest vote.
     Recover(Common),
 }
 
-/// What all homes are to have.
+/// What all replicas are to have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Common {
-    /// Which of the found homes has the entries.
+    /// Which of the found replicas has the entries.
     pub(super) source: usize,
     /// The vote to go on from.
     pub(super) ballot: Option<Ballot>,
-    /// What any of them was told to forget was applied for good, and others may not have heard of it.
+    /// The highest purge. Those entries are durable in the stores, though some replicas may have missed the
+    /// purge.
     pub(super) purged: Option<Place>,
 }
 
-/// Decides from the reachable homes of `log_count`.
+/// Decides from the reachable replicas of `log_count`.
 pub(super) fn plan(log_count: usize, found: &[Found]) -> Result<Plan, MetadataError> {
     let needed = crate::log_quorum(log_count);
     // Only when all are there and empty can none of the missing ones have anything.

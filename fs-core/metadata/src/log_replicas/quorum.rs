@@ -1,13 +1,13 @@
-//! Which writes are durable, from what the homes say: pure.
+//! Computes the last durable write from the replicas' acknowledgements, and chooses the preferred replicas.
+//! Does no I/O.
 
-/// Counts acknowledgements of homes, and says which of them are waited for. Each home takes writes in order, so one number per
-/// home says all.
+/// Each replica completes writes in order, so one number describes its progress.
 #[derive(Clone, Debug)]
 pub(super) struct Quorum {
     needed: usize,
-    /// The last write that each home has; none for a home that is out.
+    /// The last write that each replica has; none for a replica that is out.
     acked: Vec<Option<u64>>,
-    /// Those that are written to at once: as many as are needed, while there are so many.
+    /// The replicas that get each write at once: `needed` of them, while so many are in service.
     preferred: Vec<usize>,
     last: u64,
     durable: u64,
@@ -16,14 +16,15 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
-    /// `acked` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
+    /// `count` equal replicas, of which `needed` make a write durable. Those from `first` on are preferred.
+    /// Writes count from 1.
     pub(super) fn new(count: usize, needed: usize, first: usize) -> Quorum {
         debug_assert!((1..=count).contains(&needed), "a write quorum of {needed} among {count} log replicas");
         let preferred = (0..needed.min(count)).map(|next| (first + next) % count).collect();
         Quorum { needed, acked: vec![Some(0); count], preferred, last: 0, durable: 0, is_mirror: false }
     }
 
-    /// `acked` with equal logs, of which all that take part make a write durable.
+    /// `count` equal replicas. A write is durable when all that are in service have it.
     pub(super) fn mirror(count: usize) -> Quorum {
         Quorum { is_mirror: true, ..Quorum::new(count, count, 0) }
     }
@@ -39,7 +40,7 @@ impl Quorum {
         self.acked.get(replica).is_some_and(Option::is_some)
     }
 
-    /// The homes that take part, and whether each is waited for; those first.
+    /// The replicas that take part, and whether each is waited for; those first.
     pub(super) fn current(&self) -> Vec<(usize, bool)> {
         let others = (0..self.acked.len())
             .filter(|replica| self.acked[*replica].is_some() && !self.preferred.contains(replica));
@@ -50,7 +51,7 @@ impl Quorum {
             .collect()
     }
 
-    /// The homes that have all that is durable.
+    /// The replicas that have all that is durable.
     pub(super) fn complete(&self) -> Vec<usize> {
         (0..self.acked.len()).filter(|replica| self.acked[*replica] >= Some(self.durable)).collect()
     }
@@ -83,7 +84,7 @@ impl Quorum {
         was_in
     }
 
-    /// Puts others in the place of those that are out, or that were overtaken by homes that nobody waits for.
+    /// Replaces preferred replicas that have failed or were overtaken.
     fn choose(&mut self) {
         for at in (0..self.preferred.len()).rev() {
             let has = self.acked[self.preferred[at]];

@@ -1,4 +1,8 @@
-//! Carries the plan out: reads the homes, makes all of them equal, hands them to Raft.
+//! Recovers a voter's log: reads and verifies each replica, copies the chosen log to the others, and marks
+//! them complete.
+//!
+//! A replica *counts* towards the quorum only if it is marked complete under its expected incarnation. A
+//! replica that is being refilled from nothing does not count, so recovery may be interrupted anywhere.
 
 use super::LogReplicas;
 use super::plan::{Ballot, Common, Found, Place, Plan, plan};
@@ -9,13 +13,13 @@ use drive::log::{LogError, LogRecord, LogWrite, Mark, ShardLog};
 use std::sync::Arc;
 use types::ShardId;
 
-/// Bytes of entries copied to a home at once.
+/// Bytes of entries copied to a replica at once.
 const COPY_BYTES: usize = 4 << 20;
 
 /// Entries compared at once when two logs are matched.
 const MATCH_ENTRIES: u64 = 256;
 
-/// State of a home in its own mark.
+/// State of a replica in its own mark.
 const FILLING: u8 = 0;
 const WHOLE: u8 = 1;
 
@@ -61,8 +65,8 @@ fn forgotten(purged: Place) -> (Mark, Bytes) {
     (Mark::Purged, value.into())
 }
 
-/// Reads what `replica` has; every entry is checked on the way, so that a home that cannot give
-/// what it claims does not count.
+/// Reads a replica's state. Every entry is verified, so that a replica with unreadable entries does not
+/// count.
 fn find(replica: &LogReplica) -> Result<Found, MetadataError> {
     let counts = replica.log.mark(Mark::Home)? == Some(replica_mark(replica.incarnation, WHOLE).1);
     let ballot = replica.log.mark(Mark::Vote)?.map(ballot).transpose()?;
@@ -105,7 +109,7 @@ pub(crate) fn first_index(log_count: usize, replicas: &[LogReplica]) -> Option<u
     Some(common.purged.map_or(0, |purged| purged.index + 1))
 }
 
-/// Why the first home that does not count does not.
+/// The first error of a replica, which explains a missing quorum.
 struct Failed {
     shard: ShardId,
     first: Option<MetadataError>,
@@ -123,8 +127,8 @@ impl Failed {
     }
 }
 
-/// Opens the log of the voter: afterwards all homes that can be read and written are equal and whole. From then on
-/// `needed` of them make a write durable.
+/// Opens the log of the voter: afterwards all replicas that can be read and written are equal and whole. From
+/// then on `needed` of them make a write durable.
 pub(crate) async fn recover(
     config: &ShardConfig,
     needed: usize,
@@ -169,7 +173,7 @@ pub(crate) async fn recover(
     }
 }
 
-/// Marks empty homes as whole; those that took it.
+/// Marks empty replicas as complete. Returns those that succeeded.
 async fn begun<'a>(replicas: &[&'a LogReplica], failed: &mut Failed) -> Vec<&'a LogReplica> {
     let mut begun = Vec::new();
     for replica in replicas {
@@ -182,7 +186,8 @@ async fn begun<'a>(replicas: &[&'a LogReplica], failed: &mut Failed) -> Vec<&'a 
     begun
 }
 
-/// Gives all homes what they are to have in common; those that took it, or nothing if the source cannot be read.
+/// Makes all replicas equal to the source. Returns those that succeeded, or `None` if the source cannot be
+/// read.
 async fn equalized<'a>(
     replicas: &[&'a LogReplica],
     found: &[Found],
@@ -233,8 +238,8 @@ impl Broken {
     }
 }
 
-/// Makes the entries of `target` those of `source`. Of a home that counts, only what `source`
-/// has not is taken away, so it goes on counting if this is cut short.
+/// Makes the entries of `target` those of `source`. A replica that counts loses only entries that `source`
+/// lacks, so it still counts if this is interrupted.
 async fn fill(source: &ShardLog, target: &LogReplica, found: Found) -> Result<(), Broken> {
     let purged = source.mark(Mark::Purged).map_err(Broken::source)?;
     let purged_to = purged.clone().map(place).transpose().map_err(Broken::source)?;
@@ -245,7 +250,7 @@ async fn fill(source: &ShardLog, target: &LogReplica, found: Found) -> Result<()
     let common = match log.bounds() {
         _ if !found.counts => None,
         Some(_) => matched(source, log)?,
-        // It has forgotten all it had, which it had in common with everybody.
+        // It has purged all its entries, and purged entries are the same in all replicas.
         None => found.last.map(|last| last.index).filter(|last| last + 1 >= bounds.first),
     };
     let mut next = match common {

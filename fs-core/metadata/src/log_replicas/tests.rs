@@ -1,4 +1,4 @@
-//! When which home has a write.
+//! When each log replica receives a write.
 
 use super::*;
 use drive::log::LogOptions;

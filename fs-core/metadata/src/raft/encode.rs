@@ -1,4 +1,4 @@
-//! What Raft keeps, as bytes (`docs/formats/log.md`).
+//! The stored form of Raft's entries, votes and log ids (`docs/formats/log.md`).
 
 use super::types::{Entry, LogId, Membership, Vote, log_id};
 use crate::MetadataError;

@@ -1,4 +1,4 @@
-//! One command over a map; and the entries of a log over a copy of the map that is behind.
+//! Applies one command to a write set, and replays the log into a store replica that is behind.
 
 use super::RaftLog;
 use super::mark::Progress;
@@ -12,13 +12,13 @@ use map::{MapError, OrderedMap, Overlay, WriteSet};
 use openraft::EntryPayload;
 use std::sync::Arc;
 
-/// Keys beyond which the changes gathered from several entries go to the map.
+/// Keys beyond which the changes gathered from several entries go to the store.
 pub(super) const COMMIT_KEYS: usize = 4096;
 
 /// Applies one command over what `changes` has above `map`; only a command that is applied adds to them.
 ///
 /// # Errors
-/// [`MapError`]: the map cannot be read, and `changes` and host are as they were.
+/// [`MapError`]: the store cannot be read, and `changes` and host are as they were.
 pub(super) fn command(
     host: &mut Host,
     map: &dyn OrderedMap,

@@ -1,4 +1,5 @@
-//! Raft's log on the voter's homes. What is not applied yet is served from memory.
+//! Raft's log storage, on the voter's log replicas. The newest entries, and all that are not durable yet, are
+//! read from memory.
 
 use super::encode;
 use super::types::{Entry, LogId, TypeConfig, Vote, log_id};
@@ -20,7 +21,7 @@ use tokio::sync::Notify;
 /// Entries kept in memory for readers, beside those that are not durable yet.
 const TAIL_ENTRIES: usize = 256;
 
-/// Bytes read from a home at once.
+/// Bytes read from a log replica at once.
 const READ_BYTES: usize = 1 << 20;
 
 /// The voter's log; storage and reader at once. Clones share it.
@@ -251,8 +252,8 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         Ok(entries)
     }
 
-    /// The last entry of each leader. The library would look for each of them by halving, a read of the drive for each look, which
-    /// costs more with each life that the log remembers.
+    /// The last entry of each leader. openraft would bisect for each with a disk read at every step, which
+    /// gets slower with every restart that the log covers.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> Result<Vec<LogId>, io::Error> {
         let mut last_of_each: Vec<LogId> = Vec::new();
         self.walk((range.start().index, range.end().index + 1), |some| {
@@ -365,7 +366,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let marks = vec![(Mark::Purged, encode::id(&log_id))];
         let write = LogWrite { marks, purge_to: Some(log_id.index), ..LogWrite::default() };
         let gate = self.gate.clone();
-        // Nobody needs to wait: a purge that a crash takes is done again.
+        // No need to wait: a purge that is lost in a crash is repeated.
         self.replicas.write(
             write,
             Box::new(move |result| {

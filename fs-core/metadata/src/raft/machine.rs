@@ -1,4 +1,6 @@
-//! Raft's state machine: commands to the machine, their changes to the maps, all or nothing.
+//! Raft's state machine. It runs committed entries through the host, and commits their changes with the
+//! progress marker atomically to the primary store. Then it publishes the locks, replies, and queues the
+//! changes for the follower stores.
 
 use super::execute::{self, COMMIT_KEYS};
 use super::mark::Progress;
@@ -21,7 +23,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What was applied since the map was last made durable.
+/// What was applied since the store was last made durable.
 pub(crate) struct Since {
     own: Applied,
     together: Arc<PersistBudget>,
@@ -58,7 +60,7 @@ impl Since {
     }
 }
 
-/// How far every copy of the map is durable, as Raft wants to know it.
+/// How far every store replica is durable, as Raft wants to know it.
 #[derive(Clone)]
 pub(super) struct Persisted(Arc<Mutex<Option<SnapshotMeta>>>);
 
@@ -81,7 +83,7 @@ impl Persisted {
     }
 }
 
-/// The host of the machine and its maps under Raft.
+/// The host of the machine and its stores under Raft.
 pub(crate) struct Applier {
     host: Host,
     pending_transactions: Arc<PendingTransactions>,
@@ -100,7 +102,7 @@ impl Applier {
     /// `lone_voter` is the voter's id if it has no peers, and so must be a member.
     ///
     /// # Errors
-    /// [`MetadataError::Config`] when the maps are another voter's.
+    /// [`MetadataError::Config`] when the stores are another voter's.
     pub(crate) fn open(
         (host, pending_transactions): (Host, Arc<PendingTransactions>),
         stores: Arc<Stores>,
@@ -133,8 +135,7 @@ impl Applier {
         self.since.clone()
     }
 
-    /// Reads from another copy than `primary`, which could not be read, if that is still the one and there
-    /// is another.
+    /// Promotes a follower store, if the unreadable `primary` is still the primary.
     pub(crate) async fn replace_primary(&self, primary: u128) {
         if self.stores.primary().incarnation != primary {
             return;
@@ -145,7 +146,8 @@ impl Applier {
         }
     }
 
-    /// Runs a batch that is likely to be the next entry. Where the map cannot be read, applying it finds that out again.
+    /// Runs a batch that is likely to be the next entry. Where the store cannot be read, applying it finds
+    /// that out again.
     pub(crate) fn speculate(&mut self, batch: Batch) {
         self.speculation =
             Speculation::run(self.host.clone(), &self.stores.primary().map, self.progress.applied, batch)
@@ -171,7 +173,7 @@ impl Applier {
         Ok(replies)
     }
 
-    /// Applies a command, over another copy of the map when the primary cannot be read.
+    /// Applies a command, over another store replica when the primary cannot be read.
     async fn command(
         &mut self,
         changes: &mut WriteSet,
@@ -182,7 +184,7 @@ impl Applier {
             match execute::command(&mut self.host, &primary.map, changes, command) {
                 Ok(reply) => return Ok(reply),
                 Err(e) => match self.host.incompatibility(command) {
-                    // The map is not at fault, and no copy of it is given up.
+                    // The store is not at fault, and no copy of it is given up.
                     Some(why) => {
                         let index = self.progress.applied.map_or(0, |id| id.index + 1);
                         return Err(MetadataError::Incompatible(format!("log entry {index}: {why}")));
@@ -193,7 +195,7 @@ impl Applier {
         }
     }
 
-    /// Content and mark in one commit; only then does anybody hear of it.
+    /// Commits content and progress marker atomically, and only then replies.
     async fn commit(&self, changes: &mut WriteSet, answers: &mut Answers) -> Result<(), MetadataError> {
         debug_assert!(self.host.cluster_version() >= self.gate.cluster_version(), "the version went back");
         let changes = Arc::new(std::mem::take(changes));

@@ -1,5 +1,5 @@
-//! How far a copy of the map is: what it keeps beside the machine's content, committed with it
-//! (`docs/formats/log.md`).
+//! The progress marker of a store replica: its incarnation, last applied entry and membership. It is
+//! committed atomically with the content (`docs/formats/log.md`).
 
 use super::types::{LogId, SnapshotMeta, StoredMembership};
 use crate::MetadataError;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Version of the mark.
 const VERSION: u8 = 2;
 
-/// The last entry in a copy of the map, and the membership as of then. Clones are cheap.
+/// The last entry in a store replica, and the membership as of then. Clones are cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(in crate::raft) applied: Option<LogId>,
@@ -36,12 +36,12 @@ impl Progress {
     }
 }
 
-/// Whose copy it is, and how far.
+/// The marker as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
-    /// Of the seat that the copy was made for.
+    /// The incarnation under which the store was written.
     pub(crate) incarnation: u128,
-    /// False while it is filled: then `progress` says nothing.
+    /// False while the store is being filled; `progress` is then meaningless.
     pub(crate) is_whole: bool,
     pub(crate) progress: Progress,
 }

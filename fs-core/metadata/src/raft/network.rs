@@ -1,4 +1,4 @@
-//! The network of a voter that has no peers: nobody can be reached.
+//! The network of a lone voter: every call fails as unreachable.
 
 use super::types::{Node, Snapshot, SnapshotData, TypeConfig, Vote};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};

@@ -1,4 +1,4 @@
-//! Calls to other voters, and openraft's network on top of them.
+//! Calls to other voters with timeouts and retries, and openraft's network on top of them.
 
 use super::snapshot::Sender;
 use super::types::{Node, Snapshot, SnapshotData, TypeConfig, Vote};
@@ -25,8 +25,8 @@ const URGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of the first attempt to deliver entries. It doubles with each attempt that runs out.
 const BULK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a message is repeated before openraft hears of the failure. It logs every failure, and cannot
-/// purge entries while they are in flight.
+/// How long a message is repeated before the failure is reported to openraft. It logs every failure, and
+/// cannot purge entries while they are in flight.
 const RETRY_PERIOD: Duration = Duration::from_secs(15);
 
 /// The pause between two attempts doubles from the first value to the second.

@@ -1,4 +1,5 @@
-//! What Raft takes for a snapshot: all copies of the map made durable, so that the log can be purged.
+//! Builds a Raft snapshot by syncing all store replicas in service. No data are copied; the log may then be
+//! purged.
 
 use super::machine::{Persisted, Since};
 use super::mark::Progress;
@@ -9,7 +10,7 @@ use openraft::storage::RaftSnapshotBuilder;
 use std::io;
 use std::sync::Arc;
 
-/// Makes the maps durable; the log is purged behind them, never before.
+/// Makes the stores durable; the log is purged behind them, never before.
 pub(crate) struct Persist {
     pub(super) stores: Arc<Stores>,
     pub(super) gate: Arc<Gate>,

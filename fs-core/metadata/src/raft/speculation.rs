@@ -1,7 +1,7 @@
-//! Commands that are run while their entry is being written to the log, when the shard has nothing else to do.
+//! Runs a batch while its entry is being written to the log, so that execution overlaps the sync.
 //!
-//! Host and machine are deterministic, so the outcome is the one that applying the entry would have, if nothing else is applied first.
-//! Nobody sees it until the entry is committed.
+//! Host and machine are deterministic, so the result equals that of applying the entry, unless another entry
+//! is applied first. It stays invisible until the entry is committed.
 
 use super::execute;
 use super::types::LogId;
@@ -24,7 +24,7 @@ impl Speculation {
     /// Runs `batch` with `host` over `map`, which are as the entry `after` has left them.
     ///
     /// # Errors
-    /// [`MapError`]: the map cannot be read.
+    /// [`MapError`]: the store cannot be read.
     pub(super) fn run(
         mut host: Host,
         map: &dyn OrderedMap,

@@ -1,4 +1,4 @@
-//! openraft's own suite of storage tests, on our log and map.
+//! Runs openraft's storage test suite on Plexus's log and store.
 
 use super::types::TypeConfig;
 use super::{Applier, RaftLog, Since};
@@ -26,7 +26,7 @@ impl Machine for Nothing {
     }
 }
 
-/// Fresh stores on this many homes.
+/// Fresh stores on this many log replicas.
 struct Builder(usize);
 
 type Folders = (TempDir, Vec<DriveLog>, DriveMap);

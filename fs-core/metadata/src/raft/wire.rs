@@ -111,15 +111,14 @@ pub(crate) enum Request {
         shard: ShardId,
         step: SnapshotStep,
     },
-    /// A leader of a release before cluster version 9 offers a part of its tenure.
+    /// Sent only by releases before 0.12, like the next two variants, and refused. They keep the later
+    /// variants' indexes.
     Offer {
         tenure: (u64, u64),
         shards: Vec<ShardId>,
         note: Bytes,
     },
-    /// Only those releases send this variant, and only to each other.
     Reserved,
-    /// Declines or withdraws an offer.
     End {
         tenure: (u64, u64),
         blamed: Option<u64>,

@@ -1,4 +1,4 @@
-//! A shard that is here or elsewhere.
+//! A [`Member`] that is either local or remote.
 
 use super::{RemoteShard, RemoteView};
 use crate::{Answer, Locking, Member, MetadataError, Record, ShardView, TxId, UnderWay};

@@ -1,10 +1,11 @@
-//! What is known of a map: all entries of some ranges.
+//! A remote view's cache: key ranges of which it has every entry, so that it also knows which keys are
+//! absent.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
-/// Entries, and the ranges of which no others are.
+/// The fetched entries, and the ranges that they cover completely.
 #[derive(Clone, Default)]
 pub(crate) struct RangeCache {
     entries: BTreeMap<Bytes, Bytes>,

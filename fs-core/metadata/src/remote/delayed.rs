@@ -1,4 +1,4 @@
-//! For simulations: a shard behind a fabric in memory that takes its time.
+//! For simulations: a remote shard behind an in-memory fabric with latency.
 
 use super::wire::{Failure, ShardAsk, ShardLimits, ShardTell};
 use super::{RemoteShard, ShardService};
@@ -15,7 +15,7 @@ struct Delayed<M: Member, W> {
     wait: W,
 }
 
-/// `member` as one sees it from afar: every message is written down and read again, and waits both ways.
+/// `member` as a remote shard. Every message is encoded and decoded, and is delayed in both directions.
 pub fn far_away<M: Member>(member: M, wait: impl Fn() -> Duration + Send + Sync + 'static) -> RemoteShard {
     let delayed = Delayed { service: ShardService::new(member), wait };
     RemoteShard::over(&Client::in_process(Arc::new(delayed), &ShardLimits::of_connection()))

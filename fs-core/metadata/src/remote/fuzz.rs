@@ -1,4 +1,4 @@
-//! What comes over the fabric, for a fuzzer.
+//! Feeds arbitrary requests and replies to both ends of a remote shard, for a fuzzer.
 
 use super::entries::Packer;
 use super::member::Channels;

@@ -1,4 +1,5 @@
-//! A shard elsewhere, as a member of the shards.
+//! The client of a remote shard. Commands and reads use separate connections, and may wait for a new owner
+//! after a fail-over.
 
 use super::connection::{Connection, ShardDialer, await_lease};
 use super::view::RemoteView;
@@ -17,14 +18,14 @@ use types::limits::COMMAND_BYTES_MAX;
 
 /// How long a command may take before it is not known what became of it.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(60);
-/// How long a question may take.
+/// The timeout of a read.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a read or a command waits for another group to have an owner, and the pause between its attempts.
 const FAIL_OVER_WAIT: Duration = Duration::from_secs(10);
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
-/// Views that have ended and of which the server is told with a later question; more are told at once.
+/// Dropped views are reported with a later read. This many schedule a report of their own.
 const RELEASED_MAX: usize = VIEWS_MAX / 4;
-/// How long it may take until the server is told.
+/// The delay of such a report.
 const RELEASE: Duration = Duration::from_millis(200);
 
 /// Uses a shard over the fabric. Clones are handles of the same.
@@ -33,7 +34,7 @@ pub struct RemoteShard {
     channels: Arc<Channels>,
 }
 
-/// The connections to a shard: what reads does not wait behind what writes.
+/// The connections to a shard. Reads have their own, so that they do not queue behind commands.
 pub(crate) struct Channels {
     commands: Connection,
     reads: Connection,
@@ -87,7 +88,7 @@ impl Channels {
         }
     }
 
-    /// To nobody.
+    /// Channels that cannot connect.
     #[cfg(feature = "fuzz")]
     pub(crate) fn nowhere() -> Channels {
         let connection = || {
@@ -102,7 +103,7 @@ impl Channels {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Nobody needs the view any more. The server hears of it with the next question, or soon.
+    /// Releases a view. The server is notified with the next read, or after [`RELEASE`].
     pub(crate) fn release(self: &Arc<Self>, view: u64) {
         let first = {
             let mut released = self.released.lock();
@@ -133,14 +134,14 @@ impl Channels {
         }
     }
 
-    /// Those that the server has not been told of.
+    /// Takes the released views that have not been reported.
     pub(crate) fn released(&self) -> Vec<u64> {
         let mut released = self.released.lock();
         let some = released.len().min(VIEWS_MAX);
         released.drain(..some).collect()
     }
 
-    /// Asks what changes nothing.
+    /// Sends a read-only request.
     pub(crate) async fn read(&self, ask: Ask) -> Result<(Tell, Bytes), MetadataError> {
         if self.caller.is_none() {
             return self.read_once(ask, Some(READ_DEADLINE)).await;

@@ -1,4 +1,5 @@
-//! A shard's end of the fabric.
+//! The server of a remote shard. It passes commands on unless their sender is fenced, and keeps a snapshot
+//! for each open view. In a cluster it replies to a read only under its tenure's lease.
 
 use super::cache::after;
 use super::connection::await_lease;
@@ -19,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a view is kept that nobody uses.
+/// How long an idle view is kept.
 const UNUSED_MAX: Duration = Duration::from_secs(600);
-/// How often such views are looked for.
+/// How often idle views are swept.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The views of one connection, each with when it was used last.
@@ -33,7 +34,7 @@ struct Table<V> {
     swept: Instant,
 }
 
-/// Answers for a shard.
+/// Serves one shard over the fabric.
 pub struct ShardService<M: Member> {
     member: M,
     table: Mutex<Table<M::View>>,
@@ -174,7 +175,7 @@ impl<M: Member> Handler<ShardAsk, ShardTell> for ShardService<M> {
 }
 
 impl<V> Table<V> {
-    /// Takes out what nobody uses, and what was opened by a question whose connection had ended.
+    /// Removes idle views, including those opened by a request whose connection had already ended.
     fn unused(&mut self, now: Instant) -> Vec<Arc<V>> {
         let mut gone = Vec::new();
         for views in self.of.values_mut() {
@@ -235,7 +236,7 @@ fn read_key(view: &dyn OrderedMap, key: Bytes, behind: u32, packer: &mut Packer)
             last = Some(after(key));
             true
         });
-        // What stopped it, nobody has asked for.
+        // An error of the read-ahead is not reported.
         to = match last {
             _ if scanned.is_ok() && !cut => Bytes::from(end.max(to.to_vec())),
             Some(last) => last,
@@ -302,7 +303,7 @@ fn read_range(
     let entries = (packer.entries() - before) as u32;
     let (from, to) = match (scanned, last) {
         (Ok(()), _) if !full => (from, to),
-        // Up to what stopped it: who wants more asks again, and hears why.
+        // A partial result. The client gets the error when it asks for the rest.
         (_, Some(last)) if ascending => (from, after(&last)),
         (_, Some(last)) => (last, to),
         (Err(error), None) => return stopped(from, to, error),

@@ -1,4 +1,4 @@
-//! A view from afar reads as the view that it is of.
+//! A remote view reads the same as the local view behind it.
 
 use super::delayed::far_away;
 use super::wire::{Ask, Found, Tell, Want};

@@ -1,4 +1,5 @@
-//! A view of a shard elsewhere.
+//! The client's view of a remote shard: serves reads from its cache, records misses, and fetches them with
+//! read-ahead.
 
 use super::cache::{RangeCache, after};
 use super::entries::unpack;
@@ -17,8 +18,8 @@ const FIRST_ENTRIES: u32 = 128;
 /// Entries behind a key that are fetched with it: with the first, the second, and all others.
 const BEHIND: [u32; 3] = [0, 64, 256];
 
-/// A shard's map as it was when this was first asked for something. Empty at first: what is read and not here gives
-/// [`MapError::Absent`], and is here after [`ShardView::fetch`].
+/// A snapshot of a remote shard, pinned at the first request. A read of an unfetched key gives
+/// [`MapError::Absent`], and succeeds after [`ShardView::fetch`].
 pub struct RemoteView {
     channels: Arc<Channels>,
     number: u64,
@@ -120,14 +121,14 @@ impl RemoteView {
     }
 }
 
-/// Entries to fetch of a range. Who looks for the first of many wants few; who has read some and goes on, all.
+/// Entries to fetch of a range. A new scan often needs only a few; a continued scan probably needs all.
 fn page(goes_on: bool) -> u32 {
     if goes_on { PAGE_ENTRIES as u32 } else { FIRST_ENTRIES }
 }
 
 #[cfg(feature = "fuzz")]
 impl RemoteView {
-    /// Takes an answer of somebody.
+    /// Processes an arbitrary reply.
     pub(crate) fn learns(&self, wants: &[Want], found: Vec<Found>, payload: Bytes) -> Result<(), MapError> {
         self.learn(&mut self.state.lock(), wants, found, payload)
     }
@@ -143,7 +144,7 @@ impl RemoteView {
     }
 }
 
-/// Whether this brings nearer to an end what was asked.
+/// Whether `found` fits `want` and makes progress.
 fn answers(want: &Want, found: &Found) -> bool {
     if found.entries as usize > PAGE_ENTRIES || found.from >= found.to {
         return false;

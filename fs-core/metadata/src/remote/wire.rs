@@ -1,4 +1,4 @@
-//! What a shard and those who use it say to each other over the fabric.
+//! The requests and replies of a remote shard, and their limits.
 
 use crate::{Locking, MetadataError, Refused, Run, TxId, UnderWay};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::COMMAND_BYTES_MAX;
 use types::{ShardId, Slot};
 
-/// Questions of one message.
+/// Keys and ranges in one request.
 pub(crate) const WANTS_MAX: usize = 64;
 /// Bytes of keys and values in one answer, about: one more entry fits behind it.
 pub(crate) const PAGE_BYTES: usize = 256 << 10;
@@ -19,11 +19,11 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 512 << 10;
 /// Views of one connection that the server keeps; a further one ends the one that was used the longest time ago.
 pub(crate) const VIEWS_MAX: usize = 1024;
 
-/// A question to a shard.
+/// A request to a shard.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ShardAsk(pub(crate) Ask);
 
-/// A shard's answer.
+/// A shard's reply.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ShardTell(pub(crate) Result<Tell, Failure>);
 

@@ -1,4 +1,4 @@
-//! Reads of this voter's own replicas, whether it leads them or not, for checking.
+//! Lets a checker read this voter's own replicas, whether it leads them or not.
 
 use super::Tenure;
 use crate::{Locking, MetadataError, View};

@@ -1,4 +1,8 @@
-//! A period in which the shards of a group keep their leader, and the fenced access to them.
+//! A tenure is a period in which one voter leads all shards of a group, each in a fixed term.
+//!
+//! It begins with a barrier: an empty entry in every shard, after which each command of an earlier tenure is
+//! applied or never will be. Commands carry the tenure's fence, and are refused once it has ended. A read is
+//! linearizable if [`Tenure::has_lease`] holds after it.
 
 use super::lease::Promises;
 use super::{Group, Grouping, Leadership, Voter, membership, once_set};

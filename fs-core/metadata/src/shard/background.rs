@@ -1,11 +1,11 @@
-//! Commands that nobody waits for, until the entry of one that somebody waits for takes them along.
+//! Delays background commands briefly, so that they share a log entry with the next foreground command.
 
 use super::worker::{EntryBuilder, QueuedCommand};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Who has had an answer is expected to have the next command within this time, and so long one of these waits for it.
+/// A client is expected to send its next command within this time, so a background command waits this long.
 const DELAY_MAX: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
@@ -13,17 +13,17 @@ pub(super) struct BackgroundQueue {
     waiting: VecDeque<QueuedCommand>,
     /// Until when the first of them waits.
     until: Option<Instant>,
-    /// When the last command came that somebody waits for.
+    /// When the last foreground command arrived.
     last_foreground: Option<Instant>,
 }
 
 impl BackgroundQueue {
-    /// Somebody has a command who waits for it.
+    /// Records the arrival of a foreground command.
     pub(super) fn note_foreground(&mut self) {
         self.last_foreground = Some(Instant::now());
     }
 
-    /// Takes what came aside, or gives it back because there is nobody to wait for.
+    /// Queues a background command, or returns it if no foreground command is expected.
     pub(super) fn take(&mut self, queued: QueuedCommand) -> Option<QueuedCommand> {
         let now = Instant::now();
         if self.last_foreground.is_none_or(|at| now - at > DELAY_MAX) {

@@ -1,4 +1,6 @@
-//! The shard's worker: starts Raft, folds commands into entries, one entry at a time.
+//! A shard's worker thread. It recovers the log and the stores, starts Raft, and then batches queued commands
+//! into log entries, with one entry in flight. It also triggers the syncs of the stores, after which the log
+//! is purged.
 
 use super::background::BackgroundQueue;
 use crate::batch::{Batch, COMMANDS_MAX, Replies};
@@ -26,14 +28,14 @@ const ENTRY_BYTES: usize = 1 << 20;
 /// How long the voter may take to win an election in which nobody else votes.
 const ELECTION: Duration = Duration::from_secs(60);
 
-/// The part of what may be applied before the maps are made durable that an opening may have to apply again: beyond it
-/// they are made durable then, so that short lives do not each take longer than the one before.
+/// A start that replays more than this fraction of the sync limits syncs the stores. Otherwise each of many
+/// short runs would replay more than the one before.
 const REPLAY_DIVISOR: u64 = 64;
 
-/// Of so few callers the shard's thread goes on with what they do next, mostly to send a reply: to wake others for that takes
-/// longer. Where more wait, they are worth the processors that there are.
+/// For so few callers, the shard's thread runs their continuations, which mostly send a reply: waking another
+/// thread takes longer. More callers are worth the other processors.
 const INLINE_CALLERS_MAX: usize = 2;
-/// What they do is one task within another.
+/// A continuation consists of nested tasks.
 const INLINE_STEPS: usize = 4 * INLINE_CALLERS_MAX;
 
 /// How often a follower, which gets no commands, checks whether its store is due to be synced.
@@ -56,7 +58,7 @@ type Reply = oneshot::Sender<Result<Bytes, MetadataError>>;
 pub(super) enum Request {
     Command {
         queued: QueuedCommand,
-        /// Nobody waits for it.
+        /// See [`crate::Shard::submit_aside`].
         background: bool,
     },
     Barrier {
@@ -66,13 +68,13 @@ pub(super) enum Request {
     Close {
         done: oneshot::Sender<Result<(), MetadataError>>,
     },
-    /// Answered once what came before is answered, and nobody goes on with that here.
+    /// See [`crate::Shard::settle`].
     Settle {
         done: oneshot::Sender<()>,
     },
 }
 
-/// A command, and who has it.
+/// A command and its reply channel.
 pub(super) struct QueuedCommand {
     pub(super) command: Command,
     pub(super) reply: Reply,
@@ -80,7 +82,7 @@ pub(super) struct QueuedCommand {
     pub(super) fence: Option<Fence>,
 }
 
-/// Commands of the next entry, and who waits for them.
+/// The commands of the next entry, and their reply channels.
 #[derive(Default)]
 pub(super) struct EntryBuilder {
     commands: Vec<Command>,
@@ -145,7 +147,7 @@ impl Drop for Ending {
     }
 }
 
-/// The shard's life, from its opening to its end.
+/// Runs the shard from its opening to its end.
 pub(super) fn run(
     (config, mode): (ShardConfig, Mode),
     requests: mpsc::Receiver<Request>,
@@ -282,7 +284,7 @@ impl Running {
                         self.gate.stop(&stopped("the metadata store cannot be read"));
                         continue;
                     }
-                    // The applier is the one who may change it, between two entries.
+                    // Only the applier may change the primary, between two entries.
                     let changed = self.raft.with_state_machine(move |applier: &mut Applier| {
                         Box::pin(async move { applier.replace_primary(primary).await })
                     });
@@ -401,7 +403,7 @@ impl Running {
         let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
             Box::pin(async move { applier.speculate(batch) })
         });
-        // In this order, so that the homes have it first. That Raft has ended is told by the write.
+        // In this order, so that the log's write starts first. The write reports if Raft has ended.
         let (written, _) = join(written, run).await;
         Ok(Some(written.map_err(stopped)?.data))
     }
@@ -414,7 +416,7 @@ impl Running {
         }
     }
 
-    /// Asks for the maps to be made durable when enough was applied since it was.
+    /// Asks for the stores to be made durable when enough was applied since it was.
     async fn persist_when_due(&self, due: &mut (u64, u64)) -> bool {
         let (commands, bytes) = (self.since.commands(), self.since.bytes());
         let limits = (self.options.persist_commands, self.options.persist_bytes);
@@ -431,7 +433,7 @@ impl Running {
         true
     }
 
-    /// Ends Raft, then makes the maps durable unless something had failed.
+    /// Ends Raft, then makes the stores durable unless something had failed.
     async fn end(self) -> Result<(), MetadataError> {
         let _ = self.raft.shutdown().await;
         self.log.even_out();

@@ -1,4 +1,4 @@
-//! The transactions that this executor has under way: their numbers, and the floor below which all have ended.
+//! Numbers this executor's transactions, and tracks the floor below which all have ended.
 
 use crate::{Run, TxId};
 use parking_lot::Mutex;
@@ -79,12 +79,12 @@ impl Active {
         }
     }
 
-    /// Whether it is one of this executor's life, and under way.
+    /// Whether it is running in this epoch of this executor.
     pub(super) fn is_under_way(&self, tx: TxId) -> bool {
         self.is_ours(tx) && self.state.lock().under_way.contains(&tx.number)
     }
 
-    /// Whether it is one of this executor's, in this life or before.
+    /// Whether it belongs to this executor, in any epoch.
     pub(super) fn is_of_this(&self, tx: TxId) -> bool {
         tx.executor == self.executor
     }

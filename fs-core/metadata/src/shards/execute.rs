@@ -1,4 +1,6 @@
-//! The executor: runs a command that needs several shards until it has taken effect in all of them, or in none.
+//! The executor of a transaction. It makes a dry run of the command, prepares the participants, asks the
+//! coordinator to commit, replies, and distributes the decision. After a conflict it tries again with a new
+//! id and the same age.
 
 use super::active::Begun;
 use super::recover::ABANDON_TIMEOUT;
@@ -15,15 +17,15 @@ use tokio::time::{Instant, timeout};
 use types::ShardId;
 use types::limits::COMMAND_BYTES_MAX;
 
-/// Times that a try looks again before it lets go of what it holds.
+/// The dry runs that an attempt repeats before it releases its locks.
 const REPLANS_MAX: u32 = 8;
-/// Pause when nobody can be waited for by name.
+/// The pause when there is no particular transaction to wait for.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// What became of one try.
 enum End {
     Done(Bytes),
-    /// Nothing happened; begin anew when this holds nothing any more.
+    /// Nothing happened; try again once this lock is released.
     Again(Option<Locked>),
     Failed(MetadataError),
 }
@@ -61,10 +63,10 @@ impl<M: Member> Inner<M> {
     async fn operate(self: Arc<Self>, operation: &Operation, reply_to: ReplySender) {
         let mut reply_to = Some(reply_to);
         let mut respond = |outcome| {
-            // Who gave up waiting need not be told.
+            // The caller may have gone.
             drop(reply_to.take().map(|reply_to| reply_to.send(outcome)));
         };
-        // Whoever is quick comes first at a look. Who was in vain so often asks the shards, which go by age.
+        // Dry runs favour the fastest executor. After several failures, queue at the shards, which go by age.
         let mut tries = 0;
         while Instant::now() < operation.deadline {
             let on_lock = if tries < CONFLICTS_MAX { OnLock::Wait } else { OnLock::Queue };
@@ -121,7 +123,7 @@ impl<M: Member> Inner<M> {
         on_lock: OnLock,
     ) -> Result<DryRun, MetadataError> {
         match self.dry_run_unlocked(operation, tx, on_lock).await? {
-            // Who holds something already must not lose it to whoever is quicker.
+            // An attempt that has locks must not lose them to a faster one.
             DryRun::Again(Some(locked)) if on_lock == OnLock::Queue || tx.is_some() => {
                 let plan = self.dry_run_past_locks(operation).await?;
                 Ok(plan.map_or(DryRun::Again(Some(locked)), DryRun::Plan))
@@ -162,8 +164,8 @@ impl<M: Member> Inner<M> {
         }
     }
 
-    /// What the command would write if nobody held anything. It may be wrong: so all that was read is for the
-    /// shards to compare, what is under a guard too, and an answer that writes nothing does not count.
+    /// Plans the command as if there were no locks. The reads may be stale, so the shards must validate all
+    /// of them, guarded ones included, and a result without writes is discarded.
     async fn dry_run_past_locks(
         self: &Arc<Self>,
         operation: &Operation,
@@ -306,7 +308,7 @@ impl<M: Member> Inner<M> {
         if alone { End::Again(wait) } else { self.ask(coordinator, attempt, wait, None).await }
     }
 
-    /// The coordinator was asked to commit, and has not said that it did: after this, it has or never will.
+    /// Resolves a `Commit` that was not confirmed. Afterwards it has taken effect, or never will.
     async fn ask(
         &self,
         coordinator: ShardId,
@@ -326,7 +328,8 @@ impl<M: Member> Inner<M> {
         }
     }
 
-    /// Tells everybody what was decided, and lets the coordinator forget. Whether all have heard.
+    /// Sends the decision to the participants, and then lets the coordinator forget it. Returns whether all
+    /// replied.
     async fn conclude(&self, attempt: &Attempt, begun: &Begun, commit: bool) -> bool {
         let (tx, participants) = (attempt.tx, attempt.participants());
         debug_assert!(begun.floor() <= tx.number, "the floor has passed a running transaction");
@@ -346,12 +349,12 @@ impl<M: Member> Inner<M> {
     }
 }
 
-/// What a look does about locks that it meets.
+/// What a dry run does when it meets a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnLock {
     /// It waits, and tries again when they are gone.
     Wait,
-    /// It has itself queued by the shards, and has all locked that it reads.
+    /// It queues at the shards, and locks all that it reads.
     Queue,
 }
 
@@ -360,7 +363,7 @@ enum DryRun {
     Plan(Plan),
     /// It writes nothing.
     Reply(Bytes),
-    /// What was seen was of no one moment, or is locked.
+    /// The views were inconsistent, or a key is locked.
     Again(Option<Locked>),
 }
 
@@ -368,7 +371,7 @@ fn locked((shard, tx): (ShardId, TxId)) -> Locked {
     Locked { shard, holder: tx.as_u128() }
 }
 
-/// Nothing was changed by looking: where a shard is only away for now, the caller may come again.
+/// A dry run changes nothing, so the caller may retry if a shard is only unreachable.
 fn unseen(error: MapError) -> MetadataError {
     match error {
         MapError::Away(why) => {

@@ -1,7 +1,8 @@
-//! Ends transactions whose executor is gone: everybody hears the same, from what the coordinator knows.
+//! Ends abandoned transactions. The coordinator's log alone decides the outcome, so all participants get the
+//! same one.
 //!
-//! Each owner resolves what is pending in its own shards. Taking a live executor for gone is safe: its transaction
-//! aborts, and it tries again.
+//! Each owner resolves the transactions that are pending in its own shards. Mistaking a live executor for a
+//! dead one is safe: its transaction aborts, and it tries again.
 
 use super::Inner;
 use crate::{Answer, Member, MetadataError, Record, Run, TxId};
@@ -54,7 +55,7 @@ async fn left<M: Member>(set: &Inner<M>) -> Result<Vec<Left>, MetadataError> {
     Ok(left)
 }
 
-/// Ends all that this executor has left in a former life.
+/// Resolves the transactions of this executor's earlier runs.
 pub(super) async fn all<M: Member>(set: &Inner<M>) -> Result<(), MetadataError> {
     for one in left(set).await? {
         if set.active.is_of_this(one.tx()) {
@@ -102,7 +103,7 @@ async fn resolve<M: Member>(set: &Inner<M>, tx: TxId, coordinator: ShardId) -> R
     }
 }
 
-/// Looks for what is left whenever somebody has a reason to, and until nothing is. With other groups it also polls,
+/// Resolves abandoned transactions whenever it is woken, until none is left. With other groups it polls,
 /// because their executors fail without notice.
 pub(super) async fn run<M: Member>(set: Arc<Inner<M>>) {
     let mut due = BTreeMap::new();

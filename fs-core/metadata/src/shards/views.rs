@@ -1,4 +1,7 @@
-//! One map out of the views of all shards.
+//! One ordered map over the views of all shards.
+//!
+//! Each shard's snapshot is taken at its first read, so the snapshots are of different moments.
+//! [`Views::hold`] validates a query by repeating its reads of all shards but the last.
 
 use super::Inner;
 use crate::host::holders;
@@ -10,7 +13,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use types::ShardId;
 
-/// All shards, each as it was when it was first asked: that one at a time, in the order of the questions.
+/// A view of all shards, each with a snapshot from its first read.
 pub struct Views<M: Member> {
     set: Arc<Inner<M>>,
     locking: Locking,
@@ -123,12 +126,12 @@ impl<M: Member> Views<M> {
         }
     }
 
-    /// Lets go of what was fetched: for who goes through much, and does not come back.
+    /// Drops the cached entries, for long scans that do not return to them.
     pub fn forget(&self) {
         self.opened.lock().iter().for_each(|(_, view)| view.forget());
     }
 
-    /// Fetches what was read in vain, with [`MapError::Absent`].
+    /// Fetches the keys whose reads failed with [`MapError::Absent`].
     ///
     /// # Errors
     /// Those of the shards.

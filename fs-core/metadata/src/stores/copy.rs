@@ -1,11 +1,11 @@
-//! A copy of the map with the mark that says whose it is and how far.
+//! One store replica. Every commit to it includes the progress marker.
 
 use crate::MetadataError;
 use crate::raft::{Mark, Progress};
 use drive::map::ShardMap;
 use map::WriteSet;
 
-/// A copy of the map, for the seat of this incarnation. Clones are handles of the same.
+/// A store replica and its incarnation. Clones are handles of the same.
 #[derive(Clone)]
 pub(crate) struct Copy {
     pub(crate) map: ShardMap,
@@ -18,7 +18,7 @@ impl Copy {
         self.commit_as(true, changes, progress.clone())
     }
 
-    /// The same while it is being filled: whoever finds it so knows that it is not whole.
+    /// Commits changes during a fill, with a marker that says the replica is incomplete.
     pub(crate) fn commit_part(&self, changes: &WriteSet) -> Result<(), MetadataError> {
         self.commit_as(false, changes, Progress::default())
     }

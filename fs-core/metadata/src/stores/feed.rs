@@ -1,4 +1,5 @@
-//! The bounded queue to one further copy of the map, and the worker at its end.
+//! A follower store's thread, and the bounded queue of changes to it. The thread merges several changes into
+//! one commit.
 
 use super::copy::Copy;
 use super::fill::fill;
@@ -18,13 +19,13 @@ const STEPS: usize = 1024;
 /// Bytes of changes that wait at most.
 const BYTES: usize = 8 << 20;
 
-/// How long a follower that has all there is lets more come together: it is not woken for each step.
+/// How long an idle follower lets changes accumulate, so that it is not woken for each.
 const GATHER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Steps of one commit, at most.
 const COMMIT_STEPS_MAX: usize = 32;
 
-/// What a follower is told, in the order of the log.
+/// A request to a follower, in log order.
 pub(super) enum Step {
     /// What the primary has committed.
     Apply { changes: Arc<WriteSet>, progress: Progress, _room: OwnedSemaphorePermit },
@@ -42,7 +43,7 @@ pub(super) enum Work {
     Fill(Progress),
 }
 
-/// The way to a follower. Clones are the same way.
+/// The queue to a follower. Clones share it.
 #[derive(Clone)]
 pub(super) struct Feed {
     pub(super) incarnation: u128,
@@ -148,7 +149,7 @@ async fn follow(shared: &Shared, copy: &Copy, steps: &mut mpsc::Receiver<Step>) 
                 Step::Apply { changes, progress, .. } => gathered.add(changes, progress),
                 Step::Persist { done } => {
                     gathered.commit(copy)?;
-                    // Beside the steps that follow: tables take their time.
+                    // Concurrently with later steps, since writing tables is slow.
                     let map = copy.map.clone();
                     shared.workers.blocking(move || done.send(map.persist().map_err(MetadataError::from)));
                 }
@@ -165,7 +166,8 @@ async fn follow(shared: &Shared, copy: &Copy, steps: &mut mpsc::Receiver<Step>) 
     Ok(())
 }
 
-/// Changes of several steps for one commit: half of their keys are the same in each, as those of a folder and its account are.
+/// Merges several steps into one commit. About half of their keys repeat, such as a directory and its usage
+/// counters.
 #[derive(Default)]
 struct Gathered {
     changes: WriteSet,

@@ -1,10 +1,9 @@
-//! Filling a copy of the map from the primary, while the primary goes on.
+//! Copies the primary store to an empty replica while the shard serves.
 //!
-//! The copy goes through the keys in order, in small steps, each from the primary as it is then. In
-//! between it takes the changes that the primary has committed, as far as they are of keys that it has
-//! been through. A change that a step had seen already is made once more: changes say what becomes of a
-//! key, not what to do with it, so once all changes up to the last step's place are in, the copy is what
-//! the primary was there.
+//! The replica copies the keys in order and in small steps, each from a new snapshot of the primary. Between
+//! steps it applies the primary's changes to the keys that it has copied already. A change sets or deletes a
+//! key, so applying one that a snapshot already contained is harmless. Once the replica has all changes up to
+//! the last snapshot, it equals the primary.
 
 use super::Shared;
 use super::copy::Copy;
@@ -32,7 +31,7 @@ struct Filling<'a> {
     /// Keys below are in the copy; none: all are.
     below: Option<Vec<u8>>,
     received: Progress,
-    /// Who waits for what was heard to be durable.
+    /// The sync requests, which are answered when the fill is complete.
     waiting: Vec<oneshot::Sender<Result<(), MetadataError>>>,
 }
 
@@ -137,7 +136,7 @@ impl Filling<'_> {
                 self.waiting.push(done);
                 Ok(())
             }
-            // Only whole copies are asked; who asks hears that this one is none.
+            // Only complete replicas are promoted. Dropping the channel refuses the request.
             Step::HandOver { .. } => Ok(()),
         }
     }

@@ -1,4 +1,5 @@
-//! Opening the copies of the map: finds what is at the seats, brings up what can be, begins anew what cannot.
+//! Opens a shard's store replicas: inspects each, chooses the primary, replays the log into followers that
+//! are behind, and empties the replicas that must be filled.
 
 use super::copy::Copy;
 use super::plan::{Fate, Found, Unfit, plan};
@@ -19,14 +20,14 @@ pub(crate) struct Opened {
     pub(crate) out: Vec<u128>,
 }
 
-/// A seat as it was found.
+/// A store replica as it was found.
 struct Inspected {
     found: Found<LogId>,
     progress: Progress,
     map: Option<ShardMap>,
 }
 
-/// Opens the copies at the seats of `config` over `log`, which is recovered. Blocks on the disks.
+/// Opens the store replicas of `config` over the recovered `log`. Blocks on the disks.
 ///
 /// # Errors
 /// [`MetadataError::Damaged`] when no copy and the log belong together.
@@ -108,12 +109,12 @@ fn misfit(unfit: Unfit<LogId>, purged: Option<LogId>, last: Option<LogId>) -> Me
         Unfit::Behind(best) => {
             format!("the metadata store has {}, but the log begins after {}", shown(best), shown(purged))
         }
-        // The log is durable before the map hears of an entry, so it can only have lost it.
+        // An entry is durable in the log before it is applied, so the log has lost it.
         Unfit::Ahead(at) => format!("the metadata store has {at}, but the log ends at {}", shown(last)),
     })
 }
 
-/// The copy of a seat: the one that was found or a new one, and the only one then.
+/// Keeps the store that was found or creates a new one, and deletes all other generations.
 fn make(
     config: &ShardConfig,
     replica: &StoreReplica,

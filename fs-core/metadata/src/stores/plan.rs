@@ -1,24 +1,24 @@
-//! What to do with the copies of the map that were found: pure.
+//! Assigns each store replica its role, from its position relative to the log. Does no I/O.
 
-/// What is found at a seat, `P` being a place in the log.
+/// The state of a store replica. `P` is a position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Found<P> {
     /// Nothing was ever committed there: what the shard is before its first entry.
     Blank,
-    /// A whole copy, of this seat, that has everything up to here.
+    /// A complete replica of the expected incarnation, applied up to here.
     Whole(P),
-    /// Filled in part, of a former seat, or not readable.
+    /// Partly filled, of an earlier incarnation, or unreadable.
     Useless,
 }
 
-/// What becomes of a seat's copy.
+/// The role that a replica gets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
     /// The shard runs on it.
     Primary,
     /// The log has what it lacks.
     Follow,
-    /// It begins anew, from the primary.
+    /// It is emptied, and filled from the primary.
     Fill,
 }
 

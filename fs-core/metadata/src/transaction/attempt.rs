@@ -1,4 +1,5 @@
-//! One try of a transaction, as its executor sees it: what to say next, decided from what was answered. Pure.
+//! The executor's state machine for one attempt at a transaction: derives the next step from the shards'
+//! answers. Does no I/O.
 
 use super::plan::Plan;
 use super::{Age, Answer, Holder, Record, TxId};
@@ -25,15 +26,15 @@ pub(crate) struct Attempt {
 pub(crate) enum AfterPrepare {
     /// Everything is held.
     Commit,
-    /// Something has changed: look again, with what is held.
+    /// A read is stale: repeat the dry run, and keep the locks.
     Replan,
     /// A younger one is in the way: wait for it and ask again, keeping what is held.
     Hold(ShardId, TxId),
-    /// Let go of everything, wait for what is in the way, and begin anew.
+    /// Release all locks, wait for the conflicting transaction, and start again.
     GiveWay(Option<(ShardId, TxId)>),
     /// It cannot be done.
     Fail(Refused),
-    /// Another life of this executor has begun.
+    /// A later epoch of this executor has begun.
     Stop,
 }
 
@@ -44,13 +45,13 @@ pub(crate) enum AfterCommit {
     Done(Bytes),
     /// As [`AfterPrepare::Hold`].
     Hold(ShardId, TxId),
-    /// As [`AfterPrepare::GiveWay`]; the coordinator must hear first that this is not to be committed.
+    /// As [`AfterPrepare::GiveWay`], but the coordinator must record the abort first.
     GiveWay(Option<(ShardId, TxId)>),
-    /// The coordinator has ended it without effect: begin anew.
+    /// The coordinator has aborted it: start again.
     Again,
     /// As [`AfterPrepare::Fail`].
     Fail(Refused),
-    /// Another life of this executor has begun; who knows what that makes of it.
+    /// A later epoch of this executor has begun, so the outcome is unknown.
     InDoubt,
 }
 
@@ -69,7 +70,7 @@ impl Attempt {
         self.round
     }
 
-    /// Everybody who may hold something of this.
+    /// The shards that may hold locks of this attempt.
     pub(crate) fn participants(&self) -> Vec<ShardId> {
         self.asked.keys().copied().collect()
     }
@@ -108,7 +109,7 @@ impl Attempt {
         }
     }
 
-    /// The command was run again, with what is held: asks anew where that makes a difference.
+    /// Adopts the plan of a new dry run. Shards whose part has changed must be prepared again.
     pub(crate) fn replan(&mut self, plan: Plan) {
         self.round += 1;
         for (shard, holds) in &mut self.asked {
@@ -137,7 +138,8 @@ impl Attempt {
                 AfterCommit::GiveWay(holder.map(|holder| (self.coordinator, holder.tx)))
             }
             Answer::Refused(refused) => AfterCommit::Fail(refused),
-            // Nobody else sends a Commit, and all before were blocked: it was ended as one that never happens.
+            // Only this executor sends a `Commit`, and all earlier ones were blocked. So the transaction was
+            // aborted.
             Answer::Stale | Answer::Over => AfterCommit::Again,
             Answer::Fenced => AfterCommit::InDoubt,
             _ => AfterCommit::GiveWay(None),

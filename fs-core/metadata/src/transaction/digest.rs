@@ -1,7 +1,7 @@
-//! Short stand-ins for values: equal ones mean equal values.
+//! Digests with which shards validate a transaction's reads and writes, without receiving the values.
 //!
-//! SipHash-2-4 with 128 bits, under a key that the executor draws at random, so that nobody who chooses
-//! names or content can make two values that are taken for one.
+//! They are 128-bit SipHash-2-4 under a random key of the executor, so a client cannot choose names or
+//! content that collide.
 
 use map::Change;
 use serde::{Deserialize, Serialize};

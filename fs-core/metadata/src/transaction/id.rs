@@ -1,4 +1,4 @@
-//! Names and ages of transactions.
+//! Transaction ids, and the ages that decide conflicts.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -6,11 +6,11 @@ use std::fmt;
 /// Names one try of a transaction; never used again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct TxId {
-    /// Who runs it; a number that lives as long as the cluster.
+    /// The executor's id, which is stable for the cluster's lifetime.
     pub executor: u32,
-    /// Which life of the executor.
+    /// The executor's run.
     pub epoch: u32,
-    /// Counted by the executor in this life.
+    /// Counts the executor's transactions in this epoch.
     pub number: u64,
 }
 

@@ -1,4 +1,5 @@
-//! What a command did when it was run over views of all shards, parted by shard.
+//! Divides the reads and writes of a dry run by shard, and builds the `Prepare` and `Commit` records from
+//! them.
 
 use super::{Commit, Digest, DigestKey, Prepare, Rows, TxId, Write};
 use crate::host::holders;
@@ -25,7 +26,7 @@ pub(crate) fn run(machine: &dyn Machine, views: &dyn OrderedMap, command: &Bytes
     Trial { outcome, reads: recorder.into_reads(), writes }
 }
 
-/// What a command read and wrote in one shard other than its home.
+/// A command's reads and writes in one participant.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Part {
     pub(crate) gets: Vec<(Bytes, Option<Bytes>)>,
@@ -33,7 +34,7 @@ pub(crate) struct Part {
     pub(crate) writes: Vec<Write>,
 }
 
-/// What has to be prepared where, and what the home has to know.
+/// The parts of all participants, and the values that the coordinator needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Plan {
     pub(crate) parts: BTreeMap<ShardId, Part>,
@@ -66,7 +67,7 @@ fn join(ranges: &mut Vec<Rows>) {
 }
 
 impl Plan {
-    /// Parts what was read and written.
+    /// Divides the reads and writes by shard.
     ///
     /// # Errors
     /// [`MetadataError::TooLarge`] beyond the bounds of a command, counted over all shards but `coordinator`;

@@ -1,5 +1,5 @@
-//! What executors say to shards, and what these answer: records in the shards' logs, beside the machine's
-//! commands. A version byte and postcard (`docs/formats/transactions.md`); bounded as commands are.
+//! The records of two-phase commit, which are logged like commands, and the shards' answers. Each is a
+//! version byte and postcard (`docs/formats/transactions.md`), within the size limit of a command.
 
 use super::{Age, Digest, DigestKey, TxId};
 use crate::{MetadataError, Refused};
@@ -61,14 +61,14 @@ pub struct Commit {
     pub foreign_writes: Digest,
 }
 
-/// What executors say.
+/// A step of two-phase commit.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Record {
     /// To a participant: hold this.
     Prepare(Prepare),
     /// To the coordinator: run this, and decide.
     Commit(Commit),
-    /// To the coordinator, from anybody: what became of it? If nothing yet, nothing shall.
+    /// To the coordinator, from any executor: return the decision, and abort if there is none.
     Resolve {
         /// The transaction.
         tx: TxId,
@@ -79,7 +79,7 @@ pub enum Record {
         tx: TxId,
         /// Whether its writes take effect.
         commit: bool,
-        /// All transactions of this executor's life with a lower number have ended.
+        /// All transactions of this executor and epoch with a lower number have ended.
         floor: u64,
     },
     /// To the coordinator: all participants have finished.
@@ -91,7 +91,7 @@ pub enum Record {
     },
 }
 
-/// Who stands in the way.
+/// The transaction that holds a conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Holder {
     /// The transaction.
@@ -100,13 +100,13 @@ pub struct Holder {
     pub age: Age,
 }
 
-/// What shards answer.
+/// A shard's answer to a [`Record`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
     /// Held as it was read; the writes are durable.
     Prepared,
-    /// To `Prepare`: held, but something is not as it was read: look again and prepare again. To `Commit`:
-    /// the command would do something else than is prepared; the transaction has ended.
+    /// To `Prepare`: the keys are locked, but a read is stale; repeat the dry run and prepare again. To
+    /// `Commit`: the command's writes differ from the prepared ones, and the transaction has ended.
     Stale,
     /// Held by another transaction, or kept for an older one (`None`).
     Blocked(Option<Holder>),
@@ -122,7 +122,7 @@ pub enum Answer {
     Refused(Refused),
     /// Done.
     Done,
-    /// As `Over`, because another life of its executor has begun.
+    /// As `Over`, because a later epoch of its executor has begun.
     Fenced,
 }
 

@@ -1,4 +1,4 @@
-//! Transactions over shards in memory, by turns and troubles that a seed decides.
+//! Transactions over in-memory shards, with schedules and faults from a seed.
 
 mod ledger;
 

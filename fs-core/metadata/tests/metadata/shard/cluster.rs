@@ -1,4 +1,4 @@
-//! Drives with a home of the log and, some of them, a copy of the map; they can lose power, be away, or be wiped.
+//! Drives with a log replica and, on some, a store replica. They can lose power, be absent, or be wiped.
 
 use crate::shard::counter::Counter;
 use drive::log::sim::{Fate, SimFiles};

@@ -1,5 +1,5 @@
-//! Lives of a shard on drives that die, stay away, come back stale, and are replaced: as many as its standing
-//! says may be lost are lost, and nothing is.
+//! Runs of a shard on drives that die, stay away, return stale, and are replaced. As many fail as its status
+//! allows, and no command is lost.
 
 use crate::shard::cluster::{Cluster, ID, Random, close, settled};
 use crate::shard::counter::{Counter, Drive, add, total};

@@ -1,4 +1,4 @@
-//! A log on 2P + 1 homes: too few of them are told, slow ones do not matter.
+//! A log with 2P + 1 replicas: a missing quorum is reported, and slow replicas do not delay writes.
 
 use crate::shard::cluster::{Cluster, close};
 use crate::shard::counter::{command, total};

@@ -1,4 +1,4 @@
-//! Copies of the map: filled under load, lost one by one, and never taken for what they are not.
+//! Store replicas: filled under load, lost one by one, and never used when stale or incomplete.
 
 use crate::shard::cluster::{Cluster, ID, close, settled};
 use crate::shard::counter::{add, command, total};
