@@ -165,9 +165,8 @@ impl ShardConfig {
         if self.stores.is_empty() {
             return Err(MetadataError::Config("no drive has a metadata store replica".to_owned()));
         }
-        let doubled = |n: usize| {
-            self.stores[..n].iter().any(|replica| replica.incarnation == self.stores[n].incarnation)
-        };
+        let doubled =
+            |n: usize| self.stores[..n].iter().any(|it| it.incarnation == self.stores[n].incarnation);
         if (0..self.stores.len()).any(doubled) {
             return Err(MetadataError::Config("two metadata store replicas for one placement".to_owned()));
         }

@@ -75,3 +75,7 @@ pub enum MetadataError {
     #[error(transparent)]
     Map(#[from] MapError),
 }
+
+pub(crate) fn stopped(why: impl std::fmt::Display) -> MetadataError {
+    MetadataError::Stopped(why.to_string())
+}

@@ -273,11 +273,15 @@ impl Host {
     }
 }
 
+pub(crate) fn write(store: &mut dyn OrderedMapMut, key: &[u8], change: Option<Bytes>) {
+    match change {
+        Some(value) => store.put(key, value),
+        None => store.delete(key),
+    }
+}
+
 fn put_all(stored: &mut dyn OrderedMapMut, writes: &WriteSet) {
     for (key, change) in writes.iter() {
-        match change {
-            Some(value) => stored.put(&stored::of_machine(key), value.clone()),
-            None => stored.delete(&stored::of_machine(key)),
-        }
+        write(stored, &stored::of_machine(key), change.clone());
     }
 }

@@ -27,9 +27,10 @@ use crate::replica_status::{LogStatus, StatusTable};
 use backlog::Backlog;
 use bytes::Bytes;
 use drive::log::{Done, LogError, LogRecord, LogWrite, Mark, ShardLog};
+use parking_lot::Mutex;
 use quorum::Quorum;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -61,11 +62,6 @@ struct Ledger {
     reason: Option<LogError>,
 }
 
-fn locked(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
-    // Nothing that is done under the lock panics half way.
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl LogReplicas {
     fn new(replicas: &[&LogReplica], needed: usize, status_table: Arc<StatusTable>) -> LogReplicas {
         let logs: Vec<ShardLog> = replicas.iter().map(|replica| replica.log.clone()).collect();
@@ -88,14 +84,14 @@ impl LogReplicas {
 
     /// Makes every write wait for all replicas that take part. Call it before the first write.
     fn mirror(&self) {
-        locked(&self.0.ledger).quorum = Quorum::mirror(self.0.logs.len());
+        self.0.ledger.lock().quorum = Quorum::mirror(self.0.logs.len());
     }
 
     /// Writes to all replicas in service. Calls `done` when a quorum has the write, or is lost. Writes become
     /// durable in order. Only for the shard's thread.
     pub(crate) fn write(&self, write: LogWrite, done: Done) {
         let replicas = {
-            let mut ledger = locked(&self.0.ledger);
+            let mut ledger = self.0.ledger.lock();
             let sequence = ledger.quorum.begin();
             ledger.waiting.insert(sequence, (Instant::now(), done));
             let mut replicas = ledger.quorum.current();
@@ -121,7 +117,7 @@ impl LogReplicas {
 
     /// Starts the task that flushes the backlogs, unless it runs already.
     fn schedule_flush(&self) {
-        if std::mem::replace(&mut locked(&self.0.ledger).flush_scheduled, true) {
+        if std::mem::replace(&mut self.0.ledger.lock().flush_scheduled, true) {
             return;
         }
         let replicas = Arc::downgrade(&self.0);
@@ -133,7 +129,7 @@ impl LogReplicas {
                 let now = Instant::now();
                 next = latest.min(replicas.waited_for_since().unwrap_or(now) + HEDGE_DELAY);
                 if next <= now {
-                    locked(&replicas.ledger).flush_scheduled = false;
+                    replicas.ledger.lock().flush_scheduled = false;
                     return replicas.catch_all_up();
                 }
             }
@@ -154,7 +150,7 @@ impl LogReplicas {
 
     /// Entries `from..to`, which are durable, from a replica that has them. Blocks on a disk.
     pub(crate) fn read(&self, from: u64, to: u64, bytes: usize) -> Result<Vec<LogRecord>, LogError> {
-        let replicas = locked(&self.0.ledger).quorum.complete();
+        let replicas = self.0.ledger.lock().quorum.complete();
         let mut error = LogError::Closed;
         for replica in replicas {
             match self.0.logs[replica].read(from, to, bytes) {
@@ -192,13 +188,13 @@ impl LogReplicas {
 impl Inner {
     /// When the oldest write came that is not durable yet.
     fn waited_for_since(&self) -> Option<Instant> {
-        locked(&self.ledger).waiting.first_key_value().map(|(_, (since, _))| *since)
+        self.ledger.lock().waiting.first_key_value().map(|(_, (since, _))| *since)
     }
 
     /// Sends a replica its backlog. Stops at the first refusal, since no write may follow a gap.
     fn catch_up(&self, replica: usize) {
         let backlog = {
-            let mut ledger = locked(&self.ledger);
+            let mut ledger = self.ledger.lock();
             let backlog = std::mem::take(&mut ledger.backlog[replica]);
             if !ledger.quorum.takes_part(replica) {
                 return;
@@ -224,7 +220,7 @@ impl Inner {
 /// Records a replica's completion, and calls the callbacks of the decided writes outside the lock.
 fn settle(ledger: &Mutex<Ledger>, completion: Option<(usize, u64, Result<(), LogError>)>) {
     let (decided, result) = {
-        let mut ledger = locked(ledger);
+        let mut ledger = ledger.lock();
         match completion {
             Some((replica, sequence, Ok(()))) => ledger.quorum.acknowledged(replica, sequence),
             Some((replica, _, Err(e))) => {
@@ -242,10 +238,7 @@ fn settle(ledger: &Mutex<Ledger>, completion: Option<(usize, u64, Result<(), Log
         } else {
             let first_open = ledger.quorum.durable() + 1;
             let undecided = ledger.waiting.split_off(&first_open);
-            debug_assert!(
-                ledger.waiting.is_empty() || ledger.quorum.is_reached(),
-                "acknowledged without a quorum"
-            );
+            debug_assert!(ledger.waiting.is_empty() || ledger.quorum.is_reached(), "no write quorum");
             (std::mem::replace(&mut ledger.waiting, undecided), Ok(()))
         }
     };

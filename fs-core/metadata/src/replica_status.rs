@@ -56,10 +56,7 @@ impl ReplicaStatus {
     /// The number of store replicas from which, with the log, the shard can be opened.
     #[must_use]
     pub fn maps_whole(&self) -> usize {
-        self.stores
-            .iter()
-            .filter(|store| matches!(store.state, StoreState::Primary | StoreState::Whole))
-            .count()
+        self.stores.iter().filter(|it| matches!(it.state, StoreState::Primary | StoreState::Whole)).count()
     }
 }
 

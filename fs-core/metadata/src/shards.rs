@@ -36,7 +36,7 @@ use tokio::time::{Instant, timeout};
 use types::{ShardId, Slot};
 
 /// How long a command retries on locked keys.
-const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a checker waits for pending transactions to end.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lock conflicts after which a command competes by age, as a transaction.
@@ -215,19 +215,14 @@ impl<M: Member> ShardSet<M> {
     }
 
     /// Runs a command of the machine. After the reply it is durable, and every later view of any shard sees
-    /// it. `own_slot` is the slot that stores the client's replies. Waits for locks. Dropping the future does
+    /// it. `slot` is the slot that stores the client's replies. Waits for locks. Dropping the future does
     /// not cancel the command.
     ///
     /// # Errors
     /// [`MetadataError::TooLarge`], [`MetadataError::Refused`], [`MetadataError::Busy`]: it changed nothing. All
     /// others: it may yet take effect.
-    pub async fn submit(
-        &self,
-        own_slot: Slot,
-        command: Bytes,
-        course: Course,
-    ) -> Result<Bytes, MetadataError> {
-        self.submit_by(None, own_slot, command, course).await
+    pub async fn submit(&self, slot: Slot, command: Bytes, course: Course) -> Result<Bytes, MetadataError> {
+        self.submit_by(None, slot, command, course).await
     }
 
     /// Like [`ShardSet::submit`]. With a `courier`, the command takes effect only through that.
@@ -237,12 +232,12 @@ impl<M: Member> ShardSet<M> {
     pub async fn submit_by(
         &self,
         courier: Option<Arc<dyn Courier>>,
-        own_slot: Slot,
+        slot: Slot,
         command: Bytes,
         course: Course,
     ) -> Result<Bytes, MetadataError> {
         self.admit(&command)?;
-        let shard = self.shard_of(own_slot);
+        let shard = self.shard_of(slot);
         if course != Course::Across || self.inner.members.len() == 1 {
             let member = self.inner.member(shard)?;
             let mut conflicts = 0;

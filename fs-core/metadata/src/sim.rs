@@ -2,14 +2,14 @@
 
 pub use crate::remote::delayed::far_away;
 
-use crate::host::{Host, OfMachine, Unlocked};
+use crate::host::{Host, OfMachine, Unlocked, write};
 use crate::{
     Answer, Command, Locking, Member, MetadataError, Pending, PendingTransactions, Record, ReplicaSet,
     ReplicaSetConfig, Shard, ShardConfig, ShardSet, ShardSetConfig, ShardView, TxId, UnderWay,
 };
 use bytes::Bytes;
 use env::{Clock, Random};
-use map::{Machine, MapError, MemoryMap, OrderedMap, OrderedMapMut, Overlay, Visit, WriteSet};
+use map::{Machine, MapError, MemoryMap, OrderedMap, Overlay, Visit, WriteSet};
 use parking_lot::Mutex;
 use placement::SlotTable;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl MemoryShard {
         })))
     }
 
-    /// The store as it is stored, with the host's own keys.
+    /// The raw store, including the host's keys.
     #[must_use]
     pub fn stored(&self) -> Arc<MemoryMap> {
         self.0.state.lock().1.clone()
@@ -107,17 +107,12 @@ impl MemoryShard {
         drop(below);
         let map = Arc::make_mut(map);
         for (key, change) in changes.iter() {
-            match change {
-                Some(value) => map.put(key, value.clone()),
-                None => map.delete(key),
-            }
+            write(map, key, change.clone());
         }
         self.0.pending_transactions.show(host.pending());
         Ok(outcome?)
     }
-}
 
-impl MemoryShard {
     /// The live table of its pending transactions.
     #[must_use]
     pub fn pending_transactions(&self) -> Arc<PendingTransactions> {

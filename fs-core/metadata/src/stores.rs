@@ -23,8 +23,9 @@ use drive::map::MapSnapshot;
 use env::Workers;
 use feed::{Feed, Work};
 use map::WriteSet;
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -48,13 +49,12 @@ pub(crate) struct Shared {
 impl Shared {
     /// The copy that commands are applied to.
     pub(crate) fn primary(&self) -> Copy {
-        // Nothing that is done under the lock panics.
-        self.primary.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.primary.read().clone()
     }
 
     /// The store as it is now, and whose copy it is read from.
     pub(crate) fn snapshot(&self) -> (MapSnapshot, u128) {
-        let primary = self.primary.read().unwrap_or_else(PoisonError::into_inner);
+        let primary = self.primary.read();
         (primary.map.snapshot(), primary.incarnation)
     }
 
@@ -66,7 +66,7 @@ impl Shared {
     /// Reports an unreadable replica, so that it is replaced if it is the primary. Returns whether there is
     /// another.
     pub(crate) fn suspect(&self, incarnation: u128) -> bool {
-        *self.suspect.lock().unwrap_or_else(PoisonError::into_inner) = Some(incarnation);
+        *self.suspect.lock() = Some(incarnation);
         self.suspected.notify_one();
         self.primary().incarnation != incarnation || self.status_table.maps_whole() > 1
     }
@@ -121,18 +121,13 @@ impl Stores {
 
     /// Switches to the store that a snapshot has brought. Only for a voter with one store replica.
     pub(crate) fn replace(&self, copy: Copy) {
-        debug_assert!(self.feeds().is_empty());
-        *self.shared.primary.write().unwrap_or_else(PoisonError::into_inner) = copy;
-    }
-
-    fn feeds(&self) -> MutexGuard<'_, Vec<Feed>> {
-        // Nothing that is done under the lock panics.
-        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+        debug_assert!(self.feeds.lock().is_empty());
+        *self.shared.primary.write() = copy;
     }
 
     /// Hands what the primary has committed to the followers.
     pub(crate) async fn feed(&self, changes: Arc<WriteSet>, progress: &Progress) {
-        let feeds = self.feeds().clone();
+        let feeds = self.feeds.lock().clone();
         if feeds.is_empty() {
             return;
         }
@@ -147,7 +142,7 @@ impl Stores {
 
     /// Gives a follower up, unless it leads by now.
     fn drop_follower(&self, incarnation: u128, why: &MetadataError) {
-        self.feeds().retain(|feed| feed.incarnation != incarnation);
+        self.feeds.lock().retain(|feed| feed.incarnation != incarnation);
         if self.primary().incarnation != incarnation {
             self.shared.status_table.store_out(incarnation, why);
         }
@@ -162,7 +157,7 @@ impl Stores {
         let failed = self.primary().incarnation;
         loop {
             let next = {
-                let mut feeds = self.feeds();
+                let mut feeds = self.feeds.lock();
                 let whole = |feed: &Feed| {
                     self.shared.status_table.store_state(feed.incarnation) == Some(StoreState::Whole)
                 };
@@ -172,7 +167,7 @@ impl Stores {
             let incarnation = feed.incarnation;
             match feed.hand_over().await {
                 Ok(copy) => {
-                    *self.shared.primary.write().unwrap_or_else(PoisonError::into_inner) = copy;
+                    *self.shared.primary.write() = copy;
                     self.shared.status_table.set_store(incarnation, StoreState::Primary);
                     self.shared.status_table.store_out(failed, &why);
                     return Ok(());
@@ -186,7 +181,7 @@ impl Stores {
     pub(crate) async fn suspected(&self) -> u128 {
         loop {
             self.shared.suspected.notified().await;
-            let suspect = self.shared.suspect.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let suspect = self.shared.suspect.lock().take();
             if let Some(incarnation) = suspect {
                 return incarnation;
             }
@@ -203,7 +198,7 @@ impl Stores {
             let state = self.shared.status_table.store_state(feed.incarnation);
             matches!(state, Some(StoreState::Whole | StoreState::Joining))
         };
-        let feeds: Vec<Feed> = self.feeds().iter().filter(|feed| takes_part(feed)).cloned().collect();
+        let feeds: Vec<Feed> = self.feeds.lock().iter().filter(|feed| takes_part(feed)).cloned().collect();
         let required: Vec<u128> = feeds.iter().map(|feed| feed.incarnation).collect();
         let mut asked = Vec::new();
         for feed in feeds {
@@ -251,7 +246,7 @@ impl Stores {
 
     /// Lets all followers go, and waits until they are gone.
     pub(crate) async fn end(&self) {
-        let feeds = std::mem::take(&mut *self.feeds());
+        let feeds = std::mem::take(&mut *self.feeds.lock());
         for feed in feeds {
             feed.end().await;
         }

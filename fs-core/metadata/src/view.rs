@@ -48,7 +48,7 @@ impl View {
         View { shard, at, incarnation, stores, pending, own }
     }
 
-    /// The store as it is stored, with what the host keeps in it; without regard to locks.
+    /// The raw store, including the host's keys. It ignores locks.
     #[must_use]
     pub fn stored(&self) -> &MapSnapshot {
         &self.at

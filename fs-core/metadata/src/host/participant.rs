@@ -2,7 +2,7 @@
 //! writes. `Finish` applies or discards the writes, and unlocks.
 
 use super::pending::{Held, Locks};
-use super::{Host, PREPARED_MAX, oldest_waiter, slots_of_range, stored};
+use super::{Host, PREPARED_MAX, oldest_waiter, slots_of_range, stored, write};
 use crate::transaction::{Age, Answer, Prepare, TxId, Write, decode, encode};
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
@@ -73,10 +73,7 @@ impl Host {
             ranges: prepare.ranges.iter().map(|(from, to, _)| (from.clone(), to.clone())).collect(),
             writes: prepare.writes.iter().map(|(key, _)| key.clone()).collect(),
         };
-        debug_assert!(
-            locks.reads.is_sorted() && locks.writes.is_sorted(),
-            "locks are found by binary search"
-        );
+        debug_assert!(locks.reads.is_sorted() && locks.writes.is_sorted(), "unsorted locks");
         if let Some((held, key)) = self.pending.barring_any(tx, &locks) {
             let holder = held.holder();
             oldest_waiter::wait(&mut self.oldest_waiter, map, age, key);
@@ -146,10 +143,7 @@ impl Host {
             let record = map.get(&key)?.ok_or_else(|| broken("it is not stored"))?;
             let record: Stored = decode(WHAT, &record).map_err(|error| broken(&error.to_string()))?;
             for (key, change) in record.writes {
-                match change {
-                    Some(value) => map.put(&stored::of_machine(&key), value),
-                    None => map.delete(&stored::of_machine(&key)),
-                }
+                write(map, &stored::of_machine(&key), change);
             }
         }
         map.delete(&key);

@@ -10,7 +10,7 @@
 mod tests;
 
 use super::stored::{self, OfMachine};
-use super::{Held, Host, participant, slot_of, slots_of_range};
+use super::{Held, Host, participant, slot_of, slots_of_range, write};
 use crate::command::{Command, Kind};
 use crate::transaction::{Write, decode, encode};
 use crate::{MetadataError, Refused};
@@ -239,13 +239,6 @@ impl Host {
         self.slots = Arc::new(SlotTable::only(self.shard, state.first, state.last));
         self.split = Some(state);
         Ok(())
-    }
-}
-
-fn write(store: &mut dyn OrderedMapMut, key: &[u8], change: Option<Bytes>) {
-    match change {
-        Some(value) => store.put(key, value),
-        None => store.delete(key),
     }
 }
 

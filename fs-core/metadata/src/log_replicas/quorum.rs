@@ -44,11 +44,7 @@ impl Quorum {
     pub(super) fn current(&self) -> Vec<(usize, bool)> {
         let others = (0..self.acked.len())
             .filter(|replica| self.acked[*replica].is_some() && !self.preferred.contains(replica));
-        self.preferred
-            .iter()
-            .map(|replica| (*replica, true))
-            .chain(others.map(|replica| (replica, false)))
-            .collect()
+        self.preferred.iter().map(|at| (*at, true)).chain(others.map(|at| (at, false))).collect()
     }
 
     /// The replicas that have all that is durable.
@@ -166,7 +162,7 @@ mod tests {
         assert!(!quorum.failed(0));
         quorum.acknowledged(0, 1);
         quorum.acknowledged(1, 1);
-        assert_eq!(quorum.durable(), 0, "home 0 is out, home 1 alone is not enough");
+        assert_eq!(quorum.durable(), 0, "replica 0 is out, replica 1 alone is not enough");
         assert!(!quorum.is_lost());
         quorum.acknowledged(2, 1);
         assert_eq!(quorum.durable(), 1);

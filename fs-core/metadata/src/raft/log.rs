@@ -10,12 +10,13 @@ use drive::log::{LogWrite, Mark};
 use futures_util::Stream;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Entries kept in memory for readers, beside those that are not durable yet.
@@ -72,24 +73,19 @@ impl RaftLog {
         Ok(RaftLog { replicas: Arc::new(replicas), gate, state, durable, flushed: Arc::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing that is done under the lock panics half way.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The last purged and the last entry.
     pub(crate) fn ends(&self) -> (Option<LogId>, Option<LogId>) {
-        let state = self.state();
+        let state = self.state.lock();
         (state.purged, state.last)
     }
 
     /// The term of the last vote.
     pub(crate) fn term(&self) -> u64 {
-        self.state().vote.map_or(0, |vote| vote.leader_id().term)
+        self.state.lock().vote.map_or(0, |vote| vote.leader_id().term)
     }
 
     pub(super) fn vote(&self) -> Option<Vote> {
-        self.state().vote
+        self.state.lock().vote
     }
 
     /// Records durably that a snapshot that ends with `id` is about to replace the store.
@@ -115,7 +111,7 @@ impl RaftLog {
     async fn until_durable(&self, to: u64) -> Result<(), MetadataError> {
         let is_durable = || {
             let durable = self.durable.load(Ordering::Acquire);
-            durable >= to || self.state().last.is_none_or(|last| durable > last.index)
+            durable >= to || self.state.lock().last.is_none_or(|last| durable > last.index)
         };
         while !is_durable() {
             let flushed = self.flushed.notified();
@@ -131,7 +127,7 @@ impl RaftLog {
 
     /// Whether `id` is an entry of this log, or the last one that was purged.
     pub(crate) fn has(&self, id: &LogId) -> Result<bool, MetadataError> {
-        if self.state().purged == Some(*id) {
+        if self.state.lock().purged == Some(*id) {
             return Ok(true);
         }
         Ok(self.some(id.index, id.index + 1)?.first().is_some_and(|entry| entry.log_id == *id))
@@ -162,7 +158,7 @@ impl RaftLog {
     /// Entries from `from`, at most up to before `to` and at least one if there is one.
     pub(super) fn some(&self, from: u64, to: u64) -> Result<Vec<Entry>, MetadataError> {
         let (from, to) = {
-            let state = self.state();
+            let state = self.state.lock();
             let Some(first) = state.first else { return Ok(Vec::new()) };
             let from = from.max(first);
             let to = to.min(state.last.map_or(0, |l| l.index + 1));
@@ -268,7 +264,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.state().vote)
+        Ok(self.state.lock().vote)
     }
 }
 
@@ -288,7 +284,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         debug_assert!(vote.leader_id().term >= self.term(), "the term went back");
         let write = LogWrite { marks: vec![(Mark::Vote, encode::vote(vote))], ..LogWrite::default() };
         self.replicas.write_durably(write).await.map_err(other)?;
-        self.state().vote = Some(*vote);
+        self.state.lock().vote = Some(*vote);
         Ok(())
     }
 
@@ -299,7 +295,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     {
         let mut records = Vec::new();
         let end = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             for entry in entries {
                 records.push(encode::record(&entry).map_err(other)?);
                 state.first = state.first.or(Some(entry.log_id.index));
@@ -333,7 +329,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |l| l.index + 1);
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.last.is_none_or(|last| last.index < from) {
                 return Ok(());
             }
@@ -353,7 +349,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             while state.tail.front().is_some_and(|e| e.log_id.index <= log_id.index) {
                 state.tail.pop_front();
             }

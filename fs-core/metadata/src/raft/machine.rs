@@ -20,8 +20,9 @@ use futures_util::{Stream, StreamExt};
 use map::WriteSet;
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
+use parking_lot::Mutex;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// What was applied since the store was last made durable.
 pub(crate) struct Since {
@@ -65,17 +66,12 @@ impl Since {
 pub(super) struct Persisted(Arc<Mutex<Option<SnapshotMeta>>>);
 
 impl Persisted {
-    fn locked(&self) -> MutexGuard<'_, Option<SnapshotMeta>> {
-        // Nothing that is done under the lock panics.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn get(&self) -> Option<SnapshotMeta> {
-        self.locked().clone()
+        self.0.lock().clone()
     }
 
     pub(super) fn set(&self, meta: SnapshotMeta) {
-        let mut persisted = self.locked();
+        let mut persisted = self.0.lock();
         // A sync that began before a snapshot was installed may end after it.
         if persisted.as_ref().is_none_or(|before| before.last_log_id <= meta.last_log_id) {
             *persisted = Some(meta);
@@ -157,11 +153,9 @@ impl Applier {
     async fn entry(&mut self, changes: &mut WriteSet, entry: &Entry) -> Result<Replies, MetadataError> {
         let mut replies = Replies::default();
         if let EntryPayload::Normal(batch) = &entry.payload {
-            if let Some(speculation) =
-                self.speculation.take().filter(|speculation| speculation.is_of(self.progress.applied, batch))
-            {
-                changes.merge(speculation.changes);
-                (self.host, replies) = (speculation.host, speculation.replies);
+            if let Some(run) = self.speculation.take().filter(|it| it.is_of(self.progress.applied, batch)) {
+                changes.merge(run.changes);
+                (self.host, replies) = (run.host, run.replies);
             } else {
                 for command in batch.0.iter() {
                     replies.0.push(self.command(changes, command).await?);

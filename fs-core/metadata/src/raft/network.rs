@@ -12,7 +12,7 @@ use std::io;
 
 pub(crate) struct NoPeers;
 
-fn nobody() -> Unreachable<TypeConfig> {
+fn no_peer() -> Unreachable<TypeConfig> {
     Unreachable::new(&io::Error::from(io::ErrorKind::NotConnected))
 }
 
@@ -32,7 +32,7 @@ impl RaftNetworkV2<TypeConfig> for NoPeers {
         _rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(RPCError::Unreachable(nobody()))
+        Err(RPCError::Unreachable(no_peer()))
     }
 
     async fn vote(
@@ -40,7 +40,7 @@ impl RaftNetworkV2<TypeConfig> for NoPeers {
         _rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(RPCError::Unreachable(nobody()))
+        Err(RPCError::Unreachable(no_peer()))
     }
 
     async fn full_snapshot(
@@ -50,6 +50,6 @@ impl RaftNetworkV2<TypeConfig> for NoPeers {
         _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        Err(StreamingError::Unreachable(nobody()))
+        Err(StreamingError::Unreachable(no_peer()))
     }
 }

@@ -3,8 +3,8 @@
 
 use super::encode;
 use super::mark::{Mark as Marker, Progress};
-use super::snapshot::store_error;
 use super::types::{Entry, Membership, Vote, log_id};
+use crate::error::stopped;
 use crate::log_replicas::{self, complete_mark};
 use crate::replica_status::StatusTable;
 use crate::stores::Copy;
@@ -93,12 +93,8 @@ pub async fn keep_one_log(
     prepare(config, false, &[]).await?;
     let status_table = Arc::new(StatusTable::new(config.id));
     log_replicas::recover(config, 1, status_table.clone()).await?;
-    let is_filled = status_table
-        .watch()
-        .borrow()
-        .log_replicas
-        .iter()
-        .any(|replica| replica.incarnation == kept.incarnation);
+    let is_filled =
+        status_table.watch().borrow().log_replicas.iter().any(|log| log.incarnation == kept.incarnation);
     if !is_filled {
         return Err(MetadataError::Damaged(format!("the log of shard {} cannot be completed", config.id.0)));
     }
@@ -133,21 +129,21 @@ async fn erase_log(log: &ShardLog) -> Result<(), MetadataError> {
 /// generation is back after a power loss.
 fn erase_store(shard: ShardId, replica: &StoreReplica) -> Result<(), MetadataError> {
     let Some(newest) = replica.map.generations(shard).into_iter().max() else { return Ok(()) };
-    let map = replica.map.create(shard, newest + 1).map_err(store_error)?;
+    let map = replica.map.create(shard, newest + 1).map_err(stopped)?;
     let copy = Copy { map, incarnation: replica.incarnation };
     copy.commit(&WriteSet::default(), &Progress::default())?;
     copy.map.persist()?;
-    replica.map.keep_only(shard, Some(&copy.map)).map_err(store_error)
+    replica.map.keep_only(shard, Some(&copy.map)).map_err(stopped)
 }
 
 async fn recover_transfer(config: &ShardConfig) -> Result<(), MetadataError> {
     let (drive, log) = (&config.stores[0].map, &config.log_replicas[0].log);
     let applied = loop {
-        let Some(newest) = drive.newest(config.id).map_err(store_error)? else { return Ok(()) };
+        let Some(newest) = drive.newest(config.id).map_err(stopped)? else { return Ok(()) };
         match newest.mark()?.map(|marker| Marker::decode(&marker)).transpose()? {
             Some(marker) if marker.is_whole => break marker.progress.at(),
             _ if drive.generations(config.id).len() == 1 => return Ok(()),
-            _ => drive.delete(config.id, newest.generation()).map_err(store_error)?,
+            _ => drive.delete(config.id, newest.generation()).map_err(stopped)?,
         }
     };
     let read = |mark| log.mark(mark)?.filter(|id| !id.is_empty()).map(encode::read_id).transpose();

@@ -7,6 +7,7 @@ use super::types::{Membership, TypeConfig, Vote};
 use super::wire::{Append, Position, Reply, ShardState, SnapshotStep, malformed};
 use super::{Applier, Peers, Raft, RaftLog};
 use crate::batch::{Batch, Replies};
+use crate::error::stopped;
 use crate::fence::Fence;
 use crate::stores::Stores;
 use crate::{MetadataError, ShardConfig};
@@ -65,10 +66,6 @@ pub(crate) struct Replica {
     /// Incremented when a write begins and when it ends.
     writes: AtomicU64,
     gap: parking_lot::Mutex<Option<Gap>>,
-}
-
-fn stopped(error: impl std::fmt::Display) -> MetadataError {
-    MetadataError::Stopped(error.to_string())
 }
 
 impl Replica {

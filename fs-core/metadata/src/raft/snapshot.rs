@@ -10,11 +10,12 @@ use super::peers::{Peers, unexpected_reply};
 use super::types::{Snapshot, Vote};
 use super::wire::{Position, Reply, Request, SnapshotStep, malformed};
 use super::{Raft, RaftLog};
+use crate::error::stopped;
 use crate::host::{Host, Hosting};
 use crate::stores::{Copy, Stores, read_part};
 use crate::{MetadataError, ShardConfig};
 use bytes::Bytes;
-use drive::map::{DriveMap, MapOpenError};
+use drive::map::DriveMap;
 use env::Workers;
 use map::WriteSet;
 use parking_lot::Mutex;
@@ -40,11 +41,7 @@ async fn blocking<T: Send + 'static>(
     workers: &Workers,
     work: impl FnOnce() -> Result<T, MetadataError> + Send + 'static,
 ) -> Result<T, MetadataError> {
-    workers.blocking(work).await.map_err(|error| MetadataError::Stopped(error.to_string()))?
-}
-
-pub(super) fn store_error(error: MapOpenError) -> MetadataError {
-    MetadataError::Stopped(error.to_string())
+    workers.blocking(work).await.map_err(stopped)?
 }
 
 /// The leader's side.
@@ -198,7 +195,7 @@ impl Receiver {
         let (hosting, log, workers) = (self.hosting.clone(), self.log.clone(), self.workers.clone());
         let snapshot = Snapshot { meta, snapshot: Some(Received { copy, progress, hosting, log, workers }) };
         let installed = raft.install_full_snapshot(vote, snapshot).await;
-        let own = installed.map_err(|error| MetadataError::Stopped(error.to_string()))?.vote;
+        let own = installed.map_err(stopped)?.vote;
         if own == vote {
             transfer.next_sequence += 1;
         }
@@ -216,7 +213,7 @@ impl Receiver {
             transfer.staged = None;
         }
         let (drive, shard, current) = (self.drive.clone(), self.hosting.shard, self.stores.primary());
-        blocking(&self.workers, move || drive.keep_only(shard, Some(&current.map)).map_err(store_error)).await
+        blocking(&self.workers, move || drive.keep_only(shard, Some(&current.map)).map_err(stopped)).await
     }
 
     async fn stage(&mut self) -> Result<Copy, MetadataError> {
@@ -225,7 +222,7 @@ impl Receiver {
         let (drive, shard, generation) = (self.drive.clone(), self.hosting.shard, self.generation);
         let current = self.stores.primary();
         let create = move || {
-            let map = drive.create_alongside(shard, generation, &current.map).map_err(store_error)?;
+            let map = drive.create_alongside(shard, generation, &current.map).map_err(stopped)?;
             Ok(Copy { map, incarnation: current.incarnation })
         };
         blocking(&self.workers, create).await

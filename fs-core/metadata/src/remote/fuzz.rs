@@ -1,7 +1,7 @@
 //! Feeds arbitrary requests and replies to both ends of a remote shard, for a fuzzer.
 
 use super::entries::Packer;
-use super::member::Channels;
+use super::member::Links;
 use super::wire::{Ask, Found, ShardAsk, ShardTell, Tell, Want};
 use super::{RemoteView, ShardService};
 use crate::sim::MemoryShard;
@@ -49,7 +49,7 @@ pub(crate) fn message(small: &[u8], payload: &Bytes) {
     }
     if let Ok(ShardTell(Ok(Tell::Read(found)))) = postcard::from_bytes(small) {
         for want in wants() {
-            let view = RemoteView::new(Arc::new(Channels::nowhere()), Locking::Nobody);
+            let view = RemoteView::new(Arc::new(Links::nowhere()), Locking::Nobody);
             if view.learns(std::slice::from_ref(&want), found.clone(), payload.clone()).is_ok() {
                 let begins_known = match &want {
                     Want::Key { .. } => view.get(KEY).is_ok(),

@@ -31,11 +31,11 @@ const RELEASE: Duration = Duration::from_millis(200);
 /// Uses a shard over the fabric. Clones are handles of the same.
 #[derive(Clone)]
 pub struct RemoteShard {
-    channels: Arc<Channels>,
+    links: Arc<Links>,
 }
 
 /// The connections to a shard. Reads have their own, so that they do not queue behind commands.
-pub(crate) struct Channels {
+pub(crate) struct Links {
     commands: Connection,
     reads: Connection,
     /// Each view that the server knows has a clone, since it would end with an idle connection.
@@ -51,36 +51,31 @@ impl RemoteShard {
     #[must_use]
     pub fn new(address: &Address, cluster: &[u8; 16], shard: ShardId) -> RemoteShard {
         let (service, limits) = (service(cluster, shard), ShardLimits::of_connection());
-        let connection =
+        let make =
             || Connection::Fixed(Box::new(Link::new(address.clone(), service.clone(), limits.clone())));
-        RemoteShard { channels: Arc::new(Channels::new(connection, None)) }
+        RemoteShard { links: Arc::new(Links::new(make, None)) }
     }
 
     /// Over a connection that there is, and never another.
     #[must_use]
     pub fn over(client: &Client<ShardAsk, ShardTell>) -> RemoteShard {
-        RemoteShard {
-            channels: Arc::new(Channels::new(
-                || Connection::Fixed(Box::new(Link::over(client.clone()))),
-                None,
-            )),
-        }
+        let make = || Connection::Fixed(Box::new(Link::over(client.clone())));
+        RemoteShard { links: Arc::new(Links::new(make, None)) }
     }
 
     /// A shard of another group, for the owner that has `tenure` and is `run`. Nothing is connected yet.
     #[must_use]
     pub fn of_peer(tenure: Tenure, run: Run, dialer: Arc<dyn ShardDialer>) -> RemoteShard {
-        let connection =
-            move || Connection::Dialed { dialer: dialer.clone(), run, state: Default::default() };
-        RemoteShard { channels: Arc::new(Channels::new(connection, Some((tenure, run)))) }
+        let make = move || Connection::Dialed { dialer: dialer.clone(), run, state: Default::default() };
+        RemoteShard { links: Arc::new(Links::new(make, Some((tenure, run)))) }
     }
 }
 
-impl Channels {
-    fn new(connection: impl Fn() -> Connection, caller: Option<(Tenure, Run)>) -> Channels {
-        Channels {
-            commands: connection(),
-            reads: connection(),
+impl Links {
+    fn new(make: impl Fn() -> Connection, caller: Option<(Tenure, Run)>) -> Links {
+        Links {
+            commands: make(),
+            reads: make(),
             views: Arc::default(),
             numbers: AtomicU64::new(1),
             released: Mutex::default(),
@@ -88,14 +83,14 @@ impl Channels {
         }
     }
 
-    /// Channels that cannot connect.
+    /// Links that cannot connect.
     #[cfg(feature = "fuzz")]
-    pub(crate) fn nowhere() -> Channels {
-        let connection = || {
+    pub(crate) fn nowhere() -> Links {
+        let make = || {
             let address = Address::Unix(std::path::PathBuf::new());
             Connection::Fixed(Box::new(Link::new(address, String::new(), ShardLimits::of_connection())))
         };
-        Channels::new(connection, None)
+        Links::new(make, None)
     }
 
     /// For a new view.
@@ -112,11 +107,11 @@ impl Channels {
         };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if first {
-            let channels = Arc::downgrade(self);
+            let links = Arc::downgrade(self);
             runtime.spawn_boxed(async move {
                 tokio::time::sleep(RELEASE).await;
-                if let Some(channels) = channels.upgrade() {
-                    channels.tell_released().await;
+                if let Some(links) = links.upgrade() {
+                    links.tell_released().await;
                 }
             });
         }
@@ -205,31 +200,31 @@ impl Member for RemoteShard {
     type View = RemoteView;
 
     async fn submit(&self, command: Bytes, background: bool) -> Result<Bytes, MetadataError> {
-        let ask = match self.channels.caller {
+        let ask = match self.links.caller {
             Some((_, run)) => Ask::SubmitAs { run, background },
             None => Ask::Submit { background },
         };
-        self.channels.command(ask, command).await
+        self.links.command(ask, command).await
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
         let record = record.encode().ok_or(MetadataError::TooLarge(COMMAND_BYTES_MAX + 1))?;
-        let ask = self.channels.caller.as_ref().map_or(Ask::Tell, |(_, run)| Ask::TellAs(*run));
-        Answer::decode(&self.channels.command(ask, record).await?)
+        let ask = self.links.caller.as_ref().map_or(Ask::Tell, |(_, run)| Ask::TellAs(*run));
+        Answer::decode(&self.links.command(ask, record).await?)
     }
 
     fn view(&self, locking: Locking) -> Result<RemoteView, MetadataError> {
-        Ok(RemoteView::new(self.channels.clone(), locking))
+        Ok(RemoteView::new(self.links.clone(), locking))
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        match self.channels.read(Ask::UnderWay).await? {
+        match self.links.read(Ask::UnderWay).await? {
             (Tell::UnderWay(under_way), _) => Ok(under_way),
             _ => Err(Failure::Nonsense.into()),
         }
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        self.channels.read_once(Ask::Ended(tx), None).await.map(drop)
+        self.links.read_once(Ask::Ended(tx), None).await.map(drop)
     }
 }

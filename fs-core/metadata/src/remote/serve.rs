@@ -272,7 +272,7 @@ fn read_range(
         return stopped(from, to, MapError::Away("the query is too large".to_owned()));
     }
     let before = packer.entries();
-    let (mut last, mut full, mut large) = (None, false, false);
+    let (mut full, mut large) = (false, false);
     let mut entries: Vec<(Bytes, Bytes)> = Vec::new();
     let mut bytes = packer.bytes();
     let mut visit = |key: &[u8], value: &[u8]| {
@@ -288,9 +288,7 @@ fn read_range(
         true => view.scan(&from, &to, &mut visit),
         false => view.scan_back(&from, &to, &mut visit),
     };
-    if let Some((key, _)) = entries.last() {
-        last = Some(key.clone());
-    }
+    let last = entries.last().map(|(key, _)| key.clone());
     if !ascending {
         entries.reverse();
     }

@@ -290,8 +290,8 @@ async fn a_shard_is_served_over_a_socket_and_found_again() {
     let server = serve(listener, ShardId(3));
     assert_eq!(shard.submit(Bytes::from_static(b"again"), false).await.unwrap(), "again");
     // The server has forgotten the view; a new one is as good.
-    let (cache, unknown) = (view.get(b"key"), read(&view, |map| map.get(b"other")).await.0);
-    assert_eq!(cache, Ok(Some(Bytes::from_static(b"value"))));
+    let (known, unknown) = (view.get(b"key"), read(&view, |map| map.get(b"other")).await.0);
+    assert_eq!(known, Ok(Some(Bytes::from_static(b"value"))));
     assert!(matches!(unknown, Err(MapError::Away(_))), "{unknown:?}");
     let view = shard.view(Locking::Nobody).unwrap();
     assert_eq!(read(&view, |map| map.get(b"other")).await.0, Ok(None));

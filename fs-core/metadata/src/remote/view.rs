@@ -3,7 +3,7 @@
 
 use super::cache::{RangeCache, after};
 use super::entries::unpack;
-use super::member::Channels;
+use super::member::Links;
 use super::wire::{Ask, Found, PAGE_ENTRIES, Tell, WANTS_MAX, Want};
 use crate::{Locking, ShardView};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ const BEHIND: [u32; 3] = [0, 64, 256];
 /// A snapshot of a remote shard, pinned at the first request. A read of an unfetched key gives
 /// [`MapError::Absent`], and succeeds after [`ShardView::fetch`].
 pub struct RemoteView {
-    channels: Arc<Channels>,
+    links: Arc<Links>,
     number: u64,
     locking: Locking,
     state: Mutex<State>,
@@ -43,15 +43,9 @@ struct State {
 }
 
 impl RemoteView {
-    pub(crate) fn new(channels: Arc<Channels>, locking: Locking) -> RemoteView {
-        let number = channels.number();
-        RemoteView {
-            channels,
-            number,
-            locking,
-            state: Mutex::default(),
-            fetching: tokio::sync::Mutex::default(),
-        }
+    pub(crate) fn new(links: Arc<Links>, locking: Locking) -> RemoteView {
+        let number = links.number();
+        RemoteView { links, number, locking, state: Mutex::default(), fetching: Default::default() }
     }
 
     fn cache(&self) -> Arc<RangeCache> {
@@ -71,12 +65,12 @@ impl RemoteView {
     async fn ask(&self, wants: Vec<Want>) -> Result<(), MapError> {
         let open = {
             let mut state = self.state.lock();
-            state.asked = Some(self.channels.views.clone());
+            state.asked = Some(self.links.views.clone());
             (!state.open).then_some(self.locking)
         };
-        let released = self.channels.released();
+        let released = self.links.released();
         let ask = Ask::Read { view: self.number, open, wants: wants.clone(), released };
-        let answer = self.channels.read(ask).await;
+        let answer = self.links.read(ask).await;
         let (tell, payload) = answer.map_err(|error| MapError::Away(error.to_string()))?;
         let mut state = self.state.lock();
         state.open = true;
@@ -163,7 +157,7 @@ fn confused() -> MapError {
 impl Drop for RemoteView {
     fn drop(&mut self) {
         if self.state.get_mut().asked.is_some() {
-            self.channels.release(self.number);
+            self.links.release(self.number);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Changes the voters of a group's shards.
 //!
-//! Whoever wins the anchor must be able to win every other shard. So every shard always has one of the anchor's
+//! The anchor's leader must be able to win every other shard. So every shard always has one of the anchor's
 //! sets of voters among its own: the others enter the joint configuration before the anchor, and leave it after.
 //! Every step starts from what the logs say, so any tenure can resume a change or turn it to another goal.
 

@@ -120,10 +120,7 @@ impl Supervisor {
         if leading == self.leader.as_ref().map(|leader| leader.term) {
             return false;
         }
-        debug_assert!(
-            leading.is_none() || leading > self.leader.as_ref().map(|it| it.term),
-            "the term went back"
-        );
+        debug_assert!(self.leader.iter().zip(leading).all(|(old, term)| term > old.term), "an old term");
         self.resign("another voter has started a later term");
         self.group.answered.lock().clear();
         self.leader = leading.map(|term| self.new_leader(term));

@@ -5,6 +5,7 @@
 use super::background::BackgroundQueue;
 use crate::batch::{Batch, COMMANDS_MAX, Replies};
 use crate::command::Command;
+use crate::error::stopped;
 use crate::fence::{Fence, tenure_ended};
 use crate::gate::Gate;
 use crate::pending_transactions::PendingTransactions;
@@ -30,13 +31,13 @@ const ELECTION: Duration = Duration::from_secs(60);
 
 /// A start that replays more than this fraction of the sync limits syncs the stores. Otherwise each of many
 /// short runs would replay more than the one before.
-const REPLAY_DIVISOR: u64 = 64;
+const REPLAY_SHARE: u64 = 64;
 
 /// For so few callers, the shard's thread runs their continuations, which mostly send a reply: waking another
 /// thread takes longer. More callers are worth the other processors.
-const INLINE_CALLERS_MAX: usize = 2;
+const INLINE_CALLERS: usize = 2;
 /// A continuation consists of nested tasks.
-const INLINE_STEPS: usize = 4 * INLINE_CALLERS_MAX;
+const INLINE_STEPS: usize = 4 * INLINE_CALLERS;
 
 /// How often a follower, which gets no commands, checks whether its store is due to be synced.
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -172,10 +173,6 @@ pub(super) fn run(
     }
 }
 
-fn stopped(e: impl std::fmt::Display) -> MetadataError {
-    MetadataError::Stopped(e.to_string())
-}
-
 async fn start(
     (config, mode): (ShardConfig, Mode),
     gate: Arc<Gate>,
@@ -247,8 +244,7 @@ impl Running {
         // Waits until the first entry of its own term is applied, and so all before it.
         self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(stopped)?;
         let (commands, bytes) = (self.options.persist_commands, self.options.persist_bytes);
-        if self.since.commands() >= commands / REPLAY_DIVISOR || self.since.bytes() >= bytes / REPLAY_DIVISOR
-        {
+        if self.since.commands() >= commands / REPLAY_SHARE || self.since.bytes() >= bytes / REPLAY_SHARE {
             self.raft.trigger().snapshot().await.map_err(stopped)?;
         }
         Ok(())
@@ -373,7 +369,7 @@ impl Running {
             Ok(Some(written)) => {
                 debug_assert_eq!(written.0.len(), builder.replies.len(), "one reply for each command");
                 // A tenure's tasks stay off this thread: it outlives their runtime.
-                let steps = if builder.replies.len() <= INLINE_CALLERS_MAX && builder.fence.is_none() {
+                let steps = if builder.replies.len() <= INLINE_CALLERS && builder.fence.is_none() {
                     INLINE_STEPS
                 } else {
                     0

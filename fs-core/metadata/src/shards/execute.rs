@@ -4,7 +4,7 @@
 
 use super::active::Begun;
 use super::recover::ABANDON_TIMEOUT;
-use super::{CONFLICTS_MAX, Courier, Inner, ShardSet, TRANSACTION_TIMEOUT, Views};
+use super::{CONFLICTS_MAX, Courier, Inner, LOCK_TIMEOUT, ShardSet, Views};
 use crate::transaction::{AfterCommit, AfterPrepare, Attempt, Plan, Trial, run};
 use crate::{Age, Answer, Locking, Member, MetadataError, Record, TxId};
 use bytes::Bytes;
@@ -48,8 +48,7 @@ impl<M: Member> ShardSet<M> {
         courier: Option<Arc<dyn Courier>>,
     ) -> Result<Bytes, MetadataError> {
         let (reply_to, outcome) = oneshot::channel();
-        let (set, age, deadline) =
-            (self.inner.clone(), self.inner.age(), Instant::now() + TRANSACTION_TIMEOUT);
+        let (set, age, deadline) = (self.inner.clone(), self.inner.age(), Instant::now() + LOCK_TIMEOUT);
         self.tasks.spawn(async move {
             set.operate(&Operation { coordinator, command, age, deadline, courier }, reply_to).await;
         });
@@ -125,7 +124,7 @@ impl<M: Member> Inner<M> {
         match self.dry_run_unlocked(operation, tx, on_lock).await? {
             // An attempt that has locks must not lose them to a faster one.
             DryRun::Again(Some(locked)) if on_lock == OnLock::Queue || tx.is_some() => {
-                let plan = self.dry_run_past_locks(operation).await?;
+                let plan = self.plan_past_locks(operation).await?;
                 Ok(plan.map_or(DryRun::Again(Some(locked)), DryRun::Plan))
             }
             other => Ok(other),
@@ -166,10 +165,7 @@ impl<M: Member> Inner<M> {
 
     /// Plans the command as if there were no locks. The reads may be stale, so the shards must validate all
     /// of them, guarded ones included, and a result without writes is discarded.
-    async fn dry_run_past_locks(
-        self: &Arc<Self>,
-        operation: &Operation,
-    ) -> Result<Option<Plan>, MetadataError> {
+    async fn plan_past_locks(self: &Arc<Self>, operation: &Operation) -> Result<Option<Plan>, MetadataError> {
         let views = Views::new(self.clone(), Locking::Nobody);
         let Trial { outcome, mut reads, writes } = self.try_out(&views, operation).await;
         if outcome.is_err() || writes.is_empty() {

@@ -40,8 +40,7 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
     let found: Vec<Found<LogId>> = inspected.iter().map(|replica| replica.found).collect();
     let fates = plan(&found, purged, last).map_err(|unfit| misfit(unfit, purged, last))?;
     // A run has a term of its own, and what is begun before its vote is durable is counted on from.
-    let newest =
-        inspected.iter().filter_map(|replica| Some(replica.map.as_ref()?.generation())).max().unwrap_or(0);
+    let newest = inspected.iter().filter_map(|it| Some(it.map.as_ref()?.generation())).max().unwrap_or(0);
     let generation = log.term().max(newest) + 1;
     let mut primary = None;
     let (mut followers, mut filling, mut out) = (Vec::new(), Vec::new(), Vec::new());
@@ -61,10 +60,7 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
     let none = || MetadataError::Config("the shard has no metadata store".to_owned());
     let (primary, progress) = primary.ok_or_else(none)?;
     debug_assert!((purged..=last).contains(&progress.at()), "the primary store is outside the log");
-    debug_assert!(
-        followers.iter().all(|(_, own)| progress.reaches(own)),
-        "a follower is ahead of the primary"
-    );
+    debug_assert!(followers.iter().all(|(_, own)| progress.reaches(own)), "the primary is behind");
     let followers = bring_up(config, log, &progress, followers, &mut out).await;
     Ok(Opened { primary, progress, followers, filling, out })
 }

@@ -90,7 +90,7 @@ mod tests {
     }
 
     proptest! {
-        /// What was recorded of a map answers as the store did; what it does not know it does not answer.
+        /// What was recorded of a map answers as the map did; what it does not know it does not answer.
         #[test]
         fn it_answers_as_the_map_or_not_at_all(
             pairs in prop::collection::vec((0u8..16, any::<u8>()), 0..12),
