@@ -10,7 +10,7 @@ use types::ShardId;
 
 /// The document with the [`OwnerCount`]. Without it there are all, and before cluster version 9 one.
 pub const COUNT_DOCUMENT: &str = "owners";
-/// The count that was replaced by one for the time of an upgrade to cluster version 9.
+/// The count that an earlier release replaced by one during an upgrade. It overrides a count of one.
 pub const DEFERRED_COUNT_DOCUMENT: &str = "owners-deferred";
 /// The document with the [`GroupTable`], from cluster version 9.
 pub const GROUPS_DOCUMENT: &str = "shard-groups";

@@ -390,7 +390,6 @@ fn start_cluster_tasks(node: &Arc<ClusterNode>, listener: Listener) {
     tasks.spawn_boxed(peers::run(node.clone()));
     tasks.spawn_boxed(documents::keep_saved(node.clone()));
     tasks.spawn_boxed(locator::run(node.clone()));
-    tasks.spawn_boxed(owner_count::defer_while_mixed(node.clone()));
     tasks.spawn_boxed(witness::run(node.clone()));
     tasks.spawn_boxed(group_reports::run(node.clone()));
     tasks.spawn_boxed(splits::fill_children(node.clone()));

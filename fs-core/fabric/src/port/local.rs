@@ -40,7 +40,7 @@ impl LocalRoute {
         LocalRoute(Transport::Socket(path))
     }
 
-    /// Returns `None` if no daemon listens on the socket, which earlier releases lack.
+    /// Returns `None` if no daemon listens on the socket.
     pub(crate) async fn connect(&self, target: &Target) -> Result<Option<Connection>, FabricError> {
         let path = match &self.0 {
             Transport::InProcess(port) => {

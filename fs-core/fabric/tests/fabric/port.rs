@@ -348,7 +348,7 @@ async fn a_mount_prefers_the_socket_and_is_no_node_there() {
     let identity = node.authority.identity(1).with_socket(socket.clone());
     let own = Address::Node { address: node.address, node: 1, identity };
     let _nodes_only = node.register(Access::Nodes, Limits::default());
-    // A daemon of an earlier release has no socket.
+    // The daemon has not opened its socket yet.
     assert_eq!(call(&connect(&own).await.unwrap(), Request::Echo).await.unwrap().unwrap().0, Some(1));
     tokio::spawn(node.port.clone().serve_mounts(tokio::net::UnixListener::bind(&socket).unwrap()));
     assert!(refusal(&own).await.contains("only for nodes"));

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use placement::SlotTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use tokio::time::Instant;
 use vfs::{OwnerId, OwnerMap};
 
@@ -26,8 +26,6 @@ pub(super) struct Tenures {
     pub(super) claims: AtomicU64,
     /// For each group, the last generation in which this node has tried to pass it to its intended owner.
     pub(super) passed_on: Mutex<BTreeMap<usize, u64>>,
-    /// See [`super::Ownership::keep_undivided`].
-    pub(super) keeps_undivided: AtomicBool,
     /// For each group that this node has moved away: its epoch then, and the node that was to get it.
     pub(super) moves: Mutex<BTreeMap<usize, (u32, u32)>>,
     /// When this node began to talk to the others.
@@ -176,9 +174,6 @@ pub(super) enum Regrouping {
 fn due_regrouping(node: &ClusterNode, topology: &Topology, is_founding: bool) -> Option<Regrouping> {
     let table = table(node);
     let (count, shards) = (table.groups.len(), table.shards().len());
-    if count == 1 && node.tenures.keeps_undivided.load(Ordering::Relaxed) {
-        return None;
-    }
     let observed = group_reports::observe(node, &node.reports());
     if topology.groups.is_some() {
         return topology.next_division(&observed).map(Regrouping::Separate);

@@ -23,7 +23,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Releases before cluster version 6 lack it.
 const SERVICE: &str = "locator/1";
 const FILE: &str = "listen";
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -150,12 +149,10 @@ impl Caller {
         timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(FabricError::TimedOut))
     }
 
-    /// Whether `node` runs at `address`, also if it is an older release or has removed this node.
+    /// Whether `node` runs at `address`, also if it has removed this node.
     async fn answers(&self, node: u32, address: SocketAddr) -> bool {
         match self.send(node, address, Routes::default()).await {
-            Err(FabricError::Refused(why)) => {
-                why == fabric::not_offered(node, SERVICE) || why == fabric::not_a_member(self.identity.node())
-            }
+            Err(FabricError::Refused(why)) => why == fabric::not_a_member(self.identity.node()),
             reply => reply.is_ok(),
         }
     }

@@ -6,10 +6,6 @@ use control::documents::{DocumentError, Documents};
 use control::owners::{COUNT_DOCUMENT, DEFERRED_COUNT_DOCUMENT, OwnerCount};
 use control::snapshot;
 use namespace::{VERSION_4, VERSION_9};
-use std::sync::Arc;
-use std::time::Duration;
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl ClusterNode {
     /// How many owners the administrator wants. Before cluster version 9 this release runs one in any case.
@@ -44,28 +40,6 @@ pub(super) fn voters_for_owners(node: &ClusterNode) -> usize {
     match node.cluster_version() >= VERSION_9 {
         true => node.owner_count().limit(),
         false => stored(node, COUNT_DOCUMENT).map_or(1, OwnerCount::limit),
-    }
-}
-
-/// Keeps a first owner of an older release from sharing its tenure, in which this release takes no part.
-pub(super) async fn defer_while_mixed(node: Arc<ClusterNode>) {
-    // The last run of an owner that was found to have this release.
-    let mut upgraded = None;
-    while node.cluster_version() < VERSION_9 {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let Some(count) = stored(&node, COUNT_DOCUMENT).filter(|count| count.limit() > 1) else { continue };
-        let owner = node.owner().and_then(|id| Some((id, node.reports().get(&id)?.run)));
-        let Some((id, _)) = owner.filter(|_| owner != upgraded) else { continue };
-        let Some(release) = node.releases().await.remove(&id).flatten() else { continue };
-        if release.newest_version >= VERSION_9 {
-            upgraded = owner;
-        } else if store(&node, DEFERRED_COUNT_DOCUMENT, count).await.is_ok()
-            && store(&node, COUNT_DOCUMENT, OwnerCount::ONE).await.is_ok()
-        {
-            tracing::warn!(
-                "the cluster has one owner until `plexus upgrade finish`; after a roll-back, run `plexus cluster owners {count}`"
-            );
-        }
     }
 }
 

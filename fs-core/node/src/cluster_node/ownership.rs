@@ -168,11 +168,6 @@ impl Ownership {
         move |run| super::peers::may_run(&node, run, begun)
     }
 
-    /// While this is set, a single group is not divided. Returns the previous value.
-    pub fn keep_undivided(&self, keeps: bool) -> bool {
-        self.node.tenures.keeps_undivided.swap(keeps, Ordering::Relaxed)
-    }
-
     fn control(&self) -> Result<&Arc<ControlStore>, DocumentError> {
         let not_first = || DocumentError::Unavailable("this node is not the first owner".to_owned());
         self.registrar.as_ref().map(|registrar| &registrar.control).ok_or_else(not_first)

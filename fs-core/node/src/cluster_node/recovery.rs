@@ -202,7 +202,7 @@ async fn survey(node: &ClusterNode) -> Result<BTreeMap<u32, witness::Replicas>, 
     let (up, mut survivors) = (node.reports(), BTreeMap::new());
     for &id in up.keys() {
         let testimony = witness::ask(node, id).await.or_else(|error| {
-            refuse(format!("cannot ask node {id} ({error}); it must run this release, or be stopped"))
+            refuse(format!("cannot ask node {id} ({error}); it must answer, or be stopped"))
         })?;
         if let Some(other) = testimony.up.iter().find(|other| !up.contains_key(other)) {
             return refuse(format!("node {other} still answers node {id}; repair the network instead"));

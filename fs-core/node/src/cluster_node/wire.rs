@@ -99,7 +99,7 @@ pub struct NodeReport {
     /// The epochs of its owners that take requests. Empty before cluster version 9.
     #[serde(skip)]
     pub serving: Vec<u32>,
-    /// The nodes that do not answer its heartbeats; release 0.9.0 lists only voters. Empty before cluster version 9.
+    /// The nodes that do not answer its heartbeats. Empty before cluster version 9.
     #[serde(skip)]
     pub unreached: Vec<u32>,
 }

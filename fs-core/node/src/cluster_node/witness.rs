@@ -87,11 +87,8 @@ impl Witness {
 /// Whether this node's set with this serial number has had the reminder of `other`. Asks for it if not.
 pub(super) async fn consult(node: &ClusterNode, serial: u64, other: u32) -> bool {
     let is_consulted = || node.witness.consulted.lock().contains(&(serial, other));
-    if !is_consulted()
-        && let Err(FabricError::Refused(reason)) = ask(node, other).await
-        && reason == fabric::not_offered(other, v1::SERVICE)
-    {
-        node.witness.consulted.lock().insert((serial, other));
+    if !is_consulted() {
+        let _ = ask(node, other).await;
     }
     is_consulted()
 }

@@ -17,7 +17,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use types::DriveId;
 
-/// Releases before cluster version 4 lack it, and the owner does their share.
 const SERVICE: &str = "worker/1";
 /// Longer than a drive's deadline.
 const TASK_TIMEOUT: Duration = Duration::from_secs(45);

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::ShardId;
 
-/// Releases before cluster version 6 lack it.
 pub(super) const SERVICE: &str = "witness/1";
 pub(super) const FILE: &str = "voters-seen";
 
