@@ -19,7 +19,7 @@ const MAGIC: &[u8] = b"plexus-node\n";
 /// Precedes the body from cluster version 2 on. Older releases read it as a format that they refuse.
 const UPGRADED: u8 = 2;
 /// From cluster version 4 on, the version takes its place. Without that, only the voters would refuse an older release.
-pub const NEWEST: u8 = 13;
+const NEWEST: u8 = types::NEWEST_VERSION as u8;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";

@@ -34,7 +34,7 @@ impl Snapshot {
     /// The cluster version that the cluster has switched to. The owner raises the shards to it.
     pub fn cluster_version(&self) -> u32 {
         let document = self.documents.get(VERSION_DOCUMENT);
-        document.and_then(|document| decode(&document.content).ok()).unwrap_or(1)
+        document.and_then(|document| decode(&document.content).ok()).unwrap_or(types::FIRST_VERSION)
     }
 
     /// Compare-and-set, as the control shard does it.
@@ -175,7 +175,7 @@ impl Machine for ControlMachine {
     }
 
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
-        decode::<ControlCommand>(command).map(|_| 1)
+        decode::<ControlCommand>(command).map(|_| types::FIRST_VERSION)
     }
 }
 

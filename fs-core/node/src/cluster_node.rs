@@ -97,6 +97,12 @@ pub enum NodeError {
     Failed(String),
 }
 
+impl From<types::NeedsUpgrade> for NodeError {
+    fn from(refusal: types::NeedsUpgrade) -> NodeError {
+        NodeError::Refused(refusal.to_string())
+    }
+}
+
 impl NodeError {
     /// Whether the node can serve in spite of it. Another daemon's drive, or a newer format, is no such error.
     fn is_of_one_drive(&self) -> bool {

@@ -50,7 +50,7 @@ use std::time::Duration;
 use stripes::{StripeWalk, cells_of};
 use telemetry::alerts::{Held, Severity};
 use tokio::sync::Notify;
-use types::DriveId;
+use types::{DriveId, Feature};
 
 /// The pause after a step that failed; it doubles up to the second.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -175,7 +175,7 @@ impl Worker {
         if let Some(next) = refilled {
             return Ok(next);
         }
-        if self.files.cluster_version() < namespace::VERSION_2 {
+        if !self.files.supports(Feature::LayoutChanges) {
             self.progress.has_copies.store(false, Ordering::Relaxed);
             return Ok(Next::Idle);
         }
@@ -200,7 +200,7 @@ impl Worker {
             .is_none_or(|(epoch, plan)| *epoch != map.epoch || (awaits_zones && plan.is_none()))
         {
             let stored = if awaits_zones { bytes_needed(&self.files, map, map.scheme).await? } else { 0 };
-            let (copy, has_pages) = (map.clone(), self.files.cluster_version() >= namespace::VERSION_12);
+            let (copy, has_pages) = (map.clone(), self.files.supports(Feature::TopologyPages));
             let planning = self.files.workers().blocking(move || copy.plan_rebalance_for(stored, has_pages));
             *planned = Some((map.epoch, planning.await?));
         }

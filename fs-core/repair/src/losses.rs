@@ -9,7 +9,7 @@ use data::{DataError, StripePlace};
 use frontend::{Frontend, stripe_place};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::StripeId;
+use types::{Feature, StripeId};
 
 /// The most stripes in the record, which must fit a document.
 pub const LOST_MAX: usize = data::StripeStore::LOST_MAX;
@@ -22,7 +22,7 @@ const REST_MAX: Duration = Duration::from_secs(600);
 
 /// Whether work goes on without the stripes that a full record cannot take. Earlier releases would forget them.
 pub(crate) fn may_overflow(files: &Frontend) -> bool {
-    files.cluster_version() >= namespace::VERSION_7
+    files.supports(Feature::LossOverflow)
 }
 
 /// Adds stripes to the record. Returns whether it stands for all of them.

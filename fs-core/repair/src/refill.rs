@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use types::{DriveId, FsId, StripeId};
+use types::{DriveId, Feature, FsId, StripeId};
 
 /// Stripes handed to the dispatcher at a time, for each node: enough that none is idle because of their order.
 const QUEUED_PER_NODE: usize = 32;
@@ -157,7 +157,7 @@ impl Worker {
         self.files.write_back().stripes_landed().await?;
         let tally = self.tally(&pass).await?;
         let drives = self.list_drives(map, &pass.serving).await;
-        let may_redirect = self.files.cluster_version() >= namespace::VERSION_2;
+        let may_redirect = self.files.supports(Feature::LayoutChanges);
         let Targets { redirected, too_large } = targets::choose(map, &tally.sizes, drives, may_redirect);
         if too_large.is_empty() {
             self.set_space_alert(None);
@@ -206,7 +206,7 @@ impl Worker {
             Some(cell) => {
                 format!("{}, and some chunks cannot be rebuilt without it", does_not_answer(cell.drive))
             }
-            None if self.files.cluster_version() < namespace::VERSION_6 && self.progress.has_met_loss() => {
+            None if !self.files.supports(Feature::LostStripeRecord) && self.progress.has_met_loss() => {
                 "stripes are damaged beyond repair; `plexus fsck` names the files".to_owned()
             }
             None if self.keeper.lost_stripes().len() >= losses::LOST_MAX

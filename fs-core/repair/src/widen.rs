@@ -7,6 +7,7 @@ use frontend::stripe_place;
 use placement::ClusterMap;
 use std::time::Duration;
 use tokio::time::Instant;
+use types::Feature;
 
 /// The head start of compaction, which also merges short stripes, after a start or a change of the map.
 const DELAY: Duration = Duration::from_secs(60);
@@ -36,7 +37,7 @@ impl Worker {
 
     fn may_widen(&self, map: &ClusterMap) -> bool {
         // The usage audit of an earlier release could free the new chunks.
-        self.files.cluster_version() >= namespace::VERSION_7
+        self.files.supports(Feature::WidenedStripes)
             && self.files.tier().may_free()
             && self.keeper.store().epoch() == map.epoch
             && self.keeper.store().has_full_width()

@@ -13,9 +13,8 @@ use env::Random;
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::sync::Arc;
+use types::Feature;
 
-/// The first cluster version with pages.
-const CLUSTER_VERSION: u32 = 12;
 /// Begins a [`Head`]. No encoding of a topology begins so.
 const HEAD: u8 = 0x80;
 const PAGE_BYTES: usize = 240 << 10;
@@ -87,7 +86,7 @@ pub fn read(snapshot: &Snapshot) -> Result<Bytes, String> {
 
 /// The documents that replace the topology of `snapshot` with `content`: any pages, and then [`DOCUMENT`].
 pub fn documents(snapshot: &Snapshot, content: Bytes) -> Result<Vec<(String, Bytes)>, DocumentError> {
-    if content.len() <= DOCUMENT_BYTES_MAX || snapshot.cluster_version() < CLUSTER_VERSION {
+    if content.len() <= DOCUMENT_BYTES_MAX || !Feature::TopologyPages.is_in(snapshot.cluster_version()) {
         snapshot::check_size(&content)?;
         return Ok(vec![(DOCUMENT.to_owned(), content)]);
     }

@@ -10,9 +10,9 @@ use drive::DriveRequest;
 use env::Clock;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use types::DriveId;
+use types::{DriveId, Feature};
 
-/// Before cluster version 6, the key for grants is derived from the authority's with this label.
+/// Without [`Feature::NodeKeyRotation`], the key for grants is derived from the authority's with this label.
 const KEY_LABEL: &str = "plexus direct I/O grants 1";
 
 struct NodeHost {
@@ -32,10 +32,10 @@ impl ClusterNode {
 
 impl Host for NodeHost {
     fn is_offered(&self) -> bool {
-        let version = self.node.cluster_version();
-        let by_default =
-            || version >= namespace::VERSION_9 && self.node.topology().members().nth(1).is_some();
-        version >= namespace::VERSION_4
+        let by_default = || {
+            self.node.supports(Feature::DirectIoByDefault) && self.node.topology().members().nth(1).is_some()
+        };
+        self.node.supports(Feature::DirectIo)
             && !self.node.is_standalone()
             && self.is_enabled.unwrap_or_else(by_default)
     }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use types::Feature;
 
 const FIRST_NODE: u32 = 1;
 /// How long a change waits for an owner.
@@ -180,7 +181,7 @@ impl ClusterNode {
             self.exchange_documents().await;
         }
         let mut snapshot = Snapshot::clone(&self.snapshot.read());
-        if snapshot.cluster_version() >= namespace::VERSION_9 {
+        if Feature::RelayedHeartbeats.is_in(snapshot.cluster_version()) {
             snapshot.documents.clear();
         }
         ((result, snapshot), Bytes::new())

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use types::Feature;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A reason must show in so many checks in a row, because a move pauses the group's clients.
@@ -144,7 +145,7 @@ fn misses(reports: &Reports, from: u64, to: u64) -> Option<bool> {
 /// Those of `voters` that reach enough nodes to read every stripe, or all of them if none does.
 fn reaching_all_stripes(node: &ClusterNode, reports: &Reports, voters: Vec<u64>) -> Vec<u64> {
     let topology = node.topology();
-    let has_reports = node.cluster_version() >= namespace::VERSION_9;
+    let has_reports = node.supports(Feature::RelayedHeartbeats);
     let Some(layout) = topology.layout.as_ref().filter(|_| has_reports) else { return voters };
     let reaches = |voter: &u64| {
         reports.get(&node_of_voter(*voter)).is_some_and(|report| {

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use tokio::time::Instant;
+use types::Feature;
 use vfs::{OwnerId, OwnerMap};
 
 /// What the tenures of this node have in common.
@@ -182,7 +183,7 @@ fn due_regrouping(node: &ClusterNode, topology: &Topology, is_founding: bool) ->
     // A voter that runs on several drives cannot take a snapshot, so it must lead all shards.
     let has_drive_replicas =
         layout.voters.iter().any(|voter| topology.drive_replicas(*voter).is_some_and(|all| !all.is_released));
-    if node.cluster_version() < namespace::VERSION_9 || has_drive_replicas || !layout.retiring.is_empty() {
+    if !node.supports(Feature::ShardGroups) || has_drive_replicas || !layout.retiring.is_empty() {
         return None;
     }
     // A voter that cannot save the next generation stays in this one, and neither might have a quorum.
@@ -192,7 +193,7 @@ fn due_regrouping(node: &ClusterNode, topology: &Topology, is_founding: bool) ->
     }
     let hosts = if is_founding { topology.members().count() } else { observed.hosts.len() };
     let are_up = layout.voters.iter().all(|voter| observed.hosts.contains_key(&node_of_voter(voter.id)));
-    if node.cluster_version() >= namespace::VERSION_12
+    if node.supports(Feature::GroupVoters)
         && (is_founding || are_up)
         && let Some(division) = topology
             .first_division(hosts.min(observed.limit), topology.voter_of(node.id).map_or(0, |own| own.id))

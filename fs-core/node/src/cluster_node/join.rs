@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use types::{Feature, NEWEST_VERSION};
 
 /// The document with the cluster's certificate authority.
 pub const AUTHORITY_DOCUMENT: &str = "authority";
@@ -39,8 +40,7 @@ const SERVICES: [(&str, u32); 13] = [
     ("join/2", 2),
     ("join/1", 1),
 ];
-const _: () = assert!(SERVICES[0].1 == namespace::NEWEST_VERSION);
-const _: () = assert!(control::node_directory::NEWEST as u32 == namespace::NEWEST_VERSION);
+const _: () = assert!(SERVICES[0].1 == NEWEST_VERSION);
 /// A token names at most so many nodes.
 const TOKEN_ADDRESSES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,7 +137,7 @@ pub(super) fn first_documents(
         (topology::DOCUMENT, topology.encode()),
         (AUTHORITY_DOCUMENT, snapshot::encode(authority)),
         (TOKENS_DOCUMENT, snapshot::encode(&IssuedJoinTokens::default())),
-        (snapshot::VERSION_DOCUMENT, snapshot::encode(&namespace::NEWEST_VERSION)),
+        (snapshot::VERSION_DOCUMENT, snapshot::encode(&NEWEST_VERSION)),
     ]
 }
 
@@ -242,17 +242,14 @@ impl ClusterNode {
                 "the cluster runs a newer release; upgrade this node first".to_owned(),
             ));
         }
-        if topology::domains::zone_of(applicant.label.as_deref()).is_some()
-            && self.cluster_version() < namespace::VERSION_12
-        {
-            let why = "zones need cluster version 12: run `plexus upgrade finish` first";
-            return Err(NodeError::Refused(why.to_owned()));
+        if topology::domains::zone_of(applicant.label.as_deref()).is_some() {
+            self.require(Feature::Zones)?;
         }
         let mut trial = Topology::clone(&self.topology());
         trial.admit(&applicant)?;
         topology::pages::documents(&self.snapshot.read(), trial.encode())?;
-        // Older releases do not keep their port open while they join.
-        if version >= namespace::VERSION_13 {
+        // Release 0.12 does not keep its port open while it joins.
+        if Feature::JoinProbe.is_in(version) {
             check_reachable(self.id, applicant.address).await?;
         }
         self.update(TOKENS_DOCUMENT, redeem).await?;

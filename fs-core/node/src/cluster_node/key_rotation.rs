@@ -13,7 +13,7 @@ use fabric::Credentials;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use types::DriveId;
+use types::{DriveId, Feature};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Stands in an entry for the drives that left before the list existed.
@@ -80,7 +80,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
 }
 
 async fn converge(node: &Arc<ClusterNode>) -> Result<(), NodeError> {
-    if node.cluster_version() < namespace::VERSION_6 {
+    if !node.supports(Feature::NodeKeyRotation) {
         return Ok(());
     }
     let (topology, grant_secret) = (node.topology(), secret(&*node.settings.random));

@@ -5,15 +5,15 @@ use super::{ClusterNode, NodeError};
 use control::documents::{DocumentError, Documents};
 use control::owners::{COUNT_DOCUMENT, DEFERRED_COUNT_DOCUMENT, OwnerCount};
 use control::snapshot;
-use namespace::{VERSION_4, VERSION_9};
+use types::Feature;
 
 impl ClusterNode {
-    /// How many owners the administrator wants. Before cluster version 9 this release runs one in any case.
+    /// How many owners the administrator wants. Without [`Feature::ShardGroups`] there is one in any case.
     pub fn owner_count(&self) -> OwnerCount {
         match stored(self, COUNT_DOCUMENT) {
             Some(OwnerCount::ONE) => stored(self, DEFERRED_COUNT_DOCUMENT).unwrap_or(OwnerCount::ONE),
             Some(count) => count,
-            None if self.cluster_version() >= VERSION_9 && !self.is_standalone() => OwnerCount::All,
+            None if self.supports(Feature::ShardGroups) && !self.is_standalone() => OwnerCount::All,
             None => OwnerCount::ONE,
         }
     }
@@ -21,9 +21,8 @@ impl ClusterNode {
     /// Sets that. The owners follow in the background.
     #[env::boxed]
     pub async fn set_owner_count(&self, count: OwnerCount) -> Result<(), NodeError> {
-        if count != OwnerCount::ONE && self.cluster_version() < VERSION_9 {
-            let why = "several owners need the new format; run `plexus upgrade finish` first";
-            return Err(NodeError::Refused(why.to_owned()));
+        if count != OwnerCount::ONE {
+            self.require(Feature::ShardGroups)?;
         }
         if self.is_standalone() && count == self.owner_count() {
             return Ok(());
@@ -37,14 +36,14 @@ impl ClusterNode {
 
 /// The number of owners for which there should be voters. All releases in a cluster must agree on it.
 pub(super) fn voters_for_owners(node: &ClusterNode) -> usize {
-    match node.cluster_version() >= VERSION_9 {
+    match node.supports(Feature::ShardGroups) {
         true => node.owner_count().limit(),
         false => stored(node, COUNT_DOCUMENT).map_or(1, OwnerCount::limit),
     }
 }
 
 fn stored(node: &ClusterNode, name: &str) -> Option<OwnerCount> {
-    let document = node.get(name).filter(|_| node.cluster_version() >= VERSION_4)?;
+    let document = node.get(name).filter(|_| node.supports(Feature::StoredOwnerCount))?;
     snapshot::decode(&document.content).ok()
 }
 

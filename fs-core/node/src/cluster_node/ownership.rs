@@ -32,7 +32,7 @@ use std::time::Duration;
 use storage::Storage;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::task::JoinSet;
-use types::DriveId;
+use types::{DriveId, Feature};
 use vfs::OwnerId;
 
 /// For each node, the last run whose drives were found to have all their chunks.
@@ -286,7 +286,7 @@ impl Ownership {
             let (mut new, observed) = (Topology::clone(&old), self.observe(&self.node.reports()));
             change(&mut new, &observed)?;
             new.repair(&observed);
-            if self.shards.cluster_version() >= namespace::VERSION_2 {
+            if Feature::LayoutChanges.is_in(self.shards.cluster_version()) {
                 new.resize_for(&observed, owner_count::voters_for_owners(&self.node));
             }
             if new == *old {

@@ -1,7 +1,7 @@
 //! Heartbeats. They tell which nodes are up, spread new documents, and compare clocks.
 //!
-//! A voter of group 0 polls all nodes. From cluster version 9 the other nodes poll those voters, which relay who else is
-//! up, and the voters of their own groups. Nothing that is safety-critical depends on that.
+//! A voter of group 0 polls all nodes. With relayed heartbeats the other nodes poll those voters, which relay who else
+//! is up, and the voters of their own groups. Nothing that is safety-critical depends on that.
 
 mod availability;
 mod heartbeat;
@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
-use types::Time;
+use types::{Feature, Time};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A node that has not answered for so long is down.
@@ -316,7 +316,7 @@ impl ClusterNode {
     async fn heartbeat(&self, id: u32, purpose: Purpose) -> Option<Arc<NodeReport>> {
         let peer = self.peer(id)?;
         let (sent, link) = (Instant::now(), peer.heartbeat_link(self, id)?);
-        let is_padded = self.cluster_version() >= namespace::VERSION_7
+        let is_padded = self.supports(Feature::PaddedHeartbeats)
             && peer.seen.lock().padded_at.is_none_or(|at| at.elapsed() >= PADDING_INTERVAL);
         let padding = Bytes::from_static(if is_padded { wire::PADDING } else { &[] });
         let node = self.peers.node.get()?.upgrade()?;
@@ -433,7 +433,7 @@ fn polled_nodes(node: &ClusterNode) -> BTreeSet<u32> {
     let (topology, voters) = (node.topology(), voter_nodes(node));
     let answering = voters.iter().filter_map(|id| node.peer(*id)).filter(|peer| !peer.is_missing()).count();
     // Without a majority, the list of voters may be outdated, and a recovery needs each node's own view.
-    let polls_all = node.cluster_version() < namespace::VERSION_9
+    let polls_all = !node.supports(Feature::RelayedHeartbeats)
         || voters.contains(&node.id)
         || (topology.groups.is_some() && !groups::is_large(&topology))
         || answering <= voters.len() / 2;

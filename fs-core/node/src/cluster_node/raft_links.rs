@@ -17,7 +17,7 @@ use types::ShardId;
 
 /// For the replica set that has shard 0.
 const SERVICE: &str = "raft/1";
-/// For all others, from cluster version 12.
+/// For all others, once groups have voters of their own.
 const GROUP_SERVICE: &str = "raft/2";
 /// Ends a call that Raft has given up long before.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -23,7 +23,7 @@ use metadata::{Course, LeaderShard, Locking, Member, ShardProgress, Tenure};
 use namespace::quotas::QuotaAction;
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::reconcile::{self, Findings};
-use namespace::{Action, Command, Reply, VERSION_6, VERSION_7, VERSION_9, VERSION_13};
+use namespace::{Action, Command, Reply};
 use parking_lot::Mutex;
 use placement::SlotTable;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use types::{Cred, FsId, ShardId, Slot};
+use types::{Cred, Feature, FsId, ShardId, Slot};
 
 const FILE: &str = "recovering";
 /// A voter counts as lost only after this silence. It is longer than any lease, and than connecting takes.
@@ -246,7 +246,7 @@ pub(super) fn admits(node: &ClusterNode, shard: ShardId, voter: u64) -> bool {
 
 /// During a recovery: the generation of its single group, which is above all that the lost entries may have had.
 pub(super) fn pending_generation(node: &ClusterNode) -> Option<u64> {
-    node.recovery.get().filter(|_| node.cluster_version() >= VERSION_9).map(|recovery| recovery.term)
+    node.recovery.get().filter(|_| node.supports(Feature::ShardGroups)).map(|recovery| recovery.term)
 }
 
 /// During a recovery with this voter: the term in which it is the only one.
@@ -272,8 +272,13 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
             newest.set(&name, content)?;
         }
         newest.set(EPOCH_DOCUMENT, snapshot::encode(&epoch.saturating_add(EPOCH_GAP)))?;
-        newest.set(VERSION_DOCUMENT, snapshot::encode(&newest.cluster_version().max(VERSION_6)))?;
-        if let Some(layout) = topology.layout.as_ref().filter(|_| newest.cluster_version() >= VERSION_9) {
+        newest.set(
+            VERSION_DOCUMENT,
+            snapshot::encode(&newest.cluster_version().max(Feature::Recovery.version())),
+        )?;
+        if let Some(layout) =
+            topology.layout.as_ref().filter(|_| Feature::ShardGroups.is_in(newest.cluster_version()))
+        {
             let undivided = GroupTable::undivided(layout.slots.shards());
             let table = undivided.regrouped(epoch.saturating_add(EPOCH_GAP), &[recovery.voter.id]);
             let table = GroupTable { generation: recovery.term, former_writers: SHARED_OWNERS_MAX, ..table };
@@ -297,7 +302,7 @@ fn failed(why: &dyn std::fmt::Debug) -> NodeError {
 /// The commands that skip the ids of the block that begins at `slot`.
 fn skip_commands(node: &ClusterNode, slot: Slot, floor: u64) -> Result<Vec<bytes::Bytes>, NodeError> {
     let mut actions = vec![Action::SkipIds { slot, floor }];
-    if slot.0 == 0 && node.cluster_version() >= VERSION_7 {
+    if slot.0 == 0 && node.supports(Feature::SkippedProjects) {
         actions.push(Action::Quota(QuotaAction::SkipProjects));
     }
     let encode = |action| {
@@ -317,7 +322,7 @@ async fn reconcile_shards<F: Future<Output = Result<BTreeMap<FsId, Findings>, No
     slots: &SlotTable,
     ask: impl Fn(ShardId, Slot, Vec<FsId>) -> F,
 ) -> Result<(), NodeError> {
-    if node.cluster_version() < VERSION_13 {
+    if !node.supports(Feature::SnapshotReconciliation) {
         return Ok(());
     }
     if !shards.settled().await {

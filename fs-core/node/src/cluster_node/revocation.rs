@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use types::Feature;
 
 const SERVICE: &str = "rekey/1";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +38,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         // A node of an earlier release would lose its own connections with each new key.
-        if node.cluster_version() >= namespace::VERSION_7 {
+        if node.supports(Feature::ClosedRevokedConnections) {
             close_unlisted(&node);
         }
     }

@@ -36,7 +36,7 @@ pub(super) enum Question {
     Pin,
     Get(Bytes),
     Scan(Span),
-    /// What the shard, whose first slot this is, knows of these filesystems. From cluster version 13.
+    /// What the shard, whose first slot this is, knows of these filesystems. It needs snapshot reconciliation.
     Survey(Slot, Vec<FsId>),
 }
 

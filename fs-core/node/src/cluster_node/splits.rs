@@ -16,8 +16,6 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use types::{ShardId, Slot};
 
-const _: () = assert!(metadata::split::CLUSTER_VERSION == namespace::VERSION_12);
-
 const PULL_PAUSE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -24,6 +24,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
+use types::Feature;
 
 const NODE: u32 = 1;
 
@@ -124,17 +125,11 @@ impl Standalone {
     /// Opens the cluster port for mounts with tokens, and stores the authority that they name.
     #[env::boxed]
     pub async fn serve_tokens(&self) -> Result<(), NodeError> {
-        let refused = |why: &str| Err(NodeError::Refused(why.to_owned()));
         let Some(address) = self.options.listen else {
-            return refused(
-                "this is a single node without a cluster port; set cluster.listen, or run `plexus cluster create`",
-            );
+            let why = "this is a single node without a cluster port; set cluster.listen, or run `plexus cluster create`";
+            return Err(NodeError::Refused(why.to_owned()));
         };
-        if self.node.cluster_version() < namespace::VERSION_8 {
-            return refused(
-                "mount tokens on a single node need cluster version 8: run `plexus upgrade finish` first",
-            );
-        }
+        self.node.require(Feature::StandaloneMountTokens)?;
         self.listen(address).await?;
         let (path, _locked) = (self.node.directory.path.join(AUTHORITY_DOCUMENT), self.files.lock());
         if self.files.is_in_use() && !path.exists() {
@@ -238,10 +233,10 @@ fn first_state(
     let credentials = authority.issue(NODE, now).map_err(NodeError::failed)?;
     // A lower bound: the first tenure finds the version of the shards.
     let version: u32 = match () {
-        () if upgrades || !directory.state.complete => namespace::NEWEST_VERSION,
-        () if directory.has_version_13() => namespace::VERSION_13,
-        () if directory.is_upgraded() => namespace::VERSION_2,
-        () => 1,
+        () if upgrades || !directory.state.complete => types::NEWEST_VERSION,
+        () if directory.has_version_13() => Feature::SplitChunks.version(),
+        () if directory.is_upgraded() => Feature::LayoutChanges.version(),
+        () => types::FIRST_VERSION,
     };
     // This start has been counted, and is the epoch of the first tenure.
     let epoch = u32::try_from(directory.state.starts.saturating_sub(1)).map_err(NodeError::failed)?;

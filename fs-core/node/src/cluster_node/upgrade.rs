@@ -10,12 +10,12 @@ use control::data_directory::DataDirectory;
 use control::snapshot::{self, VERSION_DOCUMENT};
 use fabric::{Access, Client, Handler, Query, Registration};
 use futures_util::future::join_all;
-use namespace::NEWEST_VERSION;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use types::{Feature, NEWEST_VERSION, NeedsUpgrade};
 
 /// Releases that implement only cluster version 1 lack this service.
 const SERVICE: &str = "release/1";
@@ -48,6 +48,16 @@ impl ClusterNode {
     /// The cluster version that the cluster has switched to.
     pub fn cluster_version(&self) -> u32 {
         self.snapshot.read().cluster_version()
+    }
+
+    /// Whether the cluster version allows `feature`.
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.cluster_version())
+    }
+
+    /// Refuses `feature` until the upgrade is finished.
+    pub fn require(&self, feature: Feature) -> Result<(), NeedsUpgrade> {
+        feature.require(self.cluster_version())
     }
 
     /// The release of every member; `None` for one that is down or too old to say.
@@ -110,7 +120,7 @@ impl Ownership {
 
 /// Lets the node's drives, also those that it opens later, store what this cluster version allows.
 pub(super) fn inform_drives(node: &ClusterNode, cluster_version: u32) {
-    if cluster_version >= namespace::VERSION_13 {
+    if Feature::SplitChunks.is_in(cluster_version) {
         node.settings.split_gate.open();
     }
 }
@@ -134,7 +144,7 @@ pub(super) fn follow_shards(node: &ClusterNode, shards: &Shards) {
         return;
     }
     stored.publish(node, VERSION_DOCUMENT, Some(snapshot::encode(&version)));
-    if version >= namespace::VERSION_13
+    if Feature::SplitChunks.is_in(version)
         && let Err(error) = stored.directory().and_then(DataDirectory::mark_version_13)
     {
         tracing::warn!(%error, "cannot record the cluster version; the next start tries again");

@@ -12,13 +12,13 @@ use types::DriveId;
 
 /// Heartbeats, served by every node.
 pub(super) const NODE_SERVICE: &str = "node/2";
-/// Heartbeats before cluster version 9.
+/// Heartbeats that relay nothing.
 pub(super) const NODE_SERVICE_V1: &str = "node/1";
 /// Changes of documents, served by the owner, or by the first node while the cluster is forming.
 pub(super) const CONTROL_SERVICE: &str = "control/1";
 
-/// The payload of some heartbeats and their replies, from cluster version 7. It is longer than a jumbo frame, so a
-/// node that only small packets reach counts as down.
+/// The payload of some heartbeats and their replies. It is longer than a jumbo frame, so a node that
+/// only small packets reach counts as down.
 pub(super) const PADDING: &[u8] = &[0; 9216];
 
 /// A snapshot of all documents is the largest message.
@@ -96,10 +96,10 @@ pub struct NodeReport {
     pub(super) room: u8,
     /// Bytes that metadata may still use on its fullest file system.
     pub metadata_left: u64,
-    /// The epochs of its owners that take requests. Empty before cluster version 9.
+    /// The epochs of its owners that take requests. Empty without relayed heartbeats.
     #[serde(skip)]
     pub serving: Vec<u32>,
-    /// The nodes that do not answer its heartbeats. Empty before cluster version 9.
+    /// The nodes that do not answer its heartbeats. Empty without relayed heartbeats.
     #[serde(skip)]
     pub unreached: Vec<u32>,
 }
@@ -139,5 +139,5 @@ pub(super) struct Put {
 
 impl Query for Put {}
 
-/// The outcome of a [`Put`], and the documents after it. From cluster version 9 it has only their revision.
+/// The outcome of a [`Put`], and the documents after it. With relayed heartbeats it has only their revision.
 pub(super) type PutReply = (Result<(), DocumentError>, Snapshot);

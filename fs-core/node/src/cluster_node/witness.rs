@@ -13,7 +13,6 @@ use control::topology::node_of_voter;
 use fabric::{Access, FabricError, Handler, Link, Query, Registration, Who};
 use futures_util::future::join_all;
 use metadata::ShardProgress;
-use namespace::VERSION_12;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use types::ShardId;
+use types::{Feature, ShardId};
 
-/// Both are used from cluster version 12.
+/// Both are used with [`Feature::GroupVoters`].
 const SERVICE: &str = "witness/2";
 const FILE: &str = "replicas-seen";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -102,7 +101,7 @@ pub(super) async fn ask(node: &ClusterNode, other: u32) -> Result<Testimony, Fab
     };
     let links = node.witness.links.lock().entry(other).or_insert_with(new_links).clone();
     let mut seen = node.witness.of(other);
-    let testimony = if node.cluster_version() >= VERSION_12 {
+    let testimony = if node.supports(Feature::GroupVoters) {
         links.v2.call(seen.clone(), Bytes::new(), Some(CALL_TIMEOUT)).await?.0
     } else {
         links.v1.call(v1::Seen::of(&seen), Bytes::new(), Some(CALL_TIMEOUT)).await?.0.by_shard()
@@ -187,7 +186,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
 }
 
 fn save(data_dir: &Path, seen: &BTreeMap<u32, Seen>, cluster_version: u32) -> std::io::Result<()> {
-    if cluster_version >= VERSION_12 {
+    if Feature::GroupVoters.is_in(cluster_version) {
         return record_file::overwrite(&data_dir.join(FILE), seen);
     }
     let older: BTreeMap<u32, v1::Seen> =

@@ -11,8 +11,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
+use types::Feature;
 
-/// Holds [`Addresses`], from cluster version 12.
+/// Holds [`Addresses`].
 const DOCUMENT: &str = "second-addresses";
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -72,7 +73,7 @@ async fn publish(node: &ClusterNode, address: Option<SocketAddr>) {
     let mut changes = node.changes();
     loop {
         let (version, mut all) = node.read::<Addresses>(DOCUMENT).unwrap_or_default();
-        if all.remove(&node.id) == address || node.cluster_version() < namespace::VERSION_12 {
+        if all.remove(&node.id) == address || !node.supports(Feature::SecondNetwork) {
             // The sender is a part of the node.
             let _ = changes.changed().await;
             continue;

@@ -7,7 +7,7 @@ use control::snapshot;
 use control::topology::node_of_drive;
 use control::topology::outage::{Erasure, MAINTENANCE_DOCUMENT, Maintenance};
 use env::Clock;
-use types::DriveId;
+use types::{DriveId, Feature};
 
 impl Ownership {
     /// The members that are in maintenance now.
@@ -27,10 +27,7 @@ impl Ownership {
         seconds: u32,
         force: bool,
     ) -> Result<Option<i64>, NodeError> {
-        if self.node.cluster_version() < namespace::VERSION_6 {
-            let why = "an older release would ignore the maintenance; run `plexus upgrade finish` first";
-            return Err(NodeError::Refused(why.to_owned()));
-        }
+        self.node.require(Feature::Maintenance)?;
         let _one = self.changing.lock().await;
         let (topology, mut maintenance) = (self.node.topology(), self.maintenance());
         topology.drives_of(node)?;
@@ -59,7 +56,7 @@ impl Ownership {
         let _one = self.changing.lock().await;
         let mut lost = self.lost_stripes();
         edit(&mut lost);
-        if lost == self.lost_stripes() || self.node.cluster_version() < namespace::VERSION_6 {
+        if lost == self.lost_stripes() || !self.node.supports(Feature::LostStripeRecord) {
             return Ok(());
         }
         self.write_document(lost_stripes::NAME, snapshot::encode(&lost)).await

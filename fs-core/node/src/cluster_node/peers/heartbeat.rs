@@ -1,5 +1,5 @@
-//! One heartbeat, at the caller and at the callee. Before cluster version 9 it carries all documents or none, and
-//! from then on those that have changed.
+//! One heartbeat, at the caller and at the callee. With [`Feature::RelayedHeartbeats`] it carries the documents
+//! that have changed, and otherwise all or none.
 
 use super::micros;
 use crate::cluster_node::wire::{self, Heartbeat, HeartbeatReply, HeartbeatReplyV1, HeartbeatV1, NodeReport};
@@ -11,6 +11,7 @@ use env::{Clock, SystemClock};
 use fabric::{Access, Address, FabricError, Handler, Link, Registration};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use types::Feature;
 
 /// What a heartbeat is for, besides the callee's report and its newer documents.
 #[derive(Clone, Copy, PartialEq)]
@@ -49,7 +50,7 @@ impl HeartbeatLink {
         padding: Bytes,
     ) -> Result<HeartbeatReply, FabricError> {
         let (own, detailed) = (documents_of(node), purpose == Purpose::Details);
-        if self.cluster_version < namespace::VERSION_9 {
+        if !Feature::RelayedHeartbeats.is_in(self.cluster_version) {
             let push = (purpose == Purpose::Push).then(|| Snapshot::clone(&own));
             let heartbeat = HeartbeatV1 { revision: own.revision, push, detailed };
             let HeartbeatReplyV1 { report, newer, clock_us } =

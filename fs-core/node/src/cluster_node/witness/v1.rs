@@ -1,4 +1,5 @@
-//! The witness's messages and file before cluster version 12. A node has one voter then, whose shards they list in order.
+//! The witness's messages and file before groups have voters of their own. A node has one voter then, whose
+//! shards they list in order.
 
 use crate::cluster_node::ClusterNode;
 use bytes::Bytes;
