@@ -184,6 +184,7 @@ impl ClusterNode {
         let split_gate = drive::SplitGate::default();
         let settings = DriveSettings { data_dir, cluster, bytes, cache_bytes, random, platform, split_gate };
         let node = ClusterNode::new(directory, state, settings, roles, None)?;
+        upgrade::refuse_older_members(&node).await?;
         let listener = node.locator.open(&node, record.address, listen).await?;
         if let Some(bytes) = drive_bytes {
             let version = node.cluster_version();
@@ -396,6 +397,7 @@ fn start_cluster_tasks(node: &Arc<ClusterNode>, listener: Listener) {
     tasks.spawn_boxed(peers::run(node.clone()));
     tasks.spawn_boxed(documents::keep_saved(node.clone()));
     tasks.spawn_boxed(locator::run(node.clone()));
+    tasks.spawn_boxed(upgrade::report_older_members(node.clone()));
     tasks.spawn_boxed(witness::run(node.clone()));
     tasks.spawn_boxed(group_reports::run(node.clone()));
     tasks.spawn_boxed(splits::fill_children(node.clone()));

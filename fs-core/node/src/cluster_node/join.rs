@@ -19,27 +19,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use types::{Feature, NEWEST_VERSION};
+use types::{Feature, NEWEST_VERSION, OLDEST_PEER_VERSION};
 
 /// The document with the cluster's certificate authority.
 pub const AUTHORITY_DOCUMENT: &str = "authority";
 const TOKENS_DOCUMENT: &str = "join-tokens";
-/// A service for each cluster version that an applicant may implement, the newest first.
-const SERVICES: [(&str, u32); 13] = [
-    ("join/13", 13),
-    ("join/12", 12),
-    ("join/11", 11),
-    ("join/10", 10),
-    ("join/9", 9),
-    ("join/8", 8),
-    ("join/7", 7),
-    ("join/6", 6),
-    ("join/5", 5),
-    ("join/4", 4),
-    ("join/3", 3),
-    ("join/2", 2),
-    ("join/1", 1),
-];
+/// A service for each cluster version that an applicant may implement, the newest first. Every release offers and
+/// tries the last one, so it reaches those that are too old.
+const SERVICES: [(&str, u32); 3] = [("join/13", 13), ("join/12", 12), ("join/1", 1)];
 const _: () = assert!(SERVICES[0].1 == NEWEST_VERSION);
 /// A token names at most so many nodes.
 const TOKEN_ADDRESSES: usize = 3;
@@ -150,11 +137,16 @@ pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, 
     for &address in &token.addresses {
         let pinned = Address::Pinned { address, fingerprint: token.fingerprint };
         let mut connected = Err(fabric::FabricError::TimedOut);
-        for (service, _) in SERVICES {
+        for (service, version) in SERVICES {
             let Ok(answer) = tokio::time::timeout(CONNECT_TIMEOUT, pinned.connect(service, limits())).await
             else {
                 break;
             };
+            if answer.is_ok() && version < OLDEST_PEER_VERSION {
+                return Err(NodeError::Refused(format!(
+                    "the cluster runs a release before 0.{OLDEST_PEER_VERSION}; upgrade its nodes first"
+                )));
+            }
             connected = answer;
             if connected.is_ok() {
                 break;
@@ -227,6 +219,10 @@ impl ClusterNode {
         request: JoinRequest,
         version: u32,
     ) -> Result<Enrolment, NodeError> {
+        if version < self.cluster_version().max(OLDEST_PEER_VERSION) {
+            let why = "the cluster runs a newer release; upgrade this node first";
+            return Err(NodeError::Refused(why.to_owned()));
+        }
         let JoinRequest { secret, applicant } = request;
         let now = self.clock().now().seconds;
         let redeem = |tokens: &mut IssuedJoinTokens| {
@@ -237,11 +233,6 @@ impl ClusterNode {
         // A trial first: a stranger learns nothing of the topology, and a refused applicant keeps the token.
         redeem(&mut self.read(TOKENS_DOCUMENT)?.1)?;
         peer.set_authenticated();
-        if version < self.cluster_version() {
-            return Err(NodeError::Refused(
-                "the cluster runs a newer release; upgrade this node first".to_owned(),
-            ));
-        }
         if topology::domains::zone_of(applicant.label.as_deref()).is_some() {
             self.require(Feature::Zones)?;
         }

@@ -2,24 +2,32 @@
 //!
 //! The document `cluster-version` decides. Each node records it in its file `node`, which older releases then
 //! refuse, and every owner raises its shards to it: before it serves, or when it hears of the switch.
+//!
+//! Below [`OLDEST_PEER_VERSION`], a member may also run a release that this one cannot run beside.
+
+#[cfg(test)]
+mod tests;
 
 use super::{ClusterNode, NodeError, Ownership, wire};
 use crate::shards::Shards;
 use bytes::Bytes;
 use control::data_directory::DataDirectory;
 use control::snapshot::{self, VERSION_DOCUMENT};
-use fabric::{Access, Client, Handler, Query, Registration};
+use fabric::{Access, Client, FabricError, Handler, Query, Registration};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use types::{Feature, NEWEST_VERSION, NeedsUpgrade};
+use types::{FIRST_VERSION, Feature, NEWEST_VERSION, NeedsUpgrade, OLDEST_PEER_VERSION};
 
 /// Releases that implement only cluster version 1 lack this service.
 const SERVICE: &str = "release/1";
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a start waits for members that do not answer.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+const MEMBER_POLL: Duration = Duration::from_secs(1);
 const SWITCH_POLL: Duration = Duration::from_millis(100);
 
 /// The software that a node runs.
@@ -44,6 +52,63 @@ struct AskRelease;
 
 impl Query for AskRelease {}
 
+/// The release of the member `id`; `None` if it does not answer within `limit`.
+async fn ask(node: &ClusterNode, id: u32, limit: Duration) -> Option<Release> {
+    let address = node.address_of(id)?;
+    let call = async {
+        let client: Client<AskRelease, Release> = address.connect(SERVICE, wire::limits()).await?;
+        client.call(AskRelease, Bytes::new(), None).await
+    };
+    match timeout(limit, call).await.ok()? {
+        Ok((release, _)) => Some(release),
+        // At any later cluster version, only a node that is stopping lacks the service.
+        Err(FabricError::Refused(why))
+            if why == fabric::not_offered(id, SERVICE) && node.cluster_version() == FIRST_VERSION =>
+        {
+            Some(Release { name: "0.1.0".to_owned(), newest_version: FIRST_VERSION })
+        }
+        Err(_) => None,
+    }
+}
+
+fn check_member(id: u32, release: &Release) -> Result<(), NodeError> {
+    if release.newest_version >= OLDEST_PEER_VERSION {
+        return Ok(());
+    }
+    Err(NodeError::Refused(format!(
+        "node {id} runs release {}, which cannot run beside this one; upgrade all nodes to 0.{OLDEST_PEER_VERSION} first, or stop all nodes and then upgrade each",
+        release.name
+    )))
+}
+
+/// Refuses a start beside a member whose release is too old. Call it before the start changes any data.
+pub(super) async fn refuse_older_members(node: &ClusterNode) -> Result<(), NodeError> {
+    if node.cluster_version() >= OLDEST_PEER_VERSION {
+        return Ok(());
+    }
+    let others: Vec<u32> = node.topology().members().map(|it| it.id).filter(|id| *id != node.id).collect();
+    let check = |id: u32| async move {
+        ask(node, id, START_TIMEOUT).await.map_or(Ok(()), |release| check_member(id, &release))
+    };
+    join_all(others.into_iter().map(check)).await.into_iter().collect()
+}
+
+/// Logs each start of a member whose release is too old. This node goes on serving.
+pub(super) async fn report_older_members(node: Arc<ClusterNode>) {
+    let mut checked_runs = BTreeMap::new();
+    while node.cluster_version() < OLDEST_PEER_VERSION {
+        sleep(MEMBER_POLL).await;
+        for (id, report) in node.reports() {
+            if checked_runs.get(&id) != Some(&report.run)
+                && let Some(release) = ask(&node, id, TIMEOUT).await
+            {
+                checked_runs.insert(id, report.run);
+                check_member(id, &release).unwrap_or_else(|error| tracing::error!("{error}"));
+            }
+        }
+    }
+}
+
 impl ClusterNode {
     /// The cluster version that the cluster has switched to.
     pub fn cluster_version(&self) -> u32 {
@@ -60,18 +125,13 @@ impl ClusterNode {
         feature.require(self.cluster_version())
     }
 
-    /// The release of every member; `None` for one that is down or too old to say.
+    /// The release of every member; `None` for one that does not answer.
     #[env::boxed]
     pub async fn releases(&self) -> BTreeMap<u32, Option<Release>> {
-        let ask = |id: u32| async move {
-            let address = self.address_of(id).filter(|_| self.is_up(id))?;
-            let client: Client<AskRelease, Release> = address.connect(SERVICE, wire::limits()).await.ok()?;
-            Some(client.call(AskRelease, Bytes::new(), None).await.ok()?.0)
-        };
+        let of =
+            |id: u32| async move { (id, if self.is_up(id) { ask(self, id, TIMEOUT).await } else { None }) };
         let ids: Vec<u32> = self.topology().members().map(|node| node.id).collect();
-        let asked =
-            ids.into_iter().map(|id| async move { (id, timeout(TIMEOUT, ask(id)).await.ok().flatten()) });
-        join_all(asked).await.into_iter().collect()
+        join_all(ids.into_iter().map(of)).await.into_iter().collect()
     }
 
     /// Checks that the cluster has the newest version, or that every member is up and implements it.
