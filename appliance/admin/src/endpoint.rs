@@ -7,12 +7,10 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1::handshake;
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,7 +164,6 @@ pub(crate) async fn exchange(
 
 fn tls_config(trust: Trust) -> Result<ClientConfig, String> {
     let provider = Arc::new(default_provider());
-    let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
@@ -176,7 +173,15 @@ fn tls_config(trust: Trust) -> Result<ClientConfig, String> {
             if digits.len() != 64 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
                 return Err("a fingerprint is a SHA-256 of 64 hexadecimal digits".to_owned());
             }
-            let verifier = Arc::new(Pinned { digits, algorithms });
+            let verifier = Arc::new(tls::Verifier::new(move |certificate, _, _| {
+                let found = fingerprint(certificate);
+                if found.replace(':', "") == digits {
+                    return Ok(());
+                }
+                Err(rustls::Error::General(format!(
+                    "the server's certificate has another fingerprint, {found}"
+                )))
+            }));
             return Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth());
         }
         Trust::System => {
@@ -190,50 +195,4 @@ fn tls_config(trust: Trust) -> Result<ClientConfig, String> {
         }
     }
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
-/// Accepts one certificate, from a server that proves it has the key.
-#[derive(Debug)]
-struct Pinned {
-    digits: String,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Pinned {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let found = fingerprint(certificate);
-        if found.replace(':', "") == self.digits {
-            return Ok(ServerCertVerified::assertion());
-        }
-        Err(rustls::Error::General(format!("the server's certificate has another fingerprint, {found}")))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

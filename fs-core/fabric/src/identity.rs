@@ -4,16 +4,12 @@ use crate::either_time::EitherTime;
 use crate::port::LocalRoute;
 use crate::{FabricError, Neighbours};
 use aws_lc_rs::digest::{SHA256, digest};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -278,13 +274,17 @@ fn verify(
 
 /// The configuration of a client that accepts any node of one authority. Only a `sender` has a certificate.
 pub(crate) fn pinned_config(
-    fingerprint: [u8; 32],
+    pinned: [u8; 32],
     sender: Option<&crate::SenderCredentials>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let verifier = tls::Verifier::new(move |certificate, chain, now| {
+        let authority = chain.iter().find(|link| fingerprint(link) == pinned);
+        verify(certificate, authority.ok_or(CertificateError::UnknownIssuer)?, now)
+    });
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(EitherTime(Arc::new(PinnedAuthority(fingerprint)))));
+        .with_custom_certificate_verifier(Arc::new(EitherTime(Arc::new(verifier))));
     let mut config = match sender {
         Some(own) => builder.with_client_auth_cert(
             vec![CertificateDer::from(own.certificate.clone())],
@@ -295,44 +295,4 @@ pub(crate) fn pinned_config(
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
-}
-
-#[derive(Debug)]
-struct PinnedAuthority([u8; 32]);
-
-impl ServerCertVerifier for PinnedAuthority {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let authority = chain.iter().find(|link| fingerprint(link) == self.0);
-        verify(certificate, authority.ok_or(CertificateError::UnknownIssuer)?, now)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
-    }
 }

@@ -36,6 +36,7 @@ pub mod supplied;
 mod tls;
 mod wire;
 
+pub use self::tls::{runtime, stop_runtime};
 pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_name};
 pub use link::{Address, Link};
@@ -46,7 +47,6 @@ pub use peer_keys::{KeyedConnection, KeyedConnections};
 pub use port::{Access, Port, Registration, not_a_member, not_offered};
 pub use sender::{SENDER_NAME, SenderCredentials};
 pub use server::serve_unix;
-pub use tls::{runtime, stop_runtime};
 
 use bytes::Bytes;
 use serde::Serialize;

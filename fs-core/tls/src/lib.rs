@@ -1,5 +1,6 @@
-//! TLS that trusts the certificates which the administrator names, for directories and object stores.
+//! Checks of a TLS server's certificate other than by the system's authorities.
 //!
+//! [`client_config`] is for directories and object stores, whose certificates the administrator names.
 //! Each is trusted as an issuer, and as the server's own certificate. As in OpenLDAP's clients, the server's may be of
 //! X.509 version 1, or have its host only in the common name. One that is itself named need not list any host.
 
@@ -8,15 +9,62 @@
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, LazyLock};
 use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::X509Version;
+
+static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| default_provider().signature_verification_algorithms);
+
+type Check = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), rustls::Error>
+    + Send
+    + Sync;
+
+/// Accepts a server whose certificate passes a check, and that proves that it has the certificate's key.
+pub struct Verifier {
+    check: Box<Check>,
+    accepts_version_1: bool,
+}
+
+impl Verifier {
+    /// `check` gets the certificate, the rest of its chain, and the time. The server's name is not checked.
+    pub fn new(
+        check: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Verifier {
+        Verifier {
+            check: Box::new(move |der, chain, _, now| check(der, chain, now)),
+            accepts_version_1: false,
+        }
+    }
+
+    /// Whether an acceptable certificate of version 1 has signed the handshake.
+    fn is_signed_by_version_1(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> bool {
+        let Some(certificate) =
+            parse(der).ok().filter(|it| self.accepts_version_1 && it.version() == X509Version::V1)
+        else {
+            return false;
+        };
+        let found = ALGORITHMS.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+        found.is_some_and(|(_, algorithms)| has_signed(&certificate, algorithms, message, signed.signature()))
+    }
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Verifier")
+    }
+}
 
 /// A client that trusts only these certificates; `None` if the text has no usable one.
 #[must_use]
@@ -27,9 +75,9 @@ pub fn client_config(pem: &str) -> Option<ClientConfig> {
     if roots.is_empty() && named.iter().all(|der| parse(der).is_err()) {
         return None;
     }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier =
-        Arc::new(NamedCertificates { named, roots, algorithms: provider.signature_verification_algorithms });
+    let (named, provider) = (NamedCertificates { named, roots }, Arc::new(default_provider()));
+    let check: Box<Check> = Box::new(move |der, chain, name, now| named.check(der, chain, name, now));
+    let verifier = Arc::new(Verifier { check, accepts_version_1: true });
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
     Some(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
@@ -55,11 +103,9 @@ fn content(der: &[u8]) -> Option<&[u8]> {
     Any::from_der(der).ok().map(|(_, element)| element.data)
 }
 
-#[derive(Debug)]
 struct NamedCertificates {
     named: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// Whether the key of `signer` has made the signature, with one of the algorithms for its kind of key.
@@ -103,29 +149,17 @@ impl NamedCertificates {
         self.named.iter().filter_map(|der| parse(der).ok()).any(|issuer| {
             (issuer.is_ca() || is_self_issued(&issuer))
                 && issuer.subject().as_raw() == certificate.issuer().as_raw()
-                && has_signed(&issuer, self.algorithms.all, signed, signature)
+                && has_signed(&issuer, ALGORITHMS.all, signed, signature)
         })
     }
 
-    /// Whether a certificate of version 1 has signed the handshake.
-    fn is_signed_by_version_1(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> bool {
-        let Some(certificate) = parse(der).ok().filter(|it| it.version() == X509Version::V1) else {
-            return false;
-        };
-        let found = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        found.is_some_and(|(_, algorithms)| has_signed(&certificate, algorithms, message, signed.signature()))
-    }
-}
-
-impl ServerCertVerifier for NamedCertificates {
-    fn verify_server_cert(
+    fn check(
         &self,
         der: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
+    ) -> Result<(), rustls::Error> {
         let (certificate, seconds) = (parse(der)?, now.as_secs() as i64);
         if seconds < certificate.validity().not_before.timestamp() {
             return Err(CertificateError::NotValidYet.into());
@@ -138,7 +172,7 @@ impl ServerCertVerifier for NamedCertificates {
             if !lists(&certificate, |name| {
                 matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_))
             }) {
-                return Ok(ServerCertVerified::assertion());
+                return Ok(());
             }
         } else if !is_version_1 {
             let parsed = ParsedCertificate::try_from(der)?;
@@ -147,7 +181,7 @@ impl ServerCertVerifier for NamedCertificates {
                 &self.roots,
                 intermediates,
                 now,
-                self.algorithms.all,
+                ALGORITHMS.all,
             )?;
         } else if !self.has_issued(&certificate) {
             return Err(CertificateError::UnknownIssuer.into());
@@ -160,7 +194,20 @@ impl ServerCertVerifier for NamedCertificates {
             (false, true) => return Err(CertificateError::NotValidForName.into()),
             (false, false) => verify_server_name(&ParsedCertificate::try_from(der)?, name)?,
         }
-        Ok(ServerCertVerified::assertion())
+        Ok(())
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        der: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        (self.check)(der, chain, name, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -172,7 +219,7 @@ impl ServerCertVerifier for NamedCertificates {
         if self.is_signed_by_version_1(message, der, signed) {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        rustls::crypto::verify_tls12_signature(message, der, signed, &self.algorithms)
+        rustls::crypto::verify_tls12_signature(message, der, signed, &ALGORITHMS)
     }
 
     fn verify_tls13_signature(
@@ -184,10 +231,10 @@ impl ServerCertVerifier for NamedCertificates {
         if self.is_signed_by_version_1(message, der, signed) {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        rustls::crypto::verify_tls13_signature(message, der, signed, &self.algorithms)
+        rustls::crypto::verify_tls13_signature(message, der, signed, &ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        ALGORITHMS.supported_schemes()
     }
 }
