@@ -75,6 +75,11 @@ impl Rules {
         barred
     }
 
+    /// Whether no other cell with chunks is in the rack of the one at position `at`.
+    pub(crate) fn has_own_rack(&self, cells: &[Cell], at: usize) -> bool {
+        !self.barred(cells, at).has_rack(self.location(cells[at].drive))
+    }
+
     /// [`Rules::barred`] without the cell's own zone: a move within it makes nothing worse.
     pub(crate) fn barred_for_move(&self, cells: &[Cell], at: usize) -> Barred {
         let (mut barred, own) = (self.barred(cells, at), self.location(cells[at].drive).zone);

@@ -133,11 +133,13 @@ pub(crate) fn plan(map: &ClusterMap, scheme: Scheme) -> Result<Vec<Group>, PlanE
                 placed[position] = Some(drive);
             }
         }
-        let cells = placed
+        let cells: Vec<Cell> = placed
             .into_iter()
             .flatten()
             .map(|n| Cell { drive: ledger.drives[n].id, state: CellState::Serving, epoch })
             .collect();
+        debug_assert_eq!(cells.len(), width, "a new row lacks a cell");
+        debug_assert!((0..width).all(|at| rules.has_own_rack(&cells, at)), "a new row has a rack twice");
         groups.push(Group { cells });
     }
     Ok(groups)
@@ -175,7 +177,9 @@ pub(crate) fn replace_lost(
                 Some(next) => {
                     ledger.join(&members, next);
                     let drive = ledger.drives[next].id;
+                    debug_assert!(group.cells[index].epoch < epoch, "a cell's epoch must rise");
                     group.cells[index] = Cell { drive, state: CellState::Filling, epoch };
+                    debug_assert!(rules.has_own_rack(&group.cells, index), "a new cell shares its rack");
                     changed += 1;
                 }
                 None => left += 1,

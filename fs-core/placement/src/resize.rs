@@ -129,6 +129,7 @@ impl ClusterMap {
             let Some((_, rows)) = self.spans().nth(at) else { continue };
             self.groups.drain(rows);
             self.tables.remove(at);
+            debug_assert!(self.check_tables().is_ok(), "the rows do not match the tables");
             self.epoch += 1;
         }
     }
@@ -144,6 +145,7 @@ impl ClusterMap {
     }
 
     fn set_state(&mut self, id: DriveId, state: DriveState) {
+        debug_assert!(state != DriveState::Removed || !self.has_cells(id), "a removed drive has cells");
         self.list_tables();
         self.drives.iter_mut().filter(|drive| drive.id == id).for_each(|drive| drive.state = state);
         self.epoch += 1;

@@ -50,6 +50,7 @@ impl Worker {
                 self.delete_strays_of(drive, data::Strays::Moved(group)).await?;
             }
             let now = store.map();
+            debug_assert!(now.epoch >= epoch, "the store went back to an older map");
             if now.epoch == epoch {
                 return Err("the planned moves do not fit the cluster map".into());
             }

@@ -133,6 +133,10 @@ impl Worker {
         if let Some((last, _)) = superseded.back().filter(|_| all) {
             sleep_until(*last).await;
         }
+        debug_assert!(
+            superseded.iter().is_sorted_by_key(|(at, _)| *at),
+            "chunks would be freed under a reader"
+        );
         let due = superseded.partition_point(|(at, _)| *at <= Instant::now());
         let places: Vec<PlacedStripe> = superseded.drain(..due).map(|(_, place)| placed(place)).collect();
         if !places.is_empty() {
@@ -142,6 +146,7 @@ impl Worker {
 
     /// No live stripe is left in them. Dead ones may be, and chunks that a crash has left.
     async fn drop_tables(&self, map: &ClusterMap, empty: &[Table]) -> Result<Next, Failure> {
+        debug_assert!(!empty.contains(&map.table()), "the table for new stripes is never dropped");
         // Copies of an abandoned move are on drives that no free reaches.
         self.delete_strays(map).await;
         let deadline = Instant::now() + GARBAGE_WAIT;

@@ -188,6 +188,7 @@ impl Worker {
         let lacking = self.run_pass(&pass, tally).await;
         *self.progress.cursor.lock() = None;
         let Some(lacking) = lacking? else { return Ok(Some(Next::Again)) };
+        debug_assert!(lacking.is_subset(&pass.cells), "a pass reports on a cell that it did not fill");
         tracing::info!(
             filled = pass.cells.len() - lacking.len(),
             lacking = lacking.len(),
@@ -195,6 +196,11 @@ impl Worker {
         );
         let record = |now: &mut ClusterMap| {
             for &(row, at) in pass.cells.difference(&lacking) {
+                debug_assert_eq!(
+                    map.groups[row].cells[at].state,
+                    CellState::Filling,
+                    "only filling cells are rebuilt"
+                );
                 now.filled(row, at, map.groups[row].cells[at].epoch);
             }
         };
@@ -304,6 +310,7 @@ impl Worker {
             // Less urgent stripes must not take their budget.
             self.end_repairs(pass, &mut repairs, 0).await?;
         }
+        debug_assert!(repairs.running.is_empty(), "a cell is complete only when its chunks are durable");
         // A cell counts as complete without a stripe only if the record has that.
         if !losses::record(&*self.keeper, &self.files, &repairs.lost).await? {
             repairs.lacking.append(&mut repairs.with_losses);

@@ -147,6 +147,7 @@ impl GroupVoters {
 
     /// Begins a move to `voters`. A voter that gets a successor on its own node is stopped at once.
     fn move_to(&mut self, voters: Vec<Voter>) {
+        debug_assert!(!voters.is_empty(), "a group needs a voter");
         let keeps_running =
             |old: &Voter| voters.iter().all(|new| node_of_voter(new.id) != node_of_voter(old.id));
         let (before, retiring) = (self.ids(), self.all().filter(keeps_running).collect());

@@ -147,6 +147,7 @@ impl Topology {
                     drive_number(drive)
                 )));
             }
+            debug_assert!(!in_use.iter().any(|it| after.map.has_cells(*it)), "a replaced drive has cells");
             // A drive that was being drained stays failed.
             after.map.drives.retain(|it| !in_use.contains(&it.id) || self.is(it.id, DriveState::Draining));
         }
@@ -325,6 +326,8 @@ impl Topology {
             };
             layout.replacements += 1;
             let id = (u64::from(layout.replacements) << 32) | u64::from(node_of_drive(drive));
+            debug_assert!(!taken.contains(&self.domain(node_of_voter(id))), "a new voter shares its rack");
+            debug_assert!(layout.voters.iter().all(|old| old.id < id), "voter ids must rise");
             layout.voters[at] = Voter { id, drive };
             layout.retiring.push(voter);
         }

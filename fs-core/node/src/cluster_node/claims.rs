@@ -71,6 +71,8 @@ impl Registrar {
         if !granted.is_empty() {
             let first = self.next_epochs(granted.len() as u32).await?;
             for (index, epoch) in granted.into_iter().zip(first..=u32::MAX) {
+                debug_assert!(epoch > table.groups[index].epoch, "a group's epoch must rise");
+                debug_assert!(epoch > table.first_epoch, "the drives would refuse a new owner");
                 table.groups[index].epoch = epoch;
             }
             self.publish(version, &table).await?;
@@ -92,6 +94,10 @@ impl Registrar {
                 return Ok(false);
             };
             let (old, first_epoch) = (groups::table(node), self.next_epochs(1).await?);
+            debug_assert!(
+                old.fences().iter().all(|(_, epoch)| *epoch < u64::from(first_epoch)),
+                "a new generation must fence all earlier owners"
+            );
             match due {
                 Regrouping::Shared(count) => {
                     let mut voters = groups::voters(&topology, 0);

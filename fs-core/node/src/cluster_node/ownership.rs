@@ -293,6 +293,10 @@ impl Ownership {
                 // An earlier change may have been cancelled after it was committed.
                 return self.storage.adopt(&layout_of(&new)?.map);
             }
+            let counters =
+                |it: &Topology| it.layout.as_ref().map_or((0, 0), |it| (it.map.epoch, it.replacements));
+            debug_assert!(counters(&new).0 >= counters(&old).0, "the map's epoch must not fall");
+            debug_assert!(counters(&new).1 >= counters(&old).1, "voter ids would be used again");
             layout_of(&new)?.map.validate().map_err(TopologyError::from)?;
             match put_topology(&self.node, Some(self.control()?.as_ref()), version, &new).await {
                 Err(DocumentError::Conflict) => continue,

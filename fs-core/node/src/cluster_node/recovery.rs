@@ -121,6 +121,10 @@ impl ClusterNode {
             survivors.values().flatten().map(|shard| shard.term).max().unwrap_or(0) + u64::from(EPOCH_GAP);
         let replacements = layout.replacements.saturating_add(EPOCH_GAP);
         let recovery = Recovery { voter, term, replacements, lost_nodes, is_confirmed: false };
+        debug_assert!(
+            all.iter().all(|old| old.id == voter.id || !recovery.admits(old.id)),
+            "a lost voter could form a second quorum"
+        );
         recovery.apply(&mut Topology::clone(&topology))?;
         Ok(RecoveryPlan { recovery, groups, lost_groups, survivors: BTreeMap::new(), planned_for: None })
     }

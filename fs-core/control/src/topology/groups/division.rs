@@ -153,6 +153,11 @@ impl Topology {
 
     /// Makes `division` the generation after that of `table`.
     pub fn divide(&mut self, Division { groups, slots }: Division, table: &GroupTable, first_epoch: u32) {
+        debug_assert_eq!(
+            groups.iter().map(|it| it.shards.len()).sum::<usize>(),
+            slots.shards().len(),
+            "each shard needs one group"
+        );
         if let Some(layout) = &mut self.layout {
             layout.slots = slots;
         }

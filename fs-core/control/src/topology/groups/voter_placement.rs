@@ -60,6 +60,7 @@ impl Topology {
         planner.plan(&mut groups);
         planner.begin_splits(&mut groups, &layout.slots);
         let replacements = planner.replacements;
+        debug_assert!(replacements >= layout.replacements, "voter ids would be used again");
         self.layout.iter_mut().for_each(|layout| layout.replacements = replacements);
         self.set_groups(groups);
     }
@@ -116,6 +117,10 @@ impl<'a> Planner<'a> {
                         .or_else(|| self.with_idler_follower(&group.voters, &inherited));
                 }
                 if let Some(voters) = next {
+                    debug_assert!(
+                        voters.len() >= group.voters.len() || self.are_enough(&voters),
+                        "a move leaves fewer than 2P + 1 voters"
+                    );
                     group.move_to(voters);
                 }
             }
@@ -247,6 +252,10 @@ impl<'a> Planner<'a> {
                     && self.crowding(node(old), &others).0 == 0
             });
             let new = back.or_else(|| self.successor(&others, &[]).and_then(|id| self.new_voter(id)));
+            debug_assert!(
+                new.is_none_or(|new| self.crowding(node(&new), &others).0 == 0),
+                "a successor shares its rack"
+            );
             if new.is_some() || self.are_enough(&others) {
                 others.extend(new);
                 group.move_to(others);
