@@ -173,7 +173,7 @@ fn tls_config(trust: Trust) -> Result<ClientConfig, String> {
             if digits.len() != 64 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
                 return Err("a fingerprint is a SHA-256 of 64 hexadecimal digits".to_owned());
             }
-            let verifier = Arc::new(tls::Verifier::new(move |certificate, _, _| {
+            let verifier = Arc::new(tls::Verifier::new(move |certificate, _, _, _| {
                 let found = fingerprint(certificate);
                 if found.replace(':', "") == digits {
                     return Ok(());

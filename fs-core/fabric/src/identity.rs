@@ -1,10 +1,10 @@
 //! A node's certificate, and the TLS 1.3 configurations that present and verify certificates.
 
-use crate::either_time::EitherTime;
+use crate::either_time::{EitherTime, at_either};
 use crate::port::LocalRoute;
 use crate::{FabricError, Neighbours};
 use aws_lc_rs::digest::{SHA256, digest};
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -219,25 +219,27 @@ impl Identity {
 fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
     let authority = CertificateDer::from(credentials.authority.clone());
     let certificate = CertificateDer::from(credentials.certificate.clone());
+    let trusted = Arc::new(roots(&authority)?);
     // Peers judge the validity period: a node whose clock is wrong at boot must still start.
     if let Err(
         error @ rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ),
-    ) = verify(&certificate, &authority, UnixTime::now())
+    ) = verify(&certificate, &[], &trusted, UnixTime::now())
     {
         return Err(error);
     }
-    let roots = Arc::new(roots(&authority)?);
+    let roots = trusted.clone();
     let key = || PrivatePkcs8KeyDer::from(credentials.key.clone()).into();
 
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), PROVIDER.clone())
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))?;
+    let verifier = tls::Verifier::new(move |server, chain, name, now| {
+        at_either(now, |time| verify(server, chain, &trusted, time))?;
+        verify_server_name(&ParsedCertificate::try_from(server)?, name)
+    });
     let mut client = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(EitherTime(verifier)))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_auth_cert(vec![certificate.clone()], key())?;
     client.alpn_protocols = vec![PROTOCOL.to_vec()];
     client.resumption = Resumption::disabled();
@@ -264,12 +266,13 @@ fn roots(authority: &CertificateDer<'_>) -> Result<RootCertStore, rustls::Error>
 
 fn verify(
     certificate: &CertificateDer<'_>,
-    authority: &CertificateDer<'_>,
+    chain: &[CertificateDer<'_>],
+    roots: &RootCertStore,
     now: UnixTime,
 ) -> Result<(), rustls::Error> {
     let parsed = ParsedCertificate::try_from(certificate)?;
     let algorithms = PROVIDER.signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&parsed, &roots(authority)?, &[], now, algorithms)
+    verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms)
 }
 
 /// The configuration of a client that accepts any node of one authority. Only a `sender` has a certificate.
@@ -277,14 +280,15 @@ pub(crate) fn pinned_config(
     pinned: [u8; 32],
     sender: Option<&crate::SenderCredentials>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let verifier = tls::Verifier::new(move |certificate, chain, now| {
+    let verifier = tls::Verifier::new(move |certificate, chain, _, now| {
         let authority = chain.iter().find(|link| fingerprint(link) == pinned);
-        verify(certificate, authority.ok_or(CertificateError::UnknownIssuer)?, now)
+        let roots = roots(authority.ok_or(CertificateError::UnknownIssuer)?)?;
+        at_either(now, |time| verify(certificate, &[], &roots, time))
     });
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(EitherTime(Arc::new(verifier))));
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match sender {
         Some(own) => builder.with_client_auth_cert(
             vec![CertificateDer::from(own.certificate.clone())],

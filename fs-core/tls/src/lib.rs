@@ -24,9 +24,9 @@ use x509_parser::x509::X509Version;
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| default_provider().signature_verification_algorithms);
 
-type Check = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), rustls::Error>
-    + Send
-    + Sync;
+type Checked = Result<(), rustls::Error>;
+type Check =
+    dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Checked + Send + Sync;
 
 /// Accepts a server whose certificate passes a check, and that proves that it has the certificate's key.
 pub struct Verifier {
@@ -35,17 +35,13 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// `check` gets the certificate, the rest of its chain, and the time. The server's name is not checked.
-    pub fn new(
-        check: impl Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error>
-        + Send
-        + Sync
-        + 'static,
-    ) -> Verifier {
-        Verifier {
-            check: Box::new(move |der, chain, _, now| check(der, chain, now)),
-            accepts_version_1: false,
-        }
+    /// `check` gets the certificate, the rest of its chain, the server's name and the time.
+    pub fn new<F>(check: F) -> Verifier
+    where
+        F: Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Checked,
+        F: Send + Sync + 'static,
+    {
+        Verifier { check: Box::new(check), accepts_version_1: false }
     }
 
     /// Whether an acceptable certificate of version 1 has signed the handshake.
@@ -76,8 +72,8 @@ pub fn client_config(pem: &str) -> Option<ClientConfig> {
         return None;
     }
     let (named, provider) = (NamedCertificates { named, roots }, Arc::new(default_provider()));
-    let check: Box<Check> = Box::new(move |der, chain, name, now| named.check(der, chain, name, now));
-    let verifier = Arc::new(Verifier { check, accepts_version_1: true });
+    let verifier = Verifier::new(move |der, chain, name, now| named.check(der, chain, name, now));
+    let verifier = Arc::new(Verifier { accepts_version_1: true, ..verifier });
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
     Some(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
@@ -159,7 +155,7 @@ impl NamedCertificates {
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         now: UnixTime,
-    ) -> Result<(), rustls::Error> {
+    ) -> Checked {
         let (certificate, seconds) = (parse(der)?, now.as_secs() as i64);
         if seconds < certificate.validity().not_before.timestamp() {
             return Err(CertificateError::NotValidYet.into());
