@@ -92,20 +92,13 @@ pub async fn create(
     let mut cluster = [0; 16];
     random.fill(&mut cluster);
     let mut topology = Topology::new(cluster, nodes, scheme)?;
-    topology.admit(applicant)?;
-    found(&topology, documents).await
-}
-
-/// Enrols the only node of `topology`.
-async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enrolment, NodeError> {
-    let first = topology.nodes.first().ok_or_else(|| NodeError::failed("a cluster without nodes"))?;
-    let (cluster, node) = (topology.cluster, first.id);
-    drop(bind(&SystemPlatform, first.address).await?);
+    let node = topology.admit(applicant)?;
+    drop(bind(&SystemPlatform, applicant.address).await?);
     let now = SystemClock::new().now().seconds;
     let authority = Authority::create(&cluster, now).map_err(NodeError::failed)?;
     let credentials = authority.issue(node, now).map_err(NodeError::failed)?;
     let mut snapshot = Snapshot::default();
-    for (name, content) in first_documents(topology, &authority, &credentials).into_iter().chain(documents) {
+    for (name, content) in first_documents(&topology, &authority, &credentials).into_iter().chain(documents) {
         snapshot.put(name, 0, content)?;
     }
     Ok(Enrolment { cluster, node, credentials, snapshot })
