@@ -13,6 +13,7 @@ use rpc::wire::{Answer, Call};
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -161,7 +162,7 @@ where
 /// Subscribes to the changes of open files at one owner, and has the kernel catch up on those that it has missed.
 async fn revalidate(shared: Arc<Shared>, owner: Connected) {
     let Some(caches) = shared.caches.get().filter(|_| shared.head.is_none()) else { return };
-    if owner.understands(4) {
+    if owner.link.notifies_changes.load(Ordering::Acquire) {
         // The greeting has done this, except on the mount's first connections. If it fails, so has the connection.
         let _ = owner
             .member

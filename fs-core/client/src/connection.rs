@@ -99,6 +99,11 @@ pub enum ConnectError {
     /// The daemon's reply does not match the request.
     #[error("unexpected handshake reply from the daemon")]
     Confused,
+    /// The daemon, or the node that relays to it, is below [`wire::OLDEST_REVISION`].
+    #[error(
+        "the daemon's release is older than 0.12: upgrade the nodes first, or use a client of their release"
+    )]
+    OldDaemon,
     /// No node of the cluster serves the files now.
     #[error("no node of the cluster serves files now: {0}")]
     NoOwner(String),
@@ -120,7 +125,7 @@ pub enum ConnectError {
 static LATEST_LIMIT: parking_lot::Mutex<Option<(Instant, String)>> = parking_lot::Mutex::new(None);
 
 impl ConnectError {
-    /// Records a refusal. A relay of an earlier release drops the `description`.
+    /// Records a refusal. A relay of release 0.12 drops the `description`.
     pub(crate) fn limit(description: &[u8]) -> ConnectError {
         let description = match description {
             [] => "a node is at a limit on clients".to_owned(),
@@ -151,8 +156,8 @@ pub(crate) struct Connection {
     pub(crate) known: bool,
     /// The slots of all owners, as this one knows them.
     pub(crate) map: OwnerMap,
-    /// The daemon's [`wire::REVISION`].
-    pub(crate) revision: u32,
+    /// Whether the daemon accepts [`Call::CachesPages`].
+    pub(crate) notifies_changes: bool,
     /// How the daemon was found, if it is an owner of a cluster.
     search: Option<(Finder, Found)>,
 }
@@ -258,7 +263,7 @@ impl Greeting<'_> {
                     return Ok(Connection { search: Some((finder, found)), ..connection });
                 }
                 Err(ConnectError::NoOwner(reason)) => reason,
-                Err(error @ ConnectError::Limit(_)) => return Err(error),
+                Err(error @ (ConnectError::Limit(_) | ConnectError::OldDaemon)) => return Err(error),
                 Err(error) => error.to_string(),
             };
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -281,14 +286,10 @@ impl Greeting<'_> {
                 member.call(Call::Join, Bytes::new(), None).await?;
                 (member.call(hello, Bytes::new(), None).await?.0, map)
             }
-            Answer::Owners { .. } => {
-                let reason =
-                    "several owners of an earlier release cannot serve this one; upgrade the nodes first";
-                return Err(ConnectError::NoOwner(reason.to_owned()));
-            }
+            Answer::Owners { .. } => return Err(ConnectError::OldDaemon),
             answer => {
                 if is_cluster && matches!(hello, Call::Hello { .. }) {
-                    // An owner of an earlier release refuses this.
+                    // The error of an old daemon must not hide its revision.
                     let _ = member.call(Call::Join, Bytes::new(), None).await;
                 }
                 (answer, OwnerMap::single(0))
@@ -296,14 +297,18 @@ impl Greeting<'_> {
         };
         let Answer::Hello { instance, known } = answer else { return Err(ConnectError::Confused) };
         let revision = match member.call(Call::Revision, Bytes::new(), None).await {
-            Ok((Answer::Revision(revision), _)) => revision,
-            Ok(_) | Err(FabricError::Protocol(_)) => 0,
+            Ok((Answer::Revision(revision), _)) if revision >= wire::OLDEST_REVISION => revision,
+            Ok((Answer::Revision(_), _)) | Err(FabricError::Protocol(_)) => {
+                return Err(ConnectError::OldDaemon);
+            }
+            Ok(_) => return Err(ConnectError::Confused),
             Err(error) => return Err(error.into()),
         };
+        let notifies_changes = revision >= wire::PAGE_CACHES_REVISION;
         // Before the recovery, after which other clients change files again.
-        if self.caches_pages && revision >= 4 {
+        if self.caches_pages && notifies_changes {
             member.call(Call::CachesPages { client: self.client }, Bytes::new(), None).await?;
         }
-        Ok(Connection { member, instance, known, map, revision, search: None })
+        Ok(Connection { member, instance, known, map, notifies_changes, search: None })
     }
 }

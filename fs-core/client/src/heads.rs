@@ -266,9 +266,6 @@ impl Shared {
             let owner = reach(&self.links, to, &ctx, in_doubt_since.is_none() && !releases(request)).await?;
             let permit = owner.link.limits.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;
             let Some(mut guard) = owner.guard().await else { continue };
-            if matches!(request, Request::LookupPath(_) | Request::StatHandle(_)) && !owner.understands(1) {
-                return Err(FsError::NotSupported);
-            }
             let client = &owner.member;
             let expiries = head.expiries.load(Ordering::Acquire);
             if relies_on_state {
@@ -306,7 +303,7 @@ impl Shared {
                 // The client's next attempt gets the export's own refusal.
                 let withdrawn = if in_doubt_since.is_some() { FsError::Uncertain } else { FsError::Delay };
                 let revision = admission.confirm().ok_or(withdrawn)?;
-                remark = remark.or(owner.understands(3).then_some(RequestNote::Admitted(revision)));
+                remark = remark.or(Some(RequestNote::Admitted(revision)));
             }
             let mut sent = request.clone();
             self.opens.translate(&mut sent)?;

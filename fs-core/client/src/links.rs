@@ -16,7 +16,7 @@ use rpc::callback::WriteSeq;
 use rpc::wire::{Answer, Call};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedRwLockReadGuard, RwLock, watch};
 use tokio::time::Instant;
@@ -53,8 +53,8 @@ pub(crate) struct Link {
     pub(crate) limits: CallLimits,
     /// The number of a head session's latest expiry at this owner.
     pub(crate) expiry: AtomicU64,
-    /// The [`rpc::wire::REVISION`] of the latest connection. Changes only under the recovery lock.
-    pub(crate) revision: AtomicU32,
+    /// Whether the latest connection accepts [`Call::CachesPages`]. Changes only under the recovery lock.
+    pub(crate) notifies_changes: AtomicBool,
     /// Notified by each use, which resumes the link or keeps it from being suspended.
     pub(crate) wanted: Notify,
 }
@@ -81,11 +81,6 @@ pub(crate) struct RecoveryGuard {
 }
 
 impl Connected {
-    /// Whether the owner decodes the calls of this [`rpc::wire::REVISION`]. Its successor may not.
-    pub(crate) fn understands(&self, revision: u32) -> bool {
-        self.link.revision.load(Ordering::Acquire) >= revision
-    }
-
     /// Blocks the next recovery. Returns `None` if the connection has ended.
     pub(crate) async fn guard(&self) -> Option<RecoveryGuard> {
         let _recovery = self.link.recovery.clone().read_owned().await;

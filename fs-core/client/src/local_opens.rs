@@ -142,7 +142,7 @@ pub(crate) fn report(shared: &Shared, id: OpenId) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         let local = shared.local_opens.0.lock().opens.get(&id).cloned();
         let Some(local) = local else { return };
-        let (request, note) = (Request::Open(local.request.clone()), Saying::Optional(RequestNote::Opened));
+        let (request, note) = (Request::Open(local.request.clone()), Saying::Fixed(RequestNote::Opened));
         let (opened, guard) =
             match shared.send_to(To::File(local.file), &local.ctx, &request, Some(note)).await {
                 Ok((Reply::Open(opened), guard)) => (opened, guard),

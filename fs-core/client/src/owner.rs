@@ -29,7 +29,7 @@ const REDIAL_MAX: (Duration, Duration) = (Duration::from_millis(1500), Duration:
 pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a search goes on after an owner has named a limit. That owner may be deposed, or a client may leave.
 const LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Part of the reason with which a full port refuses a connection. An owner of an earlier release gives no other.
+/// Part of the reason with which a full port refuses a connection. An owner of release 0.12 gives no other.
 const PORT_LIMIT: &str = "is at its limit of";
 /// The time before the first attempt through a relay, and between such attempts, unless nodes are slow.
 const RELAY_INTERVAL: Duration = Duration::from_millis(400);

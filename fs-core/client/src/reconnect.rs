@@ -149,7 +149,7 @@ impl Keeper {
     }
 
     async fn connect_and_restore(&mut self) -> Option<Connection> {
-        let mut pauses = Backoff::new();
+        let (mut pauses, mut has_warned) = (Backoff::new(), false);
         loop {
             match self.connect().await {
                 Ok(greeted) => {
@@ -193,6 +193,10 @@ impl Keeper {
                     tracing::warn!(%error, group = self.link.owner.0, "requests keep waiting");
                     continue;
                 }
+                // The session keeps its retained writes for a daemon that it can use.
+                Err(error @ ConnectError::OldDaemon) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::error!(%error, "requests keep waiting");
+                }
                 Err(error) => tracing::debug!(%error, "daemon still unreachable"),
             }
             pauses.pause().await;
@@ -221,7 +225,7 @@ impl Keeper {
         let (shared, link, client) = (&*self.shared, &*self.link, &greeted.member);
         // Once this lock is held, every reply from the previous connection is recorded.
         let _alone = link.recovery.write().await;
-        link.revision.store(greeted.revision, Ordering::Release);
+        link.notifies_changes.store(greeted.notifies_changes, Ordering::Release);
         let recovery =
             Recovery { shared, link, client, scope: &Scope::of(shared, link.owner, client).await? };
         match &shared.head {

@@ -95,8 +95,8 @@ pub(crate) enum Saying {
     Late(FileId, Option<Noted>),
     /// A commit of the writes up to this watermark.
     Noted(Noted),
-    /// A note of revision 1, which an older owner does not get.
-    Optional(rpc::wire::RequestNote),
+    /// A note that is the same for every attempt.
+    Fixed(rpc::wire::RequestNote),
 }
 
 /// Exponential backoff.
@@ -172,7 +172,7 @@ impl VfsClient {
             connection.as_ref().map_or_else(|| OwnerMap::single(0), |connection| connection.map.clone());
         let links = Arc::new(Links::new(map, matches!(address, Address::Token(_))));
         if let (Some(connection), Some(first)) = (&connection, links.all().first()) {
-            first.revision.store(connection.revision, Ordering::Release);
+            first.notifies_changes.store(connection.notifies_changes, Ordering::Release);
         }
         links.set(OwnerId::FIRST, connection.as_ref().map(|connection| connection.member.clone()));
         let channels = Channels::new(options.session);
@@ -215,7 +215,7 @@ impl VfsClient {
     /// Switches metadata write-behind on. Call once. It has an effect only while the mount listens for callbacks.
     ///
     /// # Errors
-    /// [`FsError::NotSupported`] below cluster version 5.
+    /// [`FsError::NotSupported`] without [`types::Feature::WriteBehind`].
     #[env::boxed]
     pub async fn buffer_metadata(&self) -> FsResult<()> {
         self.shared.enable_trees().await?;

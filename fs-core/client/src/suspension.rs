@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use types::FileId;
 use vfs::OwnerId;
 
-/// With up to so many owners, all links stay connected. There are no more before cluster version 12.
+/// With up to so many owners, all links stay connected. More need [`types::Feature::GroupVoters`].
 pub(crate) const FEW_OWNERS: usize = 8;
 /// A link is suspended after one to two such periods without a request.
 const IDLE_PERIOD: Duration = Duration::from_secs(20);
@@ -47,7 +47,7 @@ impl Suspension {
 
 /// Runs beside a link's connection, and returns when it has closed that: with `None` if the owner has not answered.
 pub(crate) async fn run(shared: &Shared, link: &Link, connection: &Connection) -> Option<Suspension> {
-    if shared.links.count() <= FEW_OWNERS || connection.revision < 3 {
+    if shared.links.count() <= FEW_OWNERS {
         return std::future::pending().await;
     }
     loop {

@@ -87,7 +87,7 @@ struct Tree {
     entry: Option<(FileId, Name)>,
     /// Whether the mount has just created the root. Otherwise that may have more than its attributes show.
     is_new: bool,
-    /// Whether the shard is known to follow the rules of cluster version 7 for ACLs.
+    /// Whether the shard is known to follow [`types::Feature::WindowsRules`] for ACLs.
     has_windows_rules: bool,
     numbers: VecDeque<FileId>,
     /// All directories that have been created in it.

@@ -12,7 +12,7 @@ pub const SERVICE: &str = "direct/1";
 /// A request to a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ChunkCall {
-    /// Asks whether the cluster offers direct I/O. Owners of earlier releases cannot decode its requests.
+    /// Asks whether the cluster offers direct I/O.
     IsOffered,
     /// Reads blocks of a chunk.
     Read {

@@ -1,4 +1,4 @@
-//! The messages of metadata write-behind (`docs/internals/write-behind.md`). They need cluster version 5.
+//! The messages of metadata write-behind (`docs/internals/write-behind.md`). They need [`types::Feature::WriteBehind`].
 
 use serde::{Deserialize, Serialize};
 use types::{Attr, Cred, DelegationId, FileId, Flags, Name, Time};
@@ -26,7 +26,7 @@ pub enum TreeCall {
     Reserve(DelegationId),
     /// Applies a batch, whose data are the payload. During recovery the delegation is not checked.
     Apply(DelegationId, Vec<(Time, TreeChange)>),
-    /// Like `Delegate`, for a directory that may have entries and any ACL. Needs revision 2 and cluster version 11.
+    /// Like `Delegate`, for a directory that may have entries and any ACL. Needs [`types::Feature::WriteBehindInExisting`].
     DelegateExisting,
 }
 

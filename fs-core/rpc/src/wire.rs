@@ -17,10 +17,14 @@ use vfs::{
 /// The protocol's name and version. A daemon of another version refuses the connection.
 pub const SERVICE: &str = "vfs/16";
 
-/// Counts the releases that have added calls or requests to [`SERVICE`]. Releases up to 0.9 have revision 0.
+/// Counts the releases that have added calls or requests to [`SERVICE`].
 pub const REVISION: u32 = 4;
+/// The revision of release 0.12. A client refuses a daemon with a lower one.
+pub const OLDEST_REVISION: u32 = 3;
+/// The first revision that notifies mounts of changes to the files that they cache ([`Call::CachesPages`]).
+pub const PAGE_CACHES_REVISION: u32 = 4;
 
-/// Why the first of several owners refuses the services of a sole owner. A mount of an earlier release shows this
+/// Why the first of several owners refuses the services of a sole owner. A mount from before 0.9 shows this
 /// text. Later ones recognise it and use [`group_service`], so it must not change.
 pub const SEVERAL_OWNERS: &str = "this mount's release is too old for a cluster with several owners: \
     upgrade it to 0.9 or later, or run `plexus cluster owners 1`";
@@ -51,13 +55,13 @@ pub enum RequestNote {
     Late(DelegationId, WriteSeq),
     /// Once this commit completes, the mount retains no write to the file up to this sequence number.
     Noted(WriteSeq),
-    /// If this open creates the file, the mount wants its write-behind delegation. Needs revision 1.
+    /// If this open creates the file, the mount wants its write-behind delegation.
     Delegate,
-    /// If this lookup finds a small file, the mount wants [`Piggyback::Content`]. Needs revision 1.
+    /// If this lookup finds a small file, the mount wants [`Piggyback::Content`].
     Content,
-    /// The mount has already answered this open, and an invalidation may be waiting for it. Needs revision 1.
+    /// The mount has already answered this open, and an invalidation may be waiting for it.
     Opened,
-    /// The exports in this revision of the cluster's documents admit a head's change. Needs revision 3 of the calls.
+    /// The exports in this revision of the cluster's documents admit a head's change.
     Admitted(u64),
 }
 
@@ -241,9 +245,9 @@ pub enum Call {
         client: ClientId,
     },
     /// Follows [`Answer::Group`]: the client sends each call to its owner. It then greets again. A mount also
-    /// sends it after greeting a sole owner, to show that it could use several.
+    /// sends it after greeting a sole owner, because one of release 0.12 does not share its shards out before.
     Join,
-    /// Asks whether trees can be delegated. A daemon of an earlier release cannot decode this.
+    /// Asks whether trees can be delegated at the cluster's version.
     ProbeTrees,
     /// A call of metadata write-behind. Sent only after [`Call::ProbeTrees`] has succeeded.
     Tree {
@@ -254,7 +258,7 @@ pub enum Call {
         /// What to do.
         call: crate::tree::TreeCall,
     },
-    /// A head session's call about a delegation. A daemon of an earlier release cannot decode this.
+    /// A head session's call about a delegation.
     Delegation {
         /// The holder.
         client: ClientId,
@@ -279,11 +283,11 @@ pub enum Call {
     Relay(crate::relay::Target),
     /// From a relay: the address of the mount with a token whose calls follow.
     RelayedFor(SocketAddr),
-    /// Asks for the daemon's [`REVISION`], after the greeting. One of revision 0 cannot decode this or any later call.
+    /// Asks for the daemon's [`REVISION`], after the greeting. Releases up to 0.9 neither send nor decode this.
     Revision,
-    /// Several reads of a mount with a token, from revision 1.
+    /// Several reads of a mount with a token.
     Reads(Ctx, Vec<crate::reads::ReadRequest>),
-    /// Several calls of a mount to one owner, which runs them in order. Needs revision 1.
+    /// Several calls of a mount to one owner, which runs them in order.
     Sequence {
         /// The requests. The payload belongs to the first. A failed [`RequestNote::Late`] ends the sequence.
         steps: Vec<Step>,
@@ -291,12 +295,12 @@ pub enum Call {
         returned: Vec<DelegationId>,
     },
     /// The session has no state at this owner, and wants to close the connection. It is not to expire while it is
-    /// connected to the first owner. The reply is [`Answer::Suspended`]. Needs revision 3.
+    /// connected to the first owner. The reply is [`Answer::Suspended`].
     Suspend,
-    /// Waits until the owners' epochs have another sum than this. The reply is [`Answer::Epochs`]. Needs revision 3.
+    /// Waits until the owners' epochs have another sum than this. The reply is [`Answer::Epochs`].
     PollEpochs(u64),
     /// Asks for a [`Callback::Changed`] after other clients' changes of the files that this mount has open for
-    /// reading. Needs revision 4.
+    /// reading. Needs [`PAGE_CACHES_REVISION`].
     CachesPages {
         /// The mount.
         client: ClientId,
@@ -388,7 +392,7 @@ pub enum Answer {
     Attached(Vec<ClientId>),
     /// Reply to [`Call::Authenticate`]. `None`: the token is unknown or revoked.
     Authenticated(Option<crate::token_mount::Admission>),
-    /// In place of [`Answer::Group`], from the owners of an earlier release, which share one tenure.
+    /// In place of [`Answer::Group`], from owners before release 0.9. A client refuses them.
     Owners {
         /// Identifies the tenure.
         instance: u64,

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
-use types::{Attr, FileId, FsError};
+use types::{Attr, Feature, FileId, FsError, NeedsUpgrade};
 use vfs::{Ctx, NoteRead, OpenId, Vfs};
 
 const DAY_SECONDS: i64 = 86_400;
@@ -39,9 +39,7 @@ pub(crate) async fn note_read(vfs: &dyn Vfs, ctx: &Ctx, file: FileId) {
     match vfs.note_read(ctx, NoteRead { file }).await {
         Ok(()) => {}
         Err(FsError::NotSupported) => {
-            WARNING.call_once(|| {
-                tracing::warn!("access times need cluster version 3: run `plexus upgrade finish`")
-            });
+            WARNING.call_once(|| tracing::warn!("{}", NeedsUpgrade(Feature::AccessTimes)));
         }
         Err(error) => tracing::debug!(%file, %error, "cannot set the access time"),
     }

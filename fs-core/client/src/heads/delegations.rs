@@ -151,8 +151,7 @@ impl Delegations {
                 Ok(Ok(held.id))
             }
             Ok(Answer::Delegated(Err(Refusal(why)))) => Ok(Err(why)),
-            // An owner of an earlier release cannot decode the call.
-            Ok(_) | Err(FabricError::Protocol(_)) => Ok(Err(NotDelegated::NotSupported)),
+            Ok(_) => Ok(Err(NotDelegated::NotSupported)),
             Err(error) => Err(error),
         }
     }

@@ -1,5 +1,5 @@
 //! Sends many reads in few calls, grouped by owner. Whatever a batch leaves unanswered is repeated as an ordinary
-//! request, which waits out a fail-over and works with owners of earlier releases.
+//! request, which waits out a fail-over.
 
 use super::{Shared, VfsClient};
 use crate::links::{Links, To, locate};
@@ -107,7 +107,7 @@ async fn send_singly(shared: &Shared, ctx: &Ctx, request: ReadRequest) -> FsResu
 async fn send_batch(links: &Links, ctx: &Ctx, batch: &Batch) -> Option<Vec<FsResult<Reply>>> {
     let generation = links.generation();
     let owner = links.reach(To::Owner(batch.owner?)).await.ok()?;
-    if !owner.understands(1) || ctx.cred.groups.len() > GROUPS_MAX {
+    if ctx.cred.groups.len() > GROUPS_MAX {
         return None;
     }
     let call = Call::Reads(ctx.clone(), batch.requests.clone());

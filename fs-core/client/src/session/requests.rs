@@ -73,8 +73,7 @@ impl Shared {
             crate::local_opens::report(self, open).await;
         }
         loop {
-            let (owner, mut noting) = self.links.enter(to).await?;
-            let (is_current, Connected { member: client, .. }) = (owner.understands(1), owner);
+            let (Connected { member: client, .. }, mut noting) = self.links.enter(to).await?;
             let mut request = request.clone();
             self.opens.translate(&mut request)?;
             let remark = match saying {
@@ -83,7 +82,7 @@ impl Shared {
                     Some(RequestNote::Late(id, noted.map_or(0, |noted| self.retained.turn_of(noted))))
                 }
                 Some(Saying::Noted(noted)) => Some(RequestNote::Noted(self.retained.turn_of(noted))),
-                Some(Saying::Optional(note)) => is_current.then_some(note),
+                Some(Saying::Fixed(note)) => Some(note),
                 None => None,
             };
             let known = if is_repeated { skip_applied(&client, ctx, &mut request).await } else { Ok(None) };
@@ -217,7 +216,7 @@ impl Shared {
         let _overwrite = self.overwrites.note(&ctx, &request);
         let creates = matches!(&request, Request::Open(open) if open.create.is_some() && open.access.write);
         let delegates = creates && self.is_default_mount() && ctx.client == self.options.client();
-        self.send(&ctx, &request, delegates.then_some(Saying::Optional(RequestNote::Delegate))).await
+        self.send(&ctx, &request, delegates.then_some(Saying::Fixed(RequestNote::Delegate))).await
     }
 }
 

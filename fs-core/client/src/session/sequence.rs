@@ -1,6 +1,6 @@
 //! Sends several requests to one owner in one call.
 
-use super::{ALL, Shared, exchange};
+use super::{ALL, Shared};
 use crate::links::{Connected, To};
 use bytes::Bytes;
 use fabric::FabricError;
@@ -8,33 +8,17 @@ use rpc::wire::{Answer, Call, RequestNote, Step, StepOutcome};
 use types::{Cred, DelegationId, FileId, FsError};
 use vfs::{Commit, Ctx, Reply};
 
-/// Sends a [`Call::Sequence`] once. An owner of an earlier release gets its parts one by one.
+/// Sends a [`Call::Sequence`] once.
 pub(super) async fn send(
     owner: &Connected,
     steps: Vec<Step>,
     returned: Vec<DelegationId>,
-    mut payload: Bytes,
+    payload: Bytes,
 ) -> Result<Vec<StepOutcome>, FabricError> {
-    if owner.understands(1) {
-        return match owner.member.call(Call::Sequence { steps, returned }, payload, None).await?.0 {
-            Answer::Sequence(outcomes) => Ok(outcomes),
-            _ => Err(FabricError::Protocol("unexpected reply type")),
-        };
+    match owner.member.call(Call::Sequence { steps, returned }, payload, None).await?.0 {
+        Answer::Sequence(outcomes) => Ok(outcomes),
+        _ => Err(FabricError::Protocol("unexpected reply type")),
     }
-    let mut outcomes = Vec::with_capacity(steps.len());
-    for (ctx, request, remark) in steps {
-        let call = Call::Request { ctx, request, remark };
-        let outcome = exchange(&owner.member, call, std::mem::take(&mut payload)).await?;
-        let is_last = outcome.0.is_err() && matches!(remark, Some(RequestNote::Late(..)));
-        outcomes.push(outcome);
-        if is_last {
-            return Ok(outcomes);
-        }
-    }
-    for id in returned {
-        owner.member.call(Call::ReturnDelegation { id }, Bytes::new(), None).await?;
-    }
-    Ok(outcomes)
 }
 
 /// Tries once to commit at most [`rpc::wire::STEPS_MAX`] files of one owner. Returns those that still need a commit.

@@ -4,7 +4,6 @@
 //! only the inode, so the mount remembers where it has seen each small file.
 
 use super::{Saying, Shared};
-use crate::links::To;
 use crate::local_opens;
 use parking_lot::Mutex;
 use rpc::callback::is_small_file;
@@ -84,7 +83,7 @@ pub(super) async fn find(
     with_content: bool,
 ) -> FsResult<FindReply> {
     let (place, asked) = ((request.dir, request.name.clone()), shared.known.ask());
-    let note = with_content.then_some(Saying::Optional(RequestNote::Content));
+    let note = with_content.then_some(Saying::Fixed(RequestNote::Content));
     let (Reply::Find(reply), mut guard) = shared.ask_of_any_saying(ctx, request.into(), note).await? else {
         return Err(FsError::Io);
     };
@@ -109,7 +108,7 @@ async fn fetch(shared: &Shared, ctx: &Ctx, file: FileId) -> Option<()> {
         return Some(());
     }
     let seen = shared.small_files.seen.lock().get(&file).filter(|seen| seen.cred == ctx.cred)?.clone();
-    if shared.behind.knows(file) || !shared.links.reach(To::File(file)).await.ok()?.understands(1) {
+    if shared.behind.knows(file) {
         return None;
     }
     let _fetching = seen.fetching.lock().await;

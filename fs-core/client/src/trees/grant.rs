@@ -83,9 +83,9 @@ async fn delegate(shared: &Shared, ctx: &Ctx, root: FileId, new: Option<((FileId
     let (trees, (entry, created)) = (&shared.trees, new.unzip());
     // A recall waits for the lock `asking`, and recovery for the guard, until the grant is recorded.
     let Ok((owner, _noting)) = shared.links.enter(To::File(root)).await else { return };
-    // The newer call succeeds only at a cluster version that has those rules.
+    // `DelegateExisting` succeeds only at a cluster version that has those rules.
     let has_windows_rules = created.is_none_or(needs_windows_rules);
-    if ctx.cred.groups.len() > GROUPS_MAX || has_windows_rules && !owner.understands(2) {
+    if ctx.cred.groups.len() > GROUPS_MAX {
         return;
     }
     let _asking = owner.link.asking.lock().await;

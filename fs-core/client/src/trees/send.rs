@@ -70,11 +70,10 @@ pub(super) async fn call(
 }
 
 impl Shared {
-    /// Switches write-behind on, if the daemon has it.
+    /// Switches write-behind on, if the cluster's version allows it.
     pub(crate) async fn enable_trees(&self) -> FsResult<()> {
         let answer = call(&self.links.reach(To::FIRST).await?.member, Call::ProbeTrees, Bytes::new()).await;
-        // A daemon of an earlier release closes the connection.
-        answer.unwrap_or(Err(FsError::NotSupported))?;
+        answer.map_err(|_| FsError::Io)??;
         self.trees.is_enabled.store(true, Ordering::Relaxed);
         Ok(())
     }

@@ -61,7 +61,7 @@ impl LimitReached {
         LimitReached(message)
     }
 
-    /// The reply to [`Call::Authenticate`], [`Call::Relay`] or [`Call::Hello`]. A client of an earlier release takes
+    /// The reply to [`Call::Authenticate`], [`Call::Relay`] or [`Call::Hello`]. A client of release 0.12 takes
     /// it for a failed handshake, and tries again.
     pub(crate) fn reply(self) -> (Answer, Bytes) {
         (Answer::Done(Err(FsError::Busy), None), Bytes::from(self.0))

@@ -71,7 +71,7 @@ impl Drop for ClusterService {
     }
 }
 
-/// Offers `service` for the shard group of `vfs`. The first of several owners also turns older mounts away.
+/// Offers `service` for the shard group of `vfs`. See also [`wire::SEVERAL_OWNERS`].
 pub(crate) fn register<H: Handler<Call, Answer>>(
     port: &Port,
     vfs: &Coherent,

@@ -15,7 +15,7 @@ use vfs::FsResult;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Needs cluster version 12.
+/// Needs [`types::Feature::Fences`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Fence {
     fs: FsId,

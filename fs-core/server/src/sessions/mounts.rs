@@ -148,12 +148,6 @@ impl MountRegistry {
         heads.into_iter().filter(|session| self.may_return(*session)).collect()
     }
 
-    /// The previous owner's mounts that have not recovered yet.
-    pub(crate) fn missing_mounts(&self) -> Vec<ClientId> {
-        let heads = self.heads.lock().all.clone();
-        self.missing.lock().keys().copied().filter(|session| !heads.contains(session)).collect()
-    }
-
     /// Registers a mount, so that the next run waits for it. `is_new`: it has no state to restore yet.
     pub(crate) async fn enter(
         &self,

@@ -99,8 +99,7 @@ impl Relay {
             Err(limit) => return Some(limit.reply()),
         };
         if let Who::Guest(address) = peer.who {
-            // An owner of an earlier release cannot decode this, and audits the mount without an address.
-            let _ = upstream.call(Call::RelayedFor(address), Bytes::new(), None).await;
+            upstream.call(Call::RelayedFor(address), Bytes::new(), None).await.ok()?;
             peer.set_authenticated();
         }
         *self.upstreams.lock().get_mut(&peer.connection)? = Some(Route { upstream: upstream.clone(), slot });

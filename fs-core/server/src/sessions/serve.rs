@@ -328,6 +328,11 @@ impl Handler<Call, Answer> for Service {
             Call::Request { request, .. } if request.is_of_heads() => {
                 (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
             }
+            // A new mount's first request. One that is running goes on, so that it loses no retained writes.
+            Call::Request { request: Request::Filesystem(_), .. } if self.vfs.mount_list.is_old(peer) => {
+                tracing::warn!(who = ?peer.who, "mount refused: its release is older than 0.12; upgrade its program");
+                (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
+            }
             Call::Request { mut ctx, request, remark } => {
                 ctx.origin = Some(origin_of(peer));
                 let request = wire::join_request(request, payload);
@@ -377,7 +382,10 @@ impl Handler<Call, Answer> for Service {
                 (Answer::Noted, Bytes::new())
             }
             Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
-            Call::Revision => (Answer::Revision(wire::REVISION), Bytes::new()),
+            Call::Revision => {
+                self.vfs.mount_list.note_current(peer);
+                (Answer::Revision(wire::REVISION), Bytes::new())
+            }
             Call::Suspend => (Answer::Suspended(self.suspend(peer)), Bytes::new()),
             Call::PollEpochs(sum) => {
                 (Box::pin(suspension::next_epochs(self.vfs.owners(), sum)).await, Bytes::new())
@@ -395,10 +403,7 @@ impl Handler<Call, Answer> for Service {
                     run_to_completion(async move { vfs.tree_call(&ctx, root, (call, payload)).await }).await;
                 (Answer::Tree(answer), Bytes::new())
             }
-            Call::Join => {
-                self.vfs.mount_list.note_current(peer);
-                (Answer::Noted, Bytes::new())
-            }
+            Call::Join => (Answer::Noted, Bytes::new()),
             Call::HasOpen { client, open, .. } => {
                 (Answer::IsOurs(self.vfs.client_of(open) == Some(client)), Bytes::new())
             }

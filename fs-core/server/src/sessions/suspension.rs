@@ -82,7 +82,7 @@ pub(super) async fn next_epochs(owners: &Owners, sum: u64) -> Answer {
     Answer::Epochs(changed.map(|now| now.to_vec()).unwrap_or_default())
 }
 
-/// Asks the first owner which of these sessions are not connected to it. Needs cluster version 12.
+/// Asks the first owner which of these sessions are not connected to it. Needs [`types::Feature::GroupVoters`].
 #[derive(Serialize, Deserialize)]
 struct FindAbsent(Vec<ClientId>);
 

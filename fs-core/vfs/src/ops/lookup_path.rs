@@ -11,7 +11,7 @@ pub const PATH_NAMES_MAX: usize = 64;
 
 /// A [`LookupFolded`] of each name, in the directory that the name before it leads to. It ends at the last name, or at
 /// one that does not lead to a directory of the same filesystem. It fails as the first lookup that fails, unless that
-/// name is only missing. An owner of release 0.9 or earlier fails it with [`FsError::NotSupported`].
+/// name is only missing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LookupPath {
     /// The directory of the first name.

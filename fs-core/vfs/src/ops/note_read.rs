@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use types::FileId;
 
 /// Sets a file's access time to the present, and nothing else: its change time and change attribute stay.
-/// Needs the right to read or execute it, and cluster version 3. A directory needs version 8, and keeps an access time
-/// that is less than a second old.
+/// Needs the right to read or execute it, and [`types::Feature::AccessTimes`]. A directory needs
+/// [`types::Feature::DirectoryAccessTimes`], and keeps an access time that is less than a second old.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoteRead {
     /// The file.

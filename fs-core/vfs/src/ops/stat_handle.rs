@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use types::FsError;
 
 /// An [`OpenHandle`] of an existing inode, followed by its [`HandleOp::Close`], for a caller that needs only the reply.
-/// An owner of release 0.9 or earlier fails it with [`FsError::NotSupported`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatHandle(pub OpenHandle);
 

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use types::{FileId, Mode};
 
 /// Creates an empty regular file without a name, and opens it for reading and writing. [`crate::Link`] can give it its
-/// first name; otherwise it goes with its last close. Needs the right to add a file to `dir`, and cluster version 3.
+/// first name; otherwise it goes with its last close. Needs the right to add a file to `dir`, and
+/// [`types::Feature::UnnamedFiles`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Tmpfile {
     /// The directory that it inherits from.

@@ -135,7 +135,7 @@ async fn change(rights: &Rights, file: FileId, kind: PosixKind, acl: Option<Posi
         return apply(SetAttr { acl: Some(change), ..SetAttr::default() }).await;
     };
     match apply(SetAttr { acl: Some(change), ..SetAttr::default() }).await {
-        // `cp -p` sets every mode this way, also at cluster version 1.
+        // `cp -p` sets every mode this way, also where the cluster's version has no ACLs.
         Err(FsError::NotSupported) => {
             let mode = Mode(attr.mode.0 & !0o777 | mode.0 & 0o777);
             apply(SetAttr { mode: Some(mode), ..SetAttr::default() }).await

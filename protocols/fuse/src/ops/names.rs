@@ -308,7 +308,7 @@ pub(crate) fn rename(
             trusted.renaming(&from, &to, exchange);
             let request = Rename { from_dir, from_name, to_dir, to_name, how };
             Ok(async move {
-                // Cluster version 1 has no whiteouts, and overlayfs expects EINVAL then.
+                // The first cluster version has no whiteouts, and overlayfs expects EINVAL then.
                 let refusal = |error| if error == FsError::NotSupported { NONSENSE } else { error };
                 let renamed = rights.rename(request).await.map_err(refusal)?;
                 moved.renamed(&from, &to, exchange);

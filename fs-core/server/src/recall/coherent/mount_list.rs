@@ -22,6 +22,8 @@ pub struct MountClient {
 struct Connected {
     peer: Peer,
     since: Instant,
+    /// It has not sent [`rpc::wire::Call::Revision`] since its greeting.
+    is_old: bool,
     /// Makes its service greet it as unknown, so that it restores its state.
     forget: Box<dyn FnOnce() + Send>,
 }
@@ -29,59 +31,32 @@ struct Connected {
 #[derive(Default)]
 pub(crate) struct MountList {
     connected: Mutex<HashMap<ClientId, Connected>>,
-    /// The mounts that have not shown that they can use several shard groups. Each stays until it is ended, so that
-    /// a lost connection does not lock it out.
-    older: Mutex<HashMap<ClientId, Who>>,
 }
 
 impl MountList {
     pub(crate) fn connected(&self, client: ClientId, peer: &Peer, forget: impl FnOnce() + Send + 'static) {
-        let connected = Connected { peer: peer.clone(), since: Instant::now(), forget: Box::new(forget) };
-        self.connected.lock().insert(client, connected);
-        self.older.lock().insert(client, peer.who.clone());
+        let (peer, forget) = (peer.clone(), Box::new(forget));
+        self.connected.lock().insert(client, Connected { peer, since: Instant::now(), is_old: true, forget });
     }
 
     pub(crate) fn disconnected(&self, peer: &Peer) {
         self.connected.lock().retain(|_, mount| mount.peer.connection != peer.connection);
     }
 
-    pub(crate) fn ended(&self, client: ClientId) {
-        self.older.lock().remove(&client);
+    /// The mount on this connection has asked for the daemon's revision.
+    pub(crate) fn note_current(&self, peer: &Peer) {
+        for mount in self.connected.lock().values_mut() {
+            mount.is_old &= mount.peer.connection != peer.connection;
+        }
     }
 
-    /// The mount on this connection can use several shard groups.
-    pub(crate) fn note_current(&self, peer: &Peer) {
-        let connected = self.connected.lock();
-        self.older
-            .lock()
-            .retain(|id, _| connected.get(id).is_none_or(|it| it.peer.connection != peer.connection));
+    /// Whether the mount on this connection is of release 0.9 or earlier. Later ones greet as 0.12 does.
+    pub(crate) fn is_old(&self, peer: &Peer) -> bool {
+        self.connected.lock().values().any(|mount| mount.is_old && mount.peer.connection == peer.connection)
     }
 }
 
 impl Coherent {
-    /// Describes the mounts that keep a sole owner from sharing its shards out: those of earlier releases, and those
-    /// of the previous owner that have yet to show their release.
-    #[must_use]
-    pub fn older_mounts(&self) -> Vec<String> {
-        if !self.owners().is_alone() {
-            return Vec::new();
-        }
-        let missing = self.registry().map(|registry| registry.missing_mounts()).unwrap_or_default();
-        let connected = self.mount_list.connected.lock();
-        let older = self.mount_list.older.lock();
-        let place = |who: &Who| match who {
-            Who::Guest(address) => format!("at {}", address.ip()),
-            Who::Node(node) | Who::Mount(node) => format!("on node {node}"),
-            Who::Unix { .. } | Who::InProcess => "on this node".to_owned(),
-        };
-        let older = older.iter().map(|(id, who)| (*id, place(who)));
-        let absent = missing.into_iter().filter(|id| !connected.contains_key(id));
-        let all = older.chain(absent.map(|id| (id, "that has not reconnected yet".to_owned())));
-        let mut names: Vec<String> = all.map(|(id, place)| format!("mount {:032x} {place}", id.0)).collect();
-        names.sort_unstable();
-        names
-    }
-
     /// The connected mounts.
     #[must_use]
     pub fn mount_clients(&self) -> Vec<MountClient> {

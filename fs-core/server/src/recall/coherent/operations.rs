@@ -509,7 +509,6 @@ operations! {
         open_leases::end_client(self, request.client);
         self.page_caches.remove_mount(request.client);
         self.listeners.forget(request.client);
-        self.mount_list.ended(request.client);
         self.inner.end_client(ctx, request).await
     }
 

@@ -75,7 +75,7 @@ impl MountRegistry {
         Ok(MountRegistry::new(Store::Replicated(save), known, heads))
     }
 
-    /// The registry of the owner that runs `files`. From cluster version 9 it is stored in that owner's shards.
+    /// The registry of the owner that runs `files`. With [`types::Feature::StoredSessions`] it is in that owner's shards.
     /// Until then it is a `document` of the cluster, which `save_document` replaces.
     ///
     /// # Errors
