@@ -259,6 +259,7 @@ impl Opens {
             | Request::CheckName(_)
             | Request::LookupPath(_)
             | Request::StatHandle(_)
+            | Request::QueryProgress(_)
             | Request::CreateStream(_)
             | Request::ListStreams(_)
             | Request::UseWatcher(_)

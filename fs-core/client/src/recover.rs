@@ -7,12 +7,14 @@ use crate::pending_changes::Effect;
 use crate::session::Backoff;
 use crate::session::{Shared, again, once};
 use fabric::FabricError;
-use rpc::wire::Piggyback;
+use rpc::wire::{Piggyback, progress_reply};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{Attr, ByteRange, Cred, FileId, FsError, SetAttr, SetTime};
-use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, Route, SetAttrOf, Write};
+use vfs::{
+    Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, QueryProgress, Reply, Request, Route, SetAttrOf,
+};
 
 /// For how long a replay also restores the modification times that callers have seen. Each costs a durable command,
 /// and the data must arrive before the daemon gives the session up.
@@ -221,10 +223,9 @@ async fn unanswered(Recovery { shared, client, scope, .. }: Recovery<'_>) -> Res
 async fn discard_replaced(shared: &Shared, client: &Member, file: FileId) -> Result<(), FabricError> {
     for (id, range) in shared.overwrites.of(file) {
         let again = Ctx { request: Some(id), again: true, ..restoring(shared.options.client()) };
-        if let Ok(Reply::Write(progress)) =
-            ask_for_all(client, again, Write::progress_query(file).into()).await?.0
-        {
-            shared.retained.cut(file, ByteRange { end: progress.offset.min(range.end), ..range });
+        let (outcome, _) = ask_for_all(client, again, QueryProgress { file }.into()).await?;
+        if let Some(progress) = outcome.ok().and_then(progress_reply) {
+            shared.retained.cut(file, ByteRange { end: progress.reached.min(range.end), ..range });
         }
     }
     Ok(())

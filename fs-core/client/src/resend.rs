@@ -7,8 +7,12 @@ use crate::links::Member;
 use crate::session::once;
 use fabric::FabricError;
 use parking_lot::Mutex;
+use rpc::wire::progress_reply;
 use types::{ByteRange, FileId, FsError, RequestId};
-use vfs::{AllocateHow, Ctx, FsResult, Reply, Request, Write, WriteOffset, WriteReply};
+use vfs::{
+    AllocateHow, Ctx, Durability, FsResult, ProgressReply, QueryProgress, Reply, Request, Write, WriteOffset,
+    WriteReply,
+};
 
 /// The bytes that a request applies to. The daemon recognises a resent append by itself.
 fn target(request: &Request) -> Option<(FileId, ByteRange)> {
@@ -37,13 +41,14 @@ pub(crate) async fn skip_applied(
         return Ok(None);
     };
     let again = Ctx { again: true, ..ctx.clone() };
-    let progress = match once(client, again, Write::progress_query(file).into(), None).await?.0 {
-        Ok(Reply::Write(progress)) => progress,
-        Err(FsError::NotDone) => return Ok(None),
-        other => return Ok(Some(other.and(Err(FsError::Io)))),
-    };
-    if progress.offset >= range.end {
-        let written = WriteReply { offset: range.offset, ..progress };
+    let ProgressReply { reached, verifier } =
+        match once(client, again, QueryProgress { file }.into(), None).await?.0.map(progress_reply) {
+            Ok(Some(progress)) => progress,
+            Err(FsError::NotDone) => return Ok(None),
+            other => return Ok(Some(other.and(Err(FsError::Io)))),
+        };
+    if reached >= range.end {
+        let written = WriteReply { offset: range.offset, durability: Durability::File, verifier };
         return Ok(Some(Ok(match request {
             Request::Allocate(_) => Reply::Allocate(()),
             Request::CloneRange(_) => Reply::CloneRange(()),
@@ -51,7 +56,7 @@ pub(crate) async fn skip_applied(
             _ => Reply::Write(written),
         })));
     }
-    let applied = progress.offset.saturating_sub(range.offset);
+    let applied = reached.saturating_sub(range.offset);
     match request {
         Request::Allocate(allocate) => allocate.range.offset += applied,
         Request::CloneRange(clone) => {

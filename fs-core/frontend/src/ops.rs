@@ -71,6 +71,7 @@ pub(crate) use name_handle::name_handle;
 pub(crate) use note_read::note_read;
 pub(crate) use open::{open, reopen};
 pub(crate) use open_handle::{open_handle, stat_handle};
+pub(crate) use progress::query_progress;
 pub(crate) use put::put;
 pub(crate) use read::read;
 pub(crate) use read_layout::read_layout;

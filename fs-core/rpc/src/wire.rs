@@ -11,7 +11,8 @@ use std::net::SocketAddr;
 use types::limits::IO_BYTES_MAX;
 use types::{Attr, DelegationId, FileId, FsError, FsId, Name};
 use vfs::{
-    ClientId, Ctx, GetAttrReply, Lock, LockKind, OpenId, OwnerId, OwnerMap, Put, PutSource, Reply, Request,
+    ClientId, Ctx, Durability, GetAttrReply, Lock, LockKind, OpenId, OwnerId, OwnerMap, ProgressReply, Put,
+    PutSource, QueryProgress, Reply, Request, Write, WriteOffset, WriteReply,
 };
 
 /// The protocol's name and version. A daemon of another version refuses the connection.
@@ -452,9 +453,29 @@ pub fn fenced_filesystem(request: &Request) -> Option<FsId> {
     (!is_exempt).then_some(file.fs)
 }
 
-/// Splits the data off a write or put request.
+/// A [`QueryProgress`] travels as this write with [`Ctx::again`], and its reply as that of a write: release 0.12 knows
+/// no other form.
+fn progress_as_write(file: FileId) -> Write {
+    Write {
+        file,
+        open: None,
+        offset: WriteOffset::At(0),
+        data: Bytes::new(),
+        durability: Durability::Unstable,
+    }
+}
+
+/// The reply to a [`QueryProgress`], from its wire form.
+#[must_use]
+pub fn progress_reply(reply: Reply) -> Option<ProgressReply> {
+    let Reply::Write(WriteReply { offset, verifier, .. }) = reply else { return None };
+    Some(ProgressReply { reached: offset, verifier })
+}
+
+/// The wire form of a request, and the data of a write or put.
 pub fn split_request(mut request: Request) -> (Request, Bytes) {
     let data = match &mut request {
+        Request::QueryProgress(query) => return (progress_as_write(query.file).into(), Bytes::new()),
         Request::Write(write) => std::mem::take(&mut write.data),
         Request::Put(Put { source: PutSource::Content { data, .. }, .. }) => std::mem::take(data),
         _ => Bytes::new(),
@@ -462,9 +483,14 @@ pub fn split_request(mut request: Request) -> (Request, Bytes) {
     (request, data)
 }
 
-/// Puts the payload back into a write or put request.
-pub fn join_request(mut request: Request, payload: Bytes) -> Request {
+/// Undoes [`split_request`].
+pub fn join_request(ctx: &Ctx, mut request: Request, payload: Bytes) -> Request {
     match &mut request {
+        Request::Write(write)
+            if ctx.again && payload.is_empty() && *write == progress_as_write(write.file) =>
+        {
+            return QueryProgress { file: write.file }.into();
+        }
         Request::Write(write) => write.data = payload,
         Request::Put(Put { source: PutSource::Content { data, .. }, .. }) => *data = payload,
         _ => {}
@@ -472,15 +498,20 @@ pub fn join_request(mut request: Request, payload: Bytes) -> Request {
     request
 }
 
-/// Splits the data off a read reply.
-pub fn split_reply(mut reply: Result<Reply, FsError>) -> (Result<Reply, FsError>, Bytes) {
+/// The [`Answer::Done`] for an outcome, and the data of a read.
+pub fn split_reply(mut reply: Result<Reply, FsError>, piggyback: Option<Piggyback>) -> (Answer, Bytes) {
     let data = match &mut reply {
+        Ok(Reply::QueryProgress(progress)) => {
+            let (offset, verifier) = (progress.reached, progress.verifier);
+            let written = Reply::Write(WriteReply { offset, durability: Durability::File, verifier });
+            return (Answer::Done(Ok(written), Some(Piggyback::Written(0))), Bytes::new());
+        }
         Ok(Reply::Read(read) | Reply::ReadLayout(vfs::ReadLayoutReply::Data(read))) => {
             std::mem::take(&mut read.data)
         }
         _ => Bytes::new(),
     };
-    (reply, data)
+    (Answer::Done(reply, piggyback), data)
 }
 
 /// Puts the payload back into a read reply.
@@ -489,4 +520,29 @@ pub fn join_reply(mut reply: Result<Reply, FsError>, payload: Bytes) -> Result<R
         read.data = payload;
     }
     reply
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_progress_query_travels_as_an_empty_repeated_write() {
+        let (file, first) = (FileId::root(FsId(1)), Ctx::new(types::Cred::root()));
+        let again = Ctx { again: true, ..first.clone() };
+        let (offset, durability) = (WriteOffset::At(0), Durability::Unstable);
+        let empty = Write { file, open: None, offset, data: Bytes::new(), durability };
+        let (sent, payload) = split_request(QueryProgress { file }.into());
+        assert!(matches!(&sent, Request::Write(write) if *write == empty) && payload.is_empty());
+        assert!(matches!(join_request(&again, sent.clone(), payload.clone()), Request::QueryProgress(_)));
+        assert!(matches!(join_request(&first, sent.clone(), payload), Request::Write(_)));
+        assert!(matches!(join_request(&again, sent, Bytes::from_static(b"x")), Request::Write(_)));
+
+        let progress = ProgressReply { reached: 7, verifier: vfs::Verifier([1; 8]) };
+        let (answer, _) = split_reply(Ok(Reply::QueryProgress(progress.clone())), None);
+        let Answer::Done(Ok(reply), Some(Piggyback::Written(0))) = answer else {
+            panic!("not a write's answer")
+        };
+        assert_eq!(progress_reply(reply), Some(progress));
+    }
 }

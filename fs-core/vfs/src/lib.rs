@@ -335,6 +335,8 @@ macro_rules! with_operations {
             lookup_path(LookupPath) -> LookupPathReply;
             /// Opens a handle and closes it again.
             stat_handle(StatHandle) -> StatHandleReply;
+            /// Asks how far a write, allocation or reflink has got.
+            query_progress(QueryProgress) -> ProgressReply;
         }
     };
 }

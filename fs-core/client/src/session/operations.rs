@@ -271,6 +271,11 @@ operations! {
         paths::lookup_path(&self.shared, ctx, request).await
     }
 
+    async fn query_progress(&self, ctx: &Ctx, request: QueryProgress) -> FsResult<ProgressReply> {
+        let (again, request) = (Ctx { again: true, ..ctx.clone() }, Request::from(request));
+        rpc::wire::progress_reply(self.shared.send(&again, &request, None).await?.0).ok_or(FsError::Io)
+    }
+
     async fn stat_handle(&self, ctx: &Ctx, request: StatHandle) -> FsResult<StatHandleReply> {
         self.shared.detached(ctx, |shared, ctx| async move { stat_handle(&shared, &ctx, request).await }).await
     }

@@ -1,17 +1,17 @@
 //! The records of how far a write, allocation or reflink has got, for a client that has lost the reply.
 //!
-//! They answer only requests with [`Ctx::again`]. A plain resend is executed again: a mount of an earlier release
-//! has replayed its older writes over the first attempt by then.
+//! They answer only requests with [`Ctx::again`]. A plain resend is executed again: its client has decided
+//! from these records to send it, and may have replayed older writes over the first attempt.
 
 use crate::Frontend;
 use namespace::{Append, Appended};
-use types::{ByteRange, FileId, FsError};
-use vfs::{Ctx, Durability, Write, WriteReply};
+use types::{ByteRange, Feature, FileId, FsError};
+use vfs::{Ctx, ProgressReply, QueryProgress};
 
 /// The record for the command that takes an allocation or reflink of `range` up to the offset `reached`.
 pub(super) fn record(fe: &Frontend, ctx: &Ctx, range: ByteRange, reached: u64) -> Vec<Append> {
     let done = Appended { offset: range.offset, bytes: reached - range.offset, whole: reached == range.end };
-    let request = ctx.request.filter(|_| fe.cluster_version() >= namespace::VERSION_6);
+    let request = ctx.request.filter(|_| fe.supports(Feature::ProgressRecords));
     Vec::from_iter(request.map(|request| Append { request, done }))
 }
 
@@ -41,14 +41,12 @@ pub(super) async fn completed(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<
     Ok(done.offset)
 }
 
-/// Answers a repeated write, or a [`Write::progress_query`].
-#[env::boxed]
-pub(super) async fn of_write(fe: &Frontend, ctx: &Ctx, request: &Write) -> Result<WriteReply, FsError> {
-    let offset = if *request == Write::progress_query(request.file) {
-        let done = recorded(fe, ctx, request.file).await?;
-        if done.whole { u64::MAX } else { done.offset + done.bytes }
-    } else {
-        completed(fe, ctx, request.file).await?
-    };
-    Ok(WriteReply { offset, durability: Durability::File, verifier: fe.verifier })
+pub(crate) async fn query_progress(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: QueryProgress,
+) -> Result<ProgressReply, FsError> {
+    let done = recorded(fe, ctx, request.file).await?;
+    let reached = if done.whole { u64::MAX } else { done.offset + done.bytes };
+    Ok(ProgressReply { reached, verifier: fe.verifier })
 }

@@ -22,7 +22,8 @@ use vfs::{Ctx, Durability, OpenAccess, Write, WriteOffset, WriteReply};
 
 pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<WriteReply, FsError> {
     if ctx.again {
-        return super::progress::of_write(fe, ctx, &request).await;
+        let offset = super::progress::completed(fe, ctx, request.file).await?;
+        return Ok(WriteReply { offset, durability: Durability::File, verifier: fe.verifier });
     }
     let file = request.file;
     fe.snapshots().writable(file.fs)?;

@@ -283,7 +283,8 @@ mod tests {
             tokio::time::timeout(POLL_INTERVAL, slot.charge(&peer, call, &mut payload)).await.ok().flatten()
         };
         let read = call(Read { file, open: None, offset: 0, length: MIB as u32 }.into());
-        let write = call(Write::progress_query(file).into());
+        let (offset, durability) = (vfs::WriteOffset::End, vfs::Durability::Unstable);
+        let write = call(Write { file, open: None, offset, data: Bytes::new(), durability }.into());
         let (mut replies, mut writes) = (Vec::new(), Vec::new());
         for _ in 0..PAYLOAD_BUDGET_BYTES / MIB {
             replies.push(charge(&stalled, &read).await.unwrap().attach((Answer::Noted, data.clone())));

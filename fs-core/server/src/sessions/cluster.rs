@@ -202,11 +202,11 @@ impl ClusterHandler {
                         return (Answer::Done(Err(FsError::Delay), Some(Piggyback::Outdated)), Bytes::new());
                     }
                 }
-                let request = wire::join_request(request, payload);
+                let request = wire::join_request(&ctx, request, payload);
                 self.heads.request(peer, session, id, (ctx, request, remark)).await
             }
             (Call::Request { ctx, request, remark }, Some(session)) => {
-                let request = wire::join_request(request, payload);
+                let request = wire::join_request(&ctx, request, payload);
                 self.heads.request(peer, session, None, (ctx, request, remark)).await
             }
             (Call::Suspend, Some(session)) => {

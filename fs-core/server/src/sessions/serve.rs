@@ -335,12 +335,11 @@ impl Handler<Call, Answer> for Service {
             }
             Call::Request { mut ctx, request, remark } => {
                 ctx.origin = Some(origin_of(peer));
-                let request = wire::join_request(request, payload);
+                let request = wire::join_request(&ctx, request, payload);
                 let measurement = super::meter::Measurement::begin(&request);
                 let (reply, beside) = self.answer(peer, &ctx, request, remark).await;
                 measurement.end(&reply);
-                let (reply, data) = wire::split_reply(reply);
-                (Answer::Done(reply, beside), data)
+                wire::split_reply(reply, beside)
             }
             Call::PollCallbacks { client } => (
                 Answer::Callbacks(

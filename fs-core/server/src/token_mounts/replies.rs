@@ -103,6 +103,7 @@ impl Session {
             | Reply::EndClient(_)
             | Reply::Reclaimed(_)
             | Reply::NoteRead(_)
+            | Reply::QueryProgress(_)
             | Reply::ReadLayout(_)
             | Reply::GrantWrite(_)
             | Reply::WriteDirect(_) => {}

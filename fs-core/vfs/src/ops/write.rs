@@ -46,21 +46,6 @@ pub struct Write {
     pub durability: Durability,
 }
 
-impl Write {
-    /// With [`crate::Ctx::again`], asks how far the write, allocation or reflink of that request ID has got. The reply's
-    /// offset is the end of what is durable of it, or `u64::MAX` if all is. Older daemons answer that nothing is.
-    #[must_use]
-    pub fn progress_query(file: FileId) -> Write {
-        Write {
-            file,
-            open: None,
-            offset: WriteOffset::At(0),
-            data: Bytes::new(),
-            durability: Durability::Unstable,
-        }
-    }
-}
-
 /// All bytes were written.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WriteReply {

@@ -310,6 +310,16 @@ operations! {
         Ok(self.write_noted(ctx, request).await?.0)
     }
 
+    async fn query_progress(&self, ctx: &Ctx, request: QueryProgress) -> FsResult<ProgressReply> {
+        let file = request.file;
+        let mut alone = self.alone(ctx, request.effects()).await?;
+        let outcome = alone.make(|| self.inner.query_progress(ctx, request)).await;
+        let reply = page_caches::unless_failed(self, ctx, file, outcome).await?;
+        // The query names no range, and its client does not resend what has been applied.
+        page_caches::changed(self, ctx, file, ByteRange::ALL).await;
+        Ok(reply)
+    }
+
     async fn write_direct(&self, ctx: &Ctx, request: WriteDirect) -> FsResult<WriteReply> {
         // Nothing is recalled for a write that cannot happen.
         if !self.inner.knows_grant(ctx.client, &request) {

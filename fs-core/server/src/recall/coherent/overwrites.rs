@@ -1,6 +1,6 @@
 //! Overwrites of bytes that another mount would replay after a restart of the daemon.
 
-use super::{ALL, Changing, Coherent, page_caches};
+use super::{Changing, Coherent, page_caches};
 use crate::recall::unsynced::OverwriteGuard;
 use crate::sessions::serve::RECONNECT_GRACE;
 use env::awake;
@@ -160,9 +160,6 @@ impl Coherent {
         }
         if bytes > 0 {
             page_caches::changed(self, ctx, file, range).await;
-        } else if ctx.again {
-            // A query for progress names no range, and its client does not resend what has been applied.
-            page_caches::changed(self, ctx, file, ALL).await;
         }
         Ok((reply, sequence))
     }

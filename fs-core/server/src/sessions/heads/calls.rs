@@ -66,8 +66,7 @@ impl Heads {
             None => Box::pin(self.execute(session, request)).await,
         };
         let written = outcome.as_ref().ok().and_then(|(_, written)| *written);
-        let (reply, data) = wire::split_reply(outcome.map(|(reply, _)| reply));
-        (Answer::Done(reply, written.map(Piggyback::Written)), data)
+        wire::split_reply(outcome.map(|(reply, _)| reply), written.map(Piggyback::Written))
     }
 
     /// Interrupts the session's blocked requests for `lock`.
