@@ -40,48 +40,54 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
     fe.watches().note_writer(file, request.open).await;
     let active = fe.inodes.get(file);
     super::setattr::settle_doubts(fe, &active).await?;
-    let room = match make_room(fe, &active, &request).await {
+    let reservations = match reserve_space(fe, &active, &request).await {
         Ok(room) => room,
         // A retried append that completed before space ran out still succeeds.
-        Err(error) => match Box::pin(known(fe, &active, append_of(ctx, &request))).await? {
+        Err(error) => match Box::pin(earlier_append(fe, &active, append_id(ctx, &request))).await? {
             Some(Appended { offset, whole: true, .. }) => {
-                return Box::pin(done_before(fe, &active, offset)).await;
+                return Box::pin(reply_to_repeated_append(fe, &active, offset)).await;
             }
             _ => return Err(error),
         },
     };
     super::stream::check_write(fe, ctx, file, request.open).await?;
-    let mut taken = take(fe, ctx, &active, &request).await?;
+    let mut outcome = buffer(fe, ctx, &active, &request).await?;
     for _ in 0..TRIES {
-        let Taken::HasPrivileges = taken else { break };
+        let Buffered::HasPrivileges = outcome else { break };
         Box::pin(drop_privileges(fe, ctx, file)).await?;
-        taken = take(fe, ctx, &active, &request).await?;
+        outcome = buffer(fe, ctx, &active, &request).await?;
     }
-    drop(room);
-    let offset = match taken {
-        Taken::At(offset) => offset,
-        Taken::Before(offset) => return Box::pin(done_before(fe, &active, offset)).await,
-        Taken::HasPrivileges | Taken::OverQuota(_) => return Err(FsError::Delay),
+    drop(reservations);
+    let offset = match outcome {
+        Buffered::At(offset) => offset,
+        Buffered::Earlier(offset) => return Box::pin(reply_to_repeated_append(fe, &active, offset)).await,
+        Buffered::HasPrivileges | Buffered::OverQuota(_) => return Err(FsError::Delay),
     };
-    let durability = settle(fe, &active, request.durability).await?;
+    let durability = reach_durability(fe, &active, request.durability).await?;
     Ok(WriteReply { offset, durability, verifier: fe.verifier })
 }
 
 /// The request ID, if this is an append that may be retried.
-fn append_of(ctx: &Ctx, request: &Write) -> Option<RequestId> {
+fn append_id(ctx: &Ctx, request: &Write) -> Option<RequestId> {
     ctx.request.filter(|_| request.offset == WriteOffset::End)
 }
 
 /// How far an earlier attempt of an append got.
-async fn known(fe: &Frontend, active: &Held, append: Option<RequestId>) -> Result<Option<Appended>, FsError> {
+async fn earlier_append(
+    fe: &Frontend,
+    active: &Held,
+    append: Option<RequestId>,
+) -> Result<Option<Appended>, FsError> {
     if append.is_none() {
         return Ok(None);
     }
-    let look = |map: &dyn OrderedMap, state: &State| known_now(map, state, active.file, append);
-    fe.unlocked(|| fe.query_with_dirty(active, State::turn_of_write_backs, look, |known, _| Ok(known))).await
+    let read = |map: &dyn OrderedMap, state: &State| find_append(map, state, active.file, append);
+    fe.unlocked(|| fe.query_with_dirty(active, State::turn_of_write_backs, read, |appended, _| Ok(appended)))
+        .await
 }
 
-fn known_now(
+/// Looks for an earlier attempt among the dirty data, and then in the metadata.
+fn find_append(
     map: &dyn OrderedMap,
     state: &State,
     file: FileId,
@@ -97,20 +103,24 @@ fn known_now(
 
 /// Replies to an append that an earlier attempt completed. Flushes first, so that the client does not treat
 /// it as newer than the writes made since.
-async fn done_before(fe: &Frontend, active: &Held, offset: u64) -> Result<WriteReply, FsError> {
+async fn reply_to_repeated_append(fe: &Frontend, active: &Held, offset: u64) -> Result<WriteReply, FsError> {
     fe.write_back().flush(active).await?;
     Ok(WriteReply { offset, durability: Durability::File, verifier: fe.verifier })
 }
 
 /// Maximum number of extents checked in a preallocated range.
-const EXTENTS: usize = 1024;
+const EXTENTS_MAX: usize = 1024;
 const WRITE: OpenAccess = OpenAccess { read: false, write: true };
 
 /// Reservations of memory and of drive space.
-type Room<'a> = (CounterGuard<'a>, CounterGuard<'a>);
+type Reservations<'a> = (CounterGuard<'a>, CounterGuard<'a>);
 
 /// Reserves memory for the write, and drive space for its later write-back, waiting if necessary.
-async fn make_room<'a>(fe: &'a Frontend, active: &Held, request: &Write) -> Result<Room<'a>, FsError> {
+async fn reserve_space<'a>(
+    fe: &'a Frontend,
+    active: &Held,
+    request: &Write,
+) -> Result<Reservations<'a>, FsError> {
     let bytes = request.data.len() as u64;
     let counter = &fe.write_back().state.dirty_bytes;
     let max = fe.options.dirty_bytes_max;
@@ -125,7 +135,7 @@ async fn make_room<'a>(fe: &'a Frontend, active: &Held, request: &Write) -> Resu
         if reserve() {
             let memory = CounterGuard { counter, bytes };
             let mut drives = fe.write_back().try_reserve(&active.state.lock(), bytes, false);
-            if drives.is_err() && Box::pin(is_reserved(fe, request)).await {
+            if drives.is_err() && Box::pin(is_preallocated(fe, request)).await {
                 drives = fe.write_back().try_reserve(&active.state.lock(), bytes, true);
             }
             let shortfall = match drives {
@@ -170,64 +180,65 @@ async fn make_room<'a>(fe: &'a Frontend, active: &Held, request: &Write) -> Resu
 }
 
 /// Whether the whole range to be written is preallocated and still unwritten.
-async fn is_reserved(fe: &Frontend, request: &Write) -> bool {
+async fn is_preallocated(fe: &Frontend, request: &Write) -> bool {
     let WriteOffset::At(offset) = request.offset else { return false };
     let range = ByteRange::new(offset, request.data.len() as u64);
-    let look = || fe.query(|map| held(map, request.file, range, EXTENTS));
+    let read = || fe.query(|map| held(map, request.file, range, EXTENTS_MAX));
     // The write itself reports any other error.
-    fe.unlocked(look).await.is_ok_and(|held| held.reserved == range.len())
+    fe.unlocked(read).await.is_ok_and(|held| held.reserved == range.len())
 }
 
-enum Taken {
+/// The outcome of an attempt to buffer a write.
+enum Buffered {
     /// The bytes are buffered, at this offset.
     At(u64),
     /// An earlier attempt of the same append wrote them at this offset.
-    Before(u64),
+    Earlier(u64),
     /// Setuid, setgid or capabilities must be cleared first.
     HasPrivileges,
     /// A quota does not admit the bytes.
     OverQuota(Refusal),
 }
 
-/// Buffers the bytes in memory.
-async fn take(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Taken, FsError> {
+/// Buffers the bytes in memory, and waits for a quota that may still admit them.
+async fn buffer(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Buffered, FsError> {
     let mut timeout = Timeout::default();
     loop {
         let pass = active.gate.read().await;
-        match fe.unlocked(|| take_now(fe, ctx, active, request)).await? {
-            Taken::OverQuota(refusal) => {
+        match fe.unlocked(|| try_buffer(fe, ctx, active, request)).await? {
+            Buffered::OverQuota(refusal) => {
                 drop(pass);
                 Box::pin(fe.quotas().wait_for_quota(refusal, &mut timeout)).await?;
             }
-            taken => return Ok(taken),
+            outcome => return Ok(outcome),
         }
     }
 }
 
-async fn take_now(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Taken, Stop> {
-    let append = append_of(ctx, request);
+async fn try_buffer(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Buffered, Stop> {
+    let append = append_id(ctx, request);
     if let Some(id) = &ctx.request {
         fe.reclaim().settled(id).await?;
     }
-    let look = |map: &dyn OrderedMap, state: &State| {
+    let read = |map: &dyn OrderedMap, state: &State| {
         let inode = inode::inode(map, request.file)?;
         let has_privileges = xattr::has_privileges(map, &ctx.cred, request.file, &inode)?;
-        let appended = known_now(map, state, request.file, append)?;
+        let appended = find_append(map, state, request.file, append)?;
         let growth = if fe.quotas().apply_to(request.file.fs) {
             let offset = offset_of(request, appended, inode.size.max(state.end()));
             growth(map, (request.file, &inode), state, ByteRange::new(offset, request.data.len() as u64))?
         } else {
             None
         };
-        Ok(Seen { inode, has_privileges, appended, growth })
+        Ok(FileState { inode, has_privileges, appended, growth })
     };
-    let take = |seen, state: &mut State| buffer_write(fe, ctx, request, seen, state);
+    let apply = |found, state: &mut State| insert_dirty(fe, ctx, request, found, state);
     // Concurrent writes do no harm, and the gate excludes truncation.
-    fe.query_with_dirty(active, State::turn_of_write_backs, look, take).await
+    fe.query_with_dirty(active, State::turn_of_write_backs, read, apply).await
 }
 
 /// The state of the file when the bytes are buffered.
-struct Seen {
+struct FileState {
     inode: Inode,
     has_privileges: bool,
     /// How far an earlier attempt of an append got.
@@ -246,16 +257,16 @@ fn offset_of(request: &Write, appended: Option<Appended>, at_end: u64) -> u64 {
     }
 }
 
-fn buffer_write(
+fn insert_dirty(
     fe: &Frontend,
     ctx: &Ctx,
     request: &Write,
-    seen: Seen,
+    found: FileState,
     state: &mut State,
-) -> Result<Taken, Stop> {
-    let Seen { inode, has_privileges, appended, growth } = seen;
+) -> Result<Buffered, Stop> {
+    let FileState { inode, has_privileges, appended, growth } = found;
     if let Some(Appended { offset, whole: true, .. }) = appended {
-        return Ok(Taken::Before(offset));
+        return Ok(Buffered::Earlier(offset));
     }
     // Again, with the state locked: a filesystem that becomes a replica writes back all that has passed here.
     fe.snapshots().writable(request.file.fs)?;
@@ -271,15 +282,15 @@ fn buffer_write(
         return Err(FsError::FileTooLarge.into());
     }
     if request.data.is_empty() {
-        return Ok(Taken::At(offset));
+        return Ok(Buffered::At(offset));
     }
     check_locks(fe, request.file, request.open, ByteRange::new(offset, request.data.len() as u64), true)?;
     if has_privileges {
-        return Ok(Taken::HasPrivileges);
+        return Ok(Buffered::HasPrivileges);
     }
     if let Some(Err(refusal)) = growth.map(|growth| fe.quotas().admit_write(ctx, request.file, growth, state))
     {
-        return Ok(Taken::OverQuota(refusal));
+        return Ok(Buffered::OverQuota(refusal));
     }
     if let Some(id) = ctx.request {
         state.dirty.note_request(id, ByteRange::new(offset, request.data.len() as u64));
@@ -295,7 +306,7 @@ fn buffer_write(
     state.dirty.written = Some(now);
     state.changes_at(now, inode.change);
     state.dirty_since.get_or_insert_with(|| fe.clock.monotonic());
-    Ok(Taken::At(offset))
+    Ok(Buffered::At(offset))
 }
 
 /// Clears the setuid and setgid bits and capabilities that a write by this caller removes from a program.
@@ -315,7 +326,8 @@ async fn drop_privileges(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<(), F
     Ok(())
 }
 
-async fn settle(fe: &Frontend, active: &Held, asked: Durability) -> Result<Durability, FsError> {
+/// Flushes the file for a stable write. After an unstable one, queues a flush if the file has enough dirty data.
+async fn reach_durability(fe: &Frontend, active: &Held, asked: Durability) -> Result<Durability, FsError> {
     if asked != Durability::Unstable {
         fe.write_back().flush(active).await?;
         return Ok(Durability::File);
