@@ -40,7 +40,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
-use types::{ByteRange, FileId, FsError, FsId};
+use types::{FileId, FsError, FsId};
 use vfs::{CallbackHandler, FsResult, OwnerId, OwnerMap};
 
 /// The first and the longest delay between retries.
@@ -247,8 +247,6 @@ impl VfsClient {
         self.shared.commit_all(self.shared.retained.files()).await.and(delivered)
     }
 }
-
-pub(crate) const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
 
 impl Shared {
     /// Whether the mount's token has been revoked, so that there will be no further connection.

@@ -22,6 +22,7 @@ mod callback;
 mod confined;
 mod ctx;
 mod delegation;
+mod errno;
 mod locks;
 mod operation;
 mod ops;
@@ -35,6 +36,7 @@ pub use callback::{CallbackHandler, HeadCallback, Subscription};
 pub use confined::{Confined, Pause, Tenancy, Throttle};
 pub use ctx::{Admission, ClientId, Ctx};
 pub use delegation::{AskHolder, Delegate, HolderQuestion, NotDelegated, OpenElsewhere};
+pub use errno::errno;
 pub use locks::{decided, in_way};
 pub use operation::{
     Cancellation, Effect, Effects, Event, Holders, Names, Operation, Overwrite, Retry, Route, Subject,

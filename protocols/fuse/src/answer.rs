@@ -2,7 +2,6 @@
 
 use crate::head::UNTIL_DONE;
 use crate::pins::Pins;
-use crate::status;
 use crate::waiters::Waiters;
 use crate::wire::Reply;
 use env::start_here;
@@ -113,6 +112,6 @@ async fn at_once<F: Future>(mut work: Pin<&mut F>) -> Option<F::Output> {
 fn finish<T>(reply: Reply, result: FsResult<T>, done: impl FnOnce(Reply, T)) {
     match result {
         Ok(value) => done(reply, value),
-        Err(error) => reply.error(status::errno(error)),
+        Err(error) => reply.error(vfs::errno(error)),
     }
 }

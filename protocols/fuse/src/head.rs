@@ -17,7 +17,6 @@ use crate::pins::Pins;
 use crate::prefetch::Prefetch;
 use crate::remainders::Remainders;
 use crate::rights::Rights;
-use crate::status;
 use crate::translate::Numbers;
 use crate::trusted::{Trusted, Trusts};
 use crate::wire::{Device, Features, NodeId, Reply, Request};
@@ -162,7 +161,7 @@ impl Head {
     {
         match work(self.vfs.clone()) {
             Ok(work) => self.desk.answer(caller, reply, work, done),
-            Err(error) => reply.error(status::errno(error)),
+            Err(error) => reply.error(vfs::errno(error)),
         }
     }
 }

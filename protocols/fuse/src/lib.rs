@@ -40,7 +40,6 @@ mod remainders;
 mod resize;
 mod rights;
 mod snapshot_nodes;
-mod status;
 mod translate;
 mod trusted;
 mod waiters;

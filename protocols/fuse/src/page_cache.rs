@@ -5,7 +5,7 @@
 //! one file take turns, on threads that may block: the kernel drops a page only after its read or write has been answered.
 //! `docs/internals/caching.md` has the table of states.
 
-use crate::page_state::{ALL, BLOCKED_AFTER, PageState, hull};
+use crate::page_state::{BLOCKED_AFTER, PageState, hull};
 use crate::pages::Pages;
 use crate::translate::Numbers;
 use crate::trusted::TAKEN;
@@ -52,7 +52,7 @@ struct Refresh {
 
 impl Refresh {
     fn whole(attr: &Attr) -> Refresh {
-        Refresh { outdated: Some(ALL), size: attr.size, is_exact: true, ..Refresh::default() }
+        Refresh { outdated: Some(ByteRange::ALL), size: attr.size, is_exact: true, ..Refresh::default() }
     }
 }
 
@@ -94,12 +94,12 @@ impl PageCache {
             let ctx = cache.own_ctx();
             let mut refresh = Refresh { outdated: Some(range), size: range.end, ..Refresh::default() };
             if mutes {
-                refresh = Refresh { outdated: Some(ALL), ..Refresh::default() };
+                refresh = Refresh { outdated: Some(ByteRange::ALL), ..Refresh::default() };
             } else if range.end == u64::MAX {
                 let raisings = cache.pages.with_state(file, |state| state.raisings());
                 refresh = match cache.getattr(&ctx, file).await {
                     Ok(attr) => Refresh { raisings, ..Refresh::whole(&attr) },
-                    Err(_) => Refresh { outdated: Some(ALL), ..Refresh::default() },
+                    Err(_) => Refresh { outdated: Some(ByteRange::ALL), ..Refresh::default() },
                 };
             }
             cache.refresh_in_turn(&ctx, file, refresh, turn).await;
@@ -137,7 +137,8 @@ impl PageCache {
                 let Some(turn) = self.pages.turn(attr.file).await else { return };
                 if self.pages.with_state(attr.file, |state| state.has_padding()) == Some(true) {
                     // The kernel will discard the reply, and so not drop the pages by itself.
-                    let refresh = Refresh { outdated: Some(ALL), size: attr.size, ..Refresh::default() };
+                    let refresh =
+                        Refresh { outdated: Some(ByteRange::ALL), size: attr.size, ..Refresh::default() };
                     self.refresh_in_turn(ctx, attr.file, refresh, turn).await;
                 }
             };
@@ -235,7 +236,8 @@ impl PageCache {
         let Some(turn) = self.pages.write_back_turn(file).await else { return };
         self.in_kernel(turn, move |cache| {
             cache.pages.with_state(file, |state| state.note_write_back(true));
-            let result = cache.numbers.each_node(file, |node| cache.device.invalidate_pages(node, ALL));
+            let result =
+                cache.numbers.each_node(file, |node| cache.device.invalidate_pages(node, ByteRange::ALL));
             cache.pages.with_state(file, |state| state.note_write_back(false));
             result
         })
@@ -243,7 +245,8 @@ impl PageCache {
     }
 
     async fn drop_pages(self: &Arc<Self>, file: FileId) {
-        self.refresh(&self.own_ctx(), file, Refresh { outdated: Some(ALL), ..Refresh::default() }).await;
+        self.refresh(&self.own_ctx(), file, Refresh { outdated: Some(ByteRange::ALL), ..Refresh::default() })
+            .await;
     }
 
     async fn refresh(self: &Arc<Self>, ctx: &Ctx, file: FileId, refresh: Refresh) {

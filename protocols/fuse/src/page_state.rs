@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use types::ByteRange;
 use vfs::OpenId;
 
-pub(crate) const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
 /// The largest page size of Linux.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// A mount that has written between so many notifications, and has not read, is muted.
@@ -259,7 +258,7 @@ impl PageState {
     /// Call before `range` is dropped. Returns false if there is nothing to drop.
     pub(crate) fn begin_drop(&mut self, range: ByteRange) -> bool {
         let has_pages = self.has_pages;
-        if range == ALL {
+        if range == ByteRange::ALL {
             (self.has_pages, self.padding) = (false, None);
         }
         has_pages
@@ -329,18 +328,18 @@ mod tests {
     #[test]
     fn only_dropping_all_pages_proves_that_there_are_none() {
         let mut state = PageState::new(0);
-        assert!(!state.begin_drop(ALL));
+        assert!(!state.begin_drop(ByteRange::ALL));
         state.begin_write(PAGE, true);
-        assert!(!state.begin_drop(ALL));
+        assert!(!state.begin_drop(ByteRange::ALL));
         state.begin_write(PAGE, false);
-        assert!(state.begin_drop(PAGE) && state.begin_drop(ALL) && !state.begin_drop(PAGE));
+        assert!(state.begin_drop(PAGE) && state.begin_drop(ByteRange::ALL) && !state.begin_drop(PAGE));
     }
 
     #[test]
     fn a_short_read_that_cannot_lower_the_size_fails_once() {
         let mut state = PageState::new(10_000);
         let before = state.begin_read(PAGE);
-        state.note_call(Some(ALL));
+        state.note_call(Some(ByteRange::ALL));
         assert_eq!(state.end_read(PAGE, PAGE.end, before), ReadEnd::Safe, "it is not short");
         assert_eq!(state.end_read(PAGE, 5000, before), ReadEnd::Repeat);
         let repeated = state.begin_read(PAGE);

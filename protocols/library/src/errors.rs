@@ -5,30 +5,9 @@ use rustix::io::Errno;
 use std::io::{self, ErrorKind};
 use types::FsError;
 
+/// The library takes no locks, so another client's lock is no reason to try again.
 pub(crate) fn errno(error: FsError) -> Errno {
-    match error {
-        FsError::NotFound => Errno::NOENT,
-        FsError::Exists => Errno::EXIST,
-        FsError::NotDirectory => Errno::NOTDIR,
-        FsError::IsDirectory => Errno::ISDIR,
-        FsError::IsSymlink => Errno::LOOP,
-        FsError::WrongKind | FsError::Invalid => Errno::INVAL,
-        FsError::NotEmpty => Errno::NOTEMPTY,
-        FsError::AccessDenied => Errno::ACCESS,
-        FsError::NotPermitted => Errno::PERM,
-        FsError::NameTooLong => Errno::NAMETOOLONG,
-        FsError::NoSpace => Errno::NOSPC,
-        FsError::QuotaExceeded => Errno::DQUOT,
-        FsError::FileTooLarge => Errno::FBIG,
-        FsError::ReadOnly => Errno::ROFS,
-        FsError::CrossFilesystem => Errno::XDEV,
-        FsError::TooManyLinks => Errno::MLINK,
-        FsError::Stale => Errno::STALE,
-        FsError::LockConflict | FsError::ShareConflict | FsError::Busy => Errno::BUSY,
-        FsError::NotSupported => Errno::OPNOTSUPP,
-        // The others are retried, or belong to requests that the library does not send.
-        _ => Errno::IO,
-    }
+    if error == FsError::LockConflict { Errno::BUSY } else { vfs::errno(error) }
 }
 
 pub(crate) fn of_connect(error: ConnectError) -> io::Error {

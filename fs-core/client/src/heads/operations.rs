@@ -4,7 +4,7 @@
 use super::HeadSession;
 use crate::links::{Connected, Scope, To};
 use crate::opens::OpenFile;
-use crate::session::{ALL, FAREWELL, Shared, all_owners};
+use crate::session::{FAREWELL, Shared, all_owners};
 use bytes::Bytes;
 use rpc::wire::Call;
 use std::future::Future;
@@ -76,7 +76,7 @@ impl Shared {
             _ => return Ok(()),
         };
         if self.retained.has(file) && !ctx.again {
-            self.commit(file, ALL).await?;
+            self.commit(file, ByteRange::ALL).await?;
         }
         // A staged file that has lost a write must not get a name.
         if matches!(request, Request::Put(_)) && self.opens.has_lost(file) {
@@ -126,7 +126,7 @@ impl Shared {
     ) -> FsResult<WriteReply> {
         let range = match request.offset {
             WriteOffset::At(offset) => ByteRange::new(offset, request.data.len() as u64),
-            WriteOffset::End => ALL,
+            WriteOffset::End => ByteRange::ALL,
         };
         let turn = head.write_order.turn(request.file, range).await;
         // Taken first: a loss right after the write must show at the commit.

@@ -1,11 +1,11 @@
 //! Sends several requests to one owner in one call.
 
-use super::{ALL, Shared};
+use super::Shared;
 use crate::links::{Connected, To};
 use bytes::Bytes;
 use fabric::FabricError;
 use rpc::wire::{Answer, Call, RequestNote, Step, StepOutcome};
-use types::{Cred, DelegationId, FileId, FsError};
+use types::{ByteRange, Cred, DelegationId, FileId, FsError};
 use vfs::{Commit, Ctx, Reply};
 
 /// Sends a [`Call::Sequence`] once.
@@ -33,7 +33,7 @@ pub(super) async fn commit(shared: &Shared, files: &[FileId]) -> Vec<FileId> {
     for &file in files {
         let note = RequestNote::Noted(shared.retained.turn_of(shared.retained.noted(file)));
         retained.push((file, shared.retained.of(file)));
-        steps.push((ctx.clone(), Commit { file, range: ALL }.into(), Some(note)));
+        steps.push((ctx.clone(), Commit { file, range: ByteRange::ALL }.into(), Some(note)));
     }
     let outcomes = send(&owner, steps, Vec::new(), Bytes::new()).await.unwrap_or_default();
     for ((file, kept), (outcome, _)) in retained.into_iter().zip(outcomes) {

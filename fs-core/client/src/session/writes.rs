@@ -1,6 +1,6 @@
 //! Writes and commits, and the record of unstable writes that goes with them.
 
-use super::{ALL, Saying, Shared};
+use super::{Saying, Shared};
 use crate::links::To;
 use crate::retained::{RetainedWrite, WriteOrder};
 use crate::write_behind::Kept as KeptBehind;
@@ -47,7 +47,7 @@ impl Shared {
             rest.extend(Box::pin(super::sequence::commit(self, files)).await);
         }
         for file in rest {
-            match self.commit(file, ALL).await {
+            match self.commit(file, ByteRange::ALL).await {
                 // The file was removed, so its data is no longer needed.
                 Ok(_) | Err(FsError::Stale) => {}
                 Err(error) => {
@@ -148,7 +148,7 @@ impl Shared {
         let limits = (max, max / self.links.count() as u64);
         let is_near = |file| self.links.owner_of(To::File(file)) == owner;
         while let Some(file) = self.retained.in_the_way(bytes, limits, is_near) {
-            match self.commit(file, ALL).await {
+            match self.commit(file, ByteRange::ALL).await {
                 // The file was removed, and none of its writes are retained any more.
                 Err(FsError::Stale) => {}
                 done => {
@@ -196,7 +196,7 @@ impl Shared {
             let noted = self.retained.noted(file);
             let kept = self.retained.of(file);
             // Retained writes are dropped as a whole, so commit the whole file.
-            let range = if kept.is_empty() { range } else { ALL };
+            let range = if kept.is_empty() { range } else { ByteRange::ALL };
             let commit = Commit { file, range }.into();
             let committed = self.send(&ctx, &commit, Some(Saying::Noted(noted))).await;
             let (reply, _noting) = match committed {

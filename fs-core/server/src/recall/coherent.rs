@@ -54,7 +54,6 @@ use vfs::*;
 /// How long an unresponsive mount is waited for, counted from the reply that granted its lease. The lease has
 /// expired by then.
 const TERM: Duration = Duration::from_secs(3);
-const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
 /// An ID that no client has.
 const NOBODY: ClientId = ClientId(u128::MAX);
 
@@ -155,7 +154,7 @@ fn millis(duration: Duration) -> u64 {
 /// Makes the data written to these files durable.
 async fn sync(vfs: Arc<dyn Backend>, files: Vec<FileId>) {
     for file in files {
-        match vfs.commit(&Ctx::new(Cred::root()), Commit { file, range: ALL }).await {
+        match vfs.commit(&Ctx::new(Cred::root()), Commit { file, range: ByteRange::ALL }).await {
             // A file that has been removed since needs no commit.
             Ok(_) | Err(FsError::Stale) => {}
             Err(error) => {

@@ -86,7 +86,7 @@ impl Head {
         };
         match work {
             Ok(work) => self.desk.answer_or_undo(caller, reply, work, done, close),
-            Err(error) => reply.error(crate::status::errno(error)),
+            Err(error) => reply.error(vfs::errno(error)),
         }
     }
 }
@@ -256,7 +256,7 @@ pub(crate) fn release(
 
 pub(crate) fn fsync(head: &Head, request: &Request, ino: NodeId, open: OpenId, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
-    let wanted = Commit { file, range: ByteRange { offset: 0, end: u64::MAX } };
+    let wanted = Commit { file, range: ByteRange::ALL };
     head.serve(
         request.pid,
         reply,

@@ -3,11 +3,11 @@
 use crate::caller::is_interrupted;
 use crate::head::{Head, NONSENSE};
 use crate::interrupts::Interruptible;
+use crate::locked_pages;
 use crate::lockers::Lockers;
 use crate::page_cache::PageCache;
 use crate::pages::Pages;
 use crate::wire::{NodeId, Reply, Request};
-use crate::{locked_pages, status};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +100,7 @@ pub(crate) fn set(
     let kind = match noted {
         Ok(kind) => kind,
         Err(FsError::NoSpace) => return reply.error(Errno::NOLCK),
-        Err(error) => return reply.error(status::errno(error)),
+        Err(error) => return reply.error(vfs::errno(error)),
     };
     let lock = Lock {
         file,
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn ranges_become_half_open() {
-        assert_eq!(range((0, OFFSET_MAX)), ByteRange { offset: 0, end: u64::MAX });
+        assert_eq!(range((0, OFFSET_MAX)), ByteRange::ALL);
         assert_eq!(range((5, 5)), ByteRange { offset: 5, end: 6 });
     }
 }

@@ -1,13 +1,13 @@
 //! Coherence for head sessions. A session retains the unstable writes of all its clients, so the session is
 //! the party that receives callbacks and is fenced.
 
-use super::{ALL, Coherent};
+use super::Coherent;
 use crate::recall::delegations::DelegationTable;
 use crate::sessions::mounts::MountRegistry;
 use rpc::callback::{Callback, WriteSeq};
 use rpc::delegation::{Claim, DelegationCall, Refusal};
 use rpc::wire::Answer;
-use types::{Delegation, FileId, FsError};
+use types::{ByteRange, Delegation, FileId, FsError};
 use vfs::*;
 
 impl Coherent {
@@ -35,7 +35,8 @@ impl Coherent {
         if reply.durability != Durability::Unstable {
             return Ok(reply);
         }
-        Box::pin(self.inner.commit(&Ctx::new(types::Cred::root()), Commit { file, range: ALL })).await?;
+        Box::pin(self.inner.commit(&Ctx::new(types::Cred::root()), Commit { file, range: ByteRange::ALL }))
+            .await?;
         Ok(WriteReply { durability: Durability::File, ..reply })
     }
 }

@@ -142,7 +142,7 @@ pub(super) async fn unless_failed<T>(
     outcome: FsResult<T>,
 ) -> FsResult<T> {
     if matches!(outcome, Err(FsError::NoSpace | FsError::QuotaExceeded | FsError::Io | FsError::Uncertain)) {
-        Box::pin(changed(this, ctx, file, super::ALL)).await;
+        Box::pin(changed(this, ctx, file, ByteRange::ALL)).await;
     }
     outcome
 }
@@ -168,7 +168,7 @@ pub(crate) fn refreshed(this: &Coherent, client: ClientId, file: FileId, questio
     let mut table = this.page_caches.0.lock();
     if table.note_answer((file, client), question, mutes) {
         // If the connection has ended, the mount revalidates on the next one.
-        let all = Callback::Changed { file, range: super::ALL, question: NOT_AWAITED };
+        let all = Callback::Changed { file, range: ByteRange::ALL, question: NOT_AWAITED };
         let _ = this.listeners.notify(client, all);
     }
     this.listeners.answered(question);

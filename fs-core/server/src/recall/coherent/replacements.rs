@@ -3,9 +3,9 @@
 //! Programs replace a file by writing a new one and renaming it, often without fsync(2). The rename is durable at once,
 //! so a crash would otherwise leave the name with neither the old content nor the new.
 
-use super::{ALL, Coherent};
+use super::Coherent;
 use frontend::owners::holds::without_effect;
-use types::{Cred, FileId, FsError};
+use types::{ByteRange, Cred, FileId, FsError};
 use vfs::{Commit, Ctx, FsResult};
 
 /// `entries` are the inodes at the rename's source and target. Does nothing unless both exist.
@@ -25,7 +25,7 @@ pub(super) async fn commit(
 }
 
 async fn commit_file(coherent: &Coherent, file: FileId) -> FsResult<()> {
-    let (ctx, request) = (Ctx::new(Cred::root()), Commit { file, range: ALL });
+    let (ctx, request) = (Ctx::new(Cred::root()), Commit { file, range: ByteRange::ALL });
     let outcome = match coherent.holds.foreign(file) {
         Some(owner) => coherent.run_at(owner, &ctx, request.into()).await.map(drop),
         None => coherent.inner.commit(&ctx, request).await.map(drop),

@@ -2,14 +2,14 @@
 //! after a deletion or a restore.
 
 use super::all_owners::Recall;
-use super::{ALL, Coherent, NOBODY, page_caches};
+use super::{Coherent, NOBODY, page_caches};
 use frontend::run_to_completion;
 use frontend::{DiffWindow, PathChange, RestoreError, SnapshotInfo};
 use futures_util::future::{join_all, try_join_all};
 use locking::Need;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use types::{Cred, FsError, FsId, Leased, Name, SNAPSHOTS_NAME};
+use types::{ByteRange, Cred, FsError, FsId, Leased, Name, SNAPSHOTS_NAME};
 use vfs::Ctx;
 use vfs::Overwrite;
 
@@ -140,11 +140,11 @@ impl Coherent {
         self.gone(fs).await;
         let mut refreshes = Vec::new();
         for file in self.frontend()?.open_files_in(fs) {
-            refreshes.push(page_caches::changed(self, &ctx, file, ALL));
+            refreshes.push(page_caches::changed(self, &ctx, file, ByteRange::ALL));
         }
         join_all(refreshes).await;
         for file in self.unsynced.files_in(fs) {
-            self.replace(&ctx, &[(file, Need::Change)], Overwrite::Of(ALL)).await?;
+            self.replace(&ctx, &[(file, Need::Change)], Overwrite::Of(ByteRange::ALL)).await?;
         }
         Ok(())
     }

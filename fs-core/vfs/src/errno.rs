@@ -1,10 +1,11 @@
-//! The one table from errors of the file system to those of the kernel.
+//! The one table from errors of the file system to `errno`, for FUSE and the client library.
 
 use rustix::io::Errno;
 use types::FsError;
 
 /// What the caller's system call fails with.
-pub(crate) fn errno(error: FsError) -> Errno {
+#[must_use]
+pub fn errno(error: FsError) -> Errno {
     match error {
         FsError::NotFound => Errno::NOENT,
         FsError::Exists => Errno::EXIST,
