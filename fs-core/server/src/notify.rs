@@ -138,6 +138,7 @@ impl Listeners {
             let mut questions = self.questions.lock();
             questions.next += 1;
             let number = questions.next;
+            debug_assert!(!questions.open.contains_key(&number), "an answer belongs to one callback");
             questions.open.insert(number, (client, answer));
             number
         };

@@ -516,6 +516,10 @@ impl Coherent {
         let trusted = self.former.as_ref().is_none_or(LeaseMarker::is_trusted);
         let may_be_trusted = trusted && !of.is_empty() && Instant::now() < former;
         let (change, holders) = self.leases.lock().begin(self.now(), client, of);
+        debug_assert!(
+            holders.iter().all(|it| it.client != client),
+            "a change does not wait for its own client"
+        );
         // A lease that is held only in its extended term does not count as contention.
         let trusting = || holders.iter().filter(|holder| !holder.only_lasts);
         if trusting().any(|holder| matches!(holder.what, Leased::Names(_))) {

@@ -361,7 +361,7 @@ impl DelegationTable {
         let mut is_unlisted = false;
         let given = {
             let mut table = self.table.lock();
-            match reclaim {
+            let given = match reclaim {
                 false => table.grant(self.now(), ctx.client, file, kind),
                 true if kind == Delegation::Behind || self.unknown.load(Ordering::Acquire) => {
                     table.claim_unknown(ctx.client, file, kind)
@@ -372,7 +372,12 @@ impl DelegationTable {
                     table.claim_unknown(ctx.client, file, kind)
                 }
                 true => table.claim(ctx.client, file, kind),
-            }
+            };
+            debug_assert!(
+                reclaim || given.is_err() || !table.may_be_written(ctx.client, file),
+                "a write delegation has its file alone"
+            );
+            given
         };
         let id = given.map_err(|refusal| match refusal {
             Refusal::Contended => NotDelegated::Contended,

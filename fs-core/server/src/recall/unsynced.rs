@@ -26,9 +26,10 @@ impl Runs {
 
     fn add(&mut self, range: ByteRange, turn: WriteSeq) {
         let (mut offset, mut end) = (range.offset, range.end);
-        while let Some((&first, &(last, _))) = self.0.range(..=end).next_back()
+        while let Some((&first, &(last, earlier))) = self.0.range(..=end).next_back()
             && last >= offset
         {
+            debug_assert!(earlier < turn, "write sequence numbers rise");
             self.0.remove(&first);
             (offset, end) = (offset.min(first), end.max(last));
         }
@@ -188,6 +189,10 @@ impl Unsynced {
         }
         table.turn += 1;
         let turn = table.turn;
+        debug_assert!(
+            table.files.contains_key(&replacing.file),
+            "an overwrite stays registered until it ends"
+        );
         let of = table.files.get_mut(&replacing.file)?;
         let change = of.changes.iter().find(|one| one.number == replacing.number)?;
         let (client, met) = (change.client, change.met);

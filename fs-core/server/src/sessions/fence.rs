@@ -112,6 +112,7 @@ impl Fences {
         while older.iter().any(|(of, change)| *of == fs && change.strong_count() > 0) {
             sleep(POLL_INTERVAL).await;
         }
+        debug_assert!(revision == 0 || !self.accepts(fs, revision - 1), "a fence never falls");
     }
 }
 

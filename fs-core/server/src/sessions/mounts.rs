@@ -208,7 +208,9 @@ impl MountRegistry {
     pub(crate) fn may_pass(&self, client: ClientId) -> bool {
         let mut passed = self.passed.lock();
         let Some(passed) = passed.get_mut(&client).filter(|passed| passed.is_written) else { return false };
-        passed.last = self.next_passing();
+        let epoch = self.next_passing();
+        debug_assert!(epoch > passed.last, "a mount's fence epoch rises");
+        passed.last = epoch;
         true
     }
 
@@ -241,6 +243,10 @@ impl MountRegistry {
         if !edit(&mut known) {
             return Ok(());
         }
+        debug_assert!(
+            self.passed.lock().keys().all(|client| !known.contains_key(client)),
+            "the next run accepts no replay from a fenced mount"
+        );
         self.write(known).await
     }
 
@@ -284,6 +290,7 @@ impl MountRegistry {
             let back = self.back.notified();
             Box::pin(self.look()).await;
             if self.all_back.load(Ordering::Acquire) {
+                debug_assert!(self.missing.lock().is_empty(), "no request overtakes a session's recovery");
                 return Ok(());
             }
             if ctx.impatient && begun.elapsed() >= moment {

@@ -143,6 +143,7 @@ impl Coherent {
     ) -> FsResult<(WriteReply, WriteSeq)> {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone_for(ctx, writer, request.effects()).await?;
+        debug_assert!(alone.using.is_some(), "a write runs only after the recall of delegations");
         let outcome = alone.make(|| self.inner.write(writer, request)).await;
         let mut reply = page_caches::unless_failed(self, ctx, file, outcome).await?;
         let (range, mut sequence) = (ByteRange::new(reply.offset, bytes), 0);

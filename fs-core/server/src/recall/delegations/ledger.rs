@@ -54,6 +54,7 @@ impl Ledger {
 
     /// Stores a delegation that is in the table.
     pub(super) async fn given(self: &Arc<Self>, held: &Held) -> FsResult<()> {
+        debug_assert!(held.kind != Delegation::Behind, "only the delegations of heads are stored");
         {
             let mut rested = self.rested.lock();
             *rested = Instant::now().max(*rested) + GRANT_INTERVAL;

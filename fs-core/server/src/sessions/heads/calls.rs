@@ -110,7 +110,11 @@ impl Heads {
                     let (sender, outcome) = watch::channel(None);
                     let call =
                         CachedCall { sequence: id.sequence, outcome: outcome.clone(), client, blocking };
-                    state.calls.insert(id.slot, call);
+                    let replaced = state.calls.insert(id.slot, call);
+                    debug_assert!(
+                        replaced.is_none_or(|it| it.sequence < id.sequence || it.is_deferred()),
+                        "a head's call is executed once"
+                    );
                     (outcome, Some(sender))
                 }
             }
