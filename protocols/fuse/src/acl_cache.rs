@@ -4,8 +4,9 @@
 //! getxattr(2) does not.
 
 use crate::trusted::{TAKEN, Trusted};
+use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::FileId;
 
 pub(crate) struct AclCache {
@@ -21,24 +22,20 @@ impl AclCache {
         AclCache { trusted, timed: Mutex::default(), invalidate }
     }
 
-    fn timed(&self) -> MutexGuard<'_, HashSet<FileId>> {
-        self.timed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Call before a reply with an ACL.
     pub(crate) fn limit(self: Arc<Self>, file: FileId) {
         if self.trusted.lease_end(file).is_none() {
             // After an invalidation during its request, the kernel uses the ACL once and does not cache it.
             return (self.invalidate)(file);
         }
-        if !self.timed().insert(file) {
+        if !self.timed.lock().insert(file) {
             return;
         }
         env::spawn(async move {
             while let Some(end) = self.trusted.lease_end(file) {
                 tokio::time::sleep_until((end + TAKEN).into()).await;
             }
-            self.timed().remove(&file);
+            self.timed.lock().remove(&file);
             (self.invalidate)(file);
         });
     }

@@ -5,9 +5,10 @@ use crate::pins::Pins;
 use crate::waiters::Waiters;
 use crate::wire::Reply;
 use env::start_here;
+use parking_lot::Mutex;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -75,7 +76,7 @@ impl Desk {
                     let reply = Arc::new(Mutex::new(Some(reply)));
                     let _waits = waiters.enter(caller, reply.clone());
                     let result = work.await;
-                    (reply.lock().unwrap_or_else(PoisonError::into_inner).take(), result)
+                    (reply.lock().take(), result)
                 }
             };
             if matches!(result, Err(FsError::Stale)) {

@@ -1,8 +1,9 @@
 //! What procfs shows of a caller: its supplementary groups, its process, and whether it has been killed.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use types::Cred;
 use types::limits::GROUPS_MAX;
@@ -30,7 +31,7 @@ impl Callers {
         }
         let now = Instant::now();
         let key = (pid, uid, gid);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some((since, groups)) = known.get(&key)
             && now.duration_since(*since) < GROUPS_LIFE
         {
@@ -38,7 +39,7 @@ impl Callers {
         }
         drop(known);
         let groups: Arc<[u32]> = status_of(pid).map(|status| groups_in(&status)).unwrap_or_default().into();
-        known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known = self.known.lock();
         if known.len() >= CALLERS_MAX {
             known.retain(|_, (since, _)| now.duration_since(*since) < GROUPS_LIFE);
         }
@@ -117,6 +118,6 @@ mod tests {
         for pid in 1_000_000..1_003_000 {
             assert_eq!(callers.cred(5, 6, pid).groups.len(), 0);
         }
-        assert!(callers.known.lock().unwrap().len() <= CALLERS_MAX);
+        assert!(callers.known.lock().len() <= CALLERS_MAX);
     }
 }

@@ -1,7 +1,8 @@
 //! Delivers the kernel's interrupts to requests that wait for a lock.
 
+use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// How many interrupts of unregistered requests are remembered.
@@ -26,12 +27,8 @@ pub(crate) struct Interruptible {
 }
 
 impl Interrupts {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn register(self: &Arc<Self>, request: u64) -> Interruptible {
-        let (signal, mut state) = (Arc::new(Notify::new()), self.state());
+        let (signal, mut state) = (Arc::new(Notify::new()), self.0.lock());
         if state.early.contains(&request) {
             signal.notify_one();
         }
@@ -40,7 +37,7 @@ impl Interrupts {
     }
 
     pub(crate) fn interrupt(&self, request: u64) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(signal) = state.requests.get(&request) {
             return signal.notify_one();
         }
@@ -57,7 +54,7 @@ impl Interruptible {
 
 impl Drop for Interruptible {
     fn drop(&mut self) {
-        self.table.state().requests.remove(&self.request);
+        self.table.0.lock().requests.remove(&self.request);
     }
 }
 
@@ -69,7 +66,7 @@ mod tests {
     async fn an_interrupt_may_come_before_its_request() {
         let interrupts = Arc::new(Interrupts::default());
         (0..2 * EARLY_MAX as u64).for_each(|request| interrupts.interrupt(request));
-        assert_eq!(interrupts.state().early.len(), EARLY_MAX);
+        assert_eq!(interrupts.0.lock().early.len(), EARLY_MAX);
         interrupts.register(EARLY_MAX as u64).interrupted().await;
     }
 }

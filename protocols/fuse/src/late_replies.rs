@@ -4,7 +4,8 @@
 //! takes an older reply afterwards makes them valid again. An invalidation raises the version, so that reply is not cached.
 
 use crate::wire::{Device, NodeId};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long after its request a process may take the reply.
@@ -32,13 +33,9 @@ impl LateReplies {
         LateReplies { device, readers: Mutex::default() }
     }
 
-    fn readers(&self) -> MutexGuard<'_, Readers> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a request whose reply may have a directory's attributes.
     pub(crate) fn note_reader(&self, pid: u32) {
-        let mut readers = self.readers();
+        let mut readers = self.readers.lock();
         let other = readers.iter().flatten().copied().find(|(other, _)| *other != pid);
         *readers = [Some((pid, Instant::now())), other];
     }
@@ -50,7 +47,7 @@ impl LateReplies {
 
 impl Drop for DirectoryChange {
     fn drop(&mut self) {
-        let readers = *self.replies.readers();
+        let readers = *self.replies.readers.lock();
         let may_be_late = |(pid, asked): (u32, Instant)| {
             (pid != self.pid || pid == UNKNOWN_PID) && asked.elapsed() < DELAY_MAX
         };

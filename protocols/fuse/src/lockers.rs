@@ -5,8 +5,8 @@
 //! flush does not show whether it is the last. So a lock request that meets a conflict waits briefly for the
 //! release of recently flushed opens.
 
+use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -43,13 +43,9 @@ pub(crate) struct Lockers {
 }
 
 impl Lockers {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// An owner is about to take a lock through an open.
     pub(crate) fn note(&self, file: FileId, owner: u64, open: u64) -> Result<(), FsError> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.holders.len() >= OWNERS_MAX && !table.holders.contains_key(&(file, owner)) {
             return Err(FsError::NoSpace);
         }
@@ -60,12 +56,12 @@ impl Lockers {
 
     /// Whether the owner's locks on `file` will still be released by a later flush or release.
     pub(crate) fn knows(&self, file: FileId, owner: u64) -> bool {
-        self.table().holders.contains_key(&(file, owner))
+        self.table.lock().holders.contains_key(&(file, owner))
     }
 
     /// `owner` closes a descriptor of `open`. Returns whether it may have POSIX locks to release.
     pub(crate) fn closes(&self, file: FileId, owner: u64, open: u64) -> bool {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if let Some(owners) = table.through.get_mut(&open) {
             owners.remove(&owner);
         }
@@ -74,7 +70,7 @@ impl Lockers {
 
     /// The flush of `open` is about to be answered, so its release may follow.
     pub(crate) fn flushed(&self, file: FileId, open: u64) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.through.get(&open).is_some_and(|owners| !owners.is_empty()) {
             table.closing.entry(file).or_default().insert(open, Closing::Flushed(Instant::now()));
         }
@@ -82,7 +78,7 @@ impl Lockers {
 
     /// An open is released. Returns the owners whose locks end with it; call [`Self::ended`] afterwards.
     pub(crate) fn ends(&self, file: FileId, open: u64) -> Vec<u64> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Some(owners) = table.through.remove(&open) else { return Vec::new() };
         // An owner is derived from the address of the kernel's open file, which a newer open may have by now.
         let is_ours = |owner: &u64| table.holders.get(&(file, *owner)) == Some(&open);
@@ -96,7 +92,7 @@ impl Lockers {
 
     /// The locks of a released open are gone.
     pub(crate) fn ended(&self, file: FileId, open: u64) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Some(opens) = table.closing.get_mut(&file) else { return };
         opens.remove(&open);
         if opens.is_empty() {
@@ -107,7 +103,7 @@ impl Lockers {
 
     /// The opens of `file`, other than `own`, whose last descriptor may have been closed.
     pub(crate) fn closing(&self, file: FileId, own: u64) -> Vec<u64> {
-        let table = self.table();
+        let table = self.table.lock();
         let opens = table.closing.get(&file).into_iter().flatten();
         let is_recent =
             |state: &Closing| !matches!(state, Closing::Flushed(at) if at.elapsed() > RELEASE_DELAY);
@@ -128,7 +124,7 @@ impl Lockers {
         for open in opens {
             loop {
                 let released = self.released.notified();
-                let state = self.table().closing.get(&file).and_then(|opens| opens.get(open)).copied();
+                let state = self.table.lock().closing.get(&file).and_then(|opens| opens.get(open)).copied();
                 match (state, limit) {
                     (Some(Closing::Releasing), _) => released.await,
                     (Some(Closing::Flushed(at)), Some(limit)) => {
@@ -166,6 +162,6 @@ mod tests {
         assert!(lockers.ends(FILE, 3).is_empty());
         assert_eq!(lockers.ends(FILE, 4), [8]);
         [1, 3, 4].into_iter().for_each(|open| lockers.ended(FILE, open));
-        assert!(lockers.table().closing.is_empty());
+        assert!(lockers.table.lock().closing.is_empty());
     }
 }

@@ -8,10 +8,11 @@
 use crate::entries::Entry;
 use crate::translate::Numbers;
 use crate::wire::{Device, NodeId};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use types::{Attr, FileId, FileKind};
@@ -79,10 +80,6 @@ impl MovedDirectories {
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Nothing moves in a snapshot.
     fn is_tracked(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::Directory && attr.file.fs == self.numbers.root.fs && self.device.is_some()
@@ -90,7 +87,7 @@ impl MovedDirectories {
 
     /// Records that the kernel learns what a name leads to now. It does so before any new use of the name.
     pub(crate) fn refresh(&self, (dir, name): (FileId, &OsStr), attr: Option<&Attr>) {
-        let (entry, mut table) = (Entry { dir, name: name.to_owned() }, self.table());
+        let (entry, mut table) = (Entry { dir, name: name.to_owned() }, self.table.lock());
         table.former.remove_name(&entry);
         let Some(attr) = attr.filter(|attr| self.is_tracked(attr)) else {
             table.current.remove_name(&entry);
@@ -106,7 +103,7 @@ impl MovedDirectories {
     pub(crate) fn looked_up(&self, name: (FileId, &OsStr), attr: &Attr) {
         self.refresh(name, Some(attr));
         if self.is_tracked(attr) {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             if table.former.by_directory.contains_key(&attr.file) {
                 table.found.insert(attr.file, Instant::now());
             }
@@ -115,7 +112,7 @@ impl MovedDirectories {
 
     /// Records a rename through this mount, after which the kernel moves the names itself.
     pub(crate) fn renamed(&self, from: &Entry, to: &Entry, exchange: bool) {
-        let Table { current, former, .. } = &mut *self.table();
+        let Table { current, former, .. } = &mut *self.table.lock();
         let (moved, exchanged) = (current.remove_name(from), current.remove_name(to).filter(|_| exchange));
         for (directory, name) in moved.zip(Some(to)).into_iter().chain(exchanged.zip(Some(from))) {
             current.insert(Arc::new(name.clone()), directory);
@@ -124,7 +121,7 @@ impl MovedDirectories {
     }
 
     pub(crate) fn forget(&self, file: FileId) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.current.remove(file);
         table.former.remove(file);
         table.found.remove(&file);
@@ -132,7 +129,7 @@ impl MovedDirectories {
 
     /// The former name of a directory that a repeated lookup has found in `parent`.
     fn former_name(&self, parent: FileId, attr: &Attr) -> Option<Arc<Entry>> {
-        let table = self.is_tracked(attr).then(|| self.table())?;
+        let table = self.is_tracked(attr).then(|| self.table.lock())?;
         table.found.get(&attr.file).filter(|at| at.elapsed() < REPEAT_TIME)?;
         table.former.by_directory.get(&attr.file).filter(|former| former.dir != parent).cloned()
     }
@@ -147,7 +144,7 @@ impl MovedDirectories {
         if !matches!(expired, Ok(()) | Err(ErrorKind::NotFound)) {
             return;
         }
-        let is_unused = self.table().former.remove_name(&former).is_some();
+        let is_unused = self.table.lock().former.remove_name(&former).is_some();
         if is_unused && expired.is_ok() {
             // If this fails, the move may still succeed.
             let _ = self.notify(&former, Device::invalidate_entry).await;

@@ -5,9 +5,10 @@
 //! unknown time. This table shows whether a decision was certainly based on the current ones.
 
 use crate::idmap::KernelOwner;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use types::{Acl, Attr, FileId, Flags};
 
 /// The bits that decide access. A write may clear the others, setuid and setgid.
@@ -104,19 +105,15 @@ impl Owners {
     /// Records the start or the end of an open for writing.
     pub(crate) fn count_writer(&self, file: FileId, change: i32) {
         if self.idmap
-            && let Some(cached) = self.inodes().get_mut(&file)
+            && let Some(cached) = self.inodes.lock().get_mut(&file)
         {
             cached.writers = cached.writers.saturating_add_signed(change);
         }
     }
 
-    fn inodes(&self) -> MutexGuard<'_, HashMap<FileId, Cached>> {
-        self.inodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a reply that raises the kernel's lookup count. Call before the reply.
     pub(crate) fn looked_up(&self, attr: &Attr) {
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         let cached = inodes.entry(attr.file).or_insert_with(|| Cached::of(attr));
         // The kernel keeps its ACL if it finds a known inode under a new name or in a listing.
         let has_old_acl = std::mem::take(&mut cached.has_old_acl) || cached.has_other_acl(attr);
@@ -133,7 +130,7 @@ impl Owners {
     /// An invalidation makes the kernel discard the reply, and check the call against the old mode. So a reply with a
     /// new ACL is applied without a TTL, and the next one that shows no change drops the ACL.
     pub(crate) fn refreshed(&self, attr: &Attr) -> bool {
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         let Some(cached) = inodes.get_mut(&attr.file) else {
             if attr.file == self.root {
                 inodes.insert(attr.file, Cached::of(attr));
@@ -152,18 +149,18 @@ impl Owners {
 
     /// A lower bound on the kernel's size of a file that is not open.
     pub(crate) fn size_min(&self, file: FileId) -> u64 {
-        self.inodes().get(&file).map_or(0, |cached| cached.size_min)
+        self.inodes.lock().get(&file).map_or(0, |cached| cached.size_min)
     }
 
     pub(crate) fn set_size_min(&self, file: FileId, size: u64) {
-        if let Some(cached) = self.inodes().get_mut(&file) {
+        if let Some(cached) = self.inodes.lock().get_mut(&file) {
             cached.size_min = size;
         }
     }
 
     /// Records the reply to a setattr. The kernel holds the inode's lock, and always applies it.
     pub(crate) fn set(&self, attr: &Attr) {
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         let cached = match inodes.entry(attr.file) {
             Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(root) if attr.file == self.root => root.insert(Cached::of(attr)),
@@ -178,7 +175,7 @@ impl Owners {
 
     /// Returns whether these were the inode's last lookups.
     pub(crate) fn forget(&self, file: FileId, lookups: u64) -> bool {
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         let Some(cached) = inodes.get_mut(&file) else { return true };
         cached.lookups = cached.lookups.saturating_sub(lookups);
         let is_forgotten = cached.lookups == 0 && file != self.root;
@@ -192,7 +189,10 @@ impl Owners {
     pub(crate) fn is_current(&self, current: &Attr) -> bool {
         // An idmapped mount has only the kernel's check for all other requests, too.
         let is_certain = |cached: &Cached| !cached.is_uncertain || self.is_idmapped();
-        self.inodes().get(&current.file).is_some_and(|cached| cached.matches(current) && is_certain(cached))
+        self.inodes
+            .lock()
+            .get(&current.file)
+            .is_some_and(|cached| cached.matches(current) && is_certain(cached))
     }
 
     /// Whether a call that the kernel allows on this inode is one that its ACL allows.
@@ -202,32 +202,32 @@ impl Owners {
 
     /// `None` unless the mount allows idmapping.
     pub(crate) fn kernel_owner(&self, file: FileId) -> Option<KernelOwner> {
-        self.idmap.then(|| Some(self.inodes().get(&file)?.owner.clone()))?
+        self.idmap.then(|| Some(self.inodes.lock().get(&file)?.owner.clone()))?
     }
 
     /// The kernel has had the time to apply the replies that `earlier` records.
     pub(crate) fn kernel_applied(&self, file: FileId, earlier: &KernelOwner) {
-        if let Some(cached) = self.inodes().get_mut(&file) {
+        if let Some(cached) = self.inodes.lock().get_mut(&file) {
             cached.owner.apply(earlier, cached.uid);
         }
     }
 
     /// The group in the last reply.
     pub(crate) fn last_group(&self, file: FileId) -> Option<u32> {
-        self.inodes().get(&file).map(|cached| cached.gid)
+        self.inodes.lock().get(&file).map(|cached| cached.gid)
     }
 
     pub(crate) fn has_no_acl(&self, file: FileId) -> bool {
-        self.inodes().get(&file).is_some_and(|cached| cached.acl.is_none())
+        self.inodes.lock().get(&file).is_some_and(|cached| cached.acl.is_none())
     }
 
     /// Whether the kernel's view of the ACL may allow more than the ACL does.
     pub(crate) fn server_decides(&self, file: FileId) -> bool {
-        !self.is_idmapped() && self.inodes().get(&file).is_some_and(|cached| !cached.is_posix)
+        !self.is_idmapped() && self.inodes.lock().get(&file).is_some_and(|cached| !cached.is_posix)
     }
 
     /// The group against which the kernel checks requests, if that is certain.
     pub(crate) fn group(&self, file: FileId) -> Option<u32> {
-        self.inodes().get(&file).filter(|cached| !cached.is_uncertain).map(|cached| cached.gid)
+        self.inodes.lock().get(&file).filter(|cached| !cached.is_uncertain).map(|cached| cached.gid)
     }
 }

@@ -5,9 +5,10 @@ use crate::locked_pages::LockedPages;
 use crate::owners::Owners;
 use crate::page_state::PageState;
 use crate::writers::Writers;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use types::{Attr, FileId, FileKind, Time};
 use vfs::{OpenAccess, OpenId};
@@ -67,16 +68,12 @@ impl Pages {
         Pages { open: Mutex::default(), owners }
     }
 
-    fn open(&self) -> MutexGuard<'_, HashMap<FileId, OpenInode>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn with<T>(&self, file: FileId, visit: impl FnOnce(&mut OpenInode) -> T) -> Option<T> {
-        self.open().get_mut(&file).map(visit)
+        self.open.lock().get_mut(&file).map(visit)
     }
 
     fn add_open(&self, file: FileId, visit: impl FnOnce(&mut OpenInode)) {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let inode = open.entry(file).or_insert_with(|| OpenInode {
             state: PageState::new(self.owners.size_min(file)),
             ..OpenInode::default()
@@ -139,7 +136,7 @@ impl Pages {
 
     /// An open has ended.
     pub(crate) fn closed(&self, file: FileId) {
-        if let Entry::Occupied(mut inode) = self.open().entry(file) {
+        if let Entry::Occupied(mut inode) = self.open.lock().entry(file) {
             inode.get_mut().opens -= 1;
             if inode.get().opens == 0 {
                 self.owners.set_size_min(file, inode.remove().state.size_min());

@@ -6,8 +6,9 @@
 
 use crate::rights::Rights;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::{Attr, FileId, FileKind, FsError};
@@ -40,13 +41,9 @@ impl Default for Pins {
 }
 
 impl Pins {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that `thread` is about to get ESTALE.
     pub(crate) fn note_stale(&self, thread: u32) {
-        let repeating = &mut self.state().repeating;
+        let repeating = &mut self.state.lock().repeating;
         if repeating.len() >= PINS_MAX {
             repeating.retain(|_, since| since.elapsed() < PIN_TIME);
         }
@@ -56,19 +53,19 @@ impl Pins {
     /// Records that `thread` has opened a file, which ends its system call.
     pub(crate) fn note_open(&self, thread: u32) {
         if thread != 0 {
-            self.state().repeating.remove(&thread);
+            self.state.lock().repeating.remove(&thread);
         }
     }
 
     /// Whether the lookups of `thread` must go through [`Self::find`].
     pub(crate) fn is_repeating(&self, thread: u32) -> bool {
-        let repeating = &self.state().repeating;
+        let repeating = &self.state.lock().repeating;
         [thread, 0].iter().filter_map(|it| repeating.get(it)).any(|since| since.elapsed() < PIN_TIME)
     }
 
     /// The attributes and the target of a pinned symbolic link.
     pub(crate) fn link(&self, file: FileId) -> Option<(Attr, Bytes)> {
-        self.state().links.get(&file).map(|(attr, target, _)| (attr.clone(), target.clone()))
+        self.state.lock().links.get(&file).map(|(attr, target, _)| (attr.clone(), target.clone()))
     }
 
     /// Looks a name up, and pins its inode if possible.
@@ -105,10 +102,10 @@ impl Pins {
         let (file, pins) = (attr.file, self.clone());
         let target = rights.vfs.readlink(&rights.ctx, ReadLink { file }).await?.target;
         let end = Instant::now() + PIN_TIME;
-        self.state().links.insert(file, (attr.clone(), target, end));
+        self.state.lock().links.insert(file, (attr.clone(), target, end));
         env::spawn(async move {
             tokio::time::sleep(PIN_TIME).await;
-            let mut state = pins.state();
+            let mut state = pins.state.lock();
             if state.links.get(&file).is_some_and(|(.., latest)| *latest == end) {
                 state.links.remove(&file);
             }

@@ -17,8 +17,9 @@ use crate::trusted::{Asked, Trusted};
 use bytes::Bytes;
 use changes::OwnChanges;
 use index::{CHUNK, Index, Item};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use types::{AccessMask, Attr, Cookie, Cred, FileId, FileKind, FsError, Leased, Name, Time, XattrName};
@@ -96,10 +97,6 @@ impl Prefetch {
         Prefetch { is_enabled, numbers, trusted, changes, state: Mutex::default(), memory, in_flight }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Call before a request that changes these, and keep the result until its outcome is known.
     pub(crate) fn change<const N: usize>(&self, keys: [Key; N]) -> changes::Change<N> {
         self.changes.begin(keys)
@@ -120,7 +117,7 @@ impl Prefetch {
         };
         let (reply, fetch) = (rights.readdir(request).await?, Arc::new(fetch));
         if self.is_enabled {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.index.record(dir, after, &reply.entries, &fetch);
             if state.used.replace(fetch.sent).is_none() {
                 env::spawn(sweep(Arc::downgrade(self)));
@@ -131,7 +128,7 @@ impl Prefetch {
 
     /// The kernel lists `dir` from its start.
     pub(crate) fn restart(&self, dir: FileId) {
-        self.state().index.forget(dir);
+        self.state.lock().index.forget(dir);
     }
 
     /// The time for which an entry that `fetch` brought stays valid; `None` if it may have changed. Take the
@@ -162,7 +159,7 @@ impl Prefetch {
 
     /// Attributes from a listing, or else from the server.
     pub(crate) async fn getattr(&self, vfs: &dyn Vfs, ctx: &Ctx, file: FileId) -> FsResult<GetAttrReply> {
-        let listed = self.state().index.by_file(file).and_then(|(dir, item)| self.leased(dir, item));
+        let listed = self.state.lock().index.by_file(file).and_then(|(dir, item)| self.leased(dir, item));
         match listed {
             Some(listed) => Ok(listed),
             None => vfs.getattr(ctx, GetAttr { file }).await,
@@ -183,14 +180,14 @@ impl Prefetch {
             Some(LookupReply { attr, trust, name_trust: trust })
         };
         let after = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if let Some(found) = find(&state.index) {
                 return Some(found);
             }
             state.index.missed(dir, name, Instant::now())?
         };
         Box::pin(self.list_chunk(rights, dir, after)).await;
-        find(&self.state().index)
+        find(&self.state.lock().index)
     }
 
     async fn list_chunk(self: &Arc<Self>, rights: &Rights, dir: FileId, after: Cookie) {
@@ -200,7 +197,7 @@ impl Prefetch {
 
     /// The caller is about to read `file`, or asks for its label: sends the same request for the next files.
     pub(crate) fn used(self: &Arc<Self>, rights: &Rights, file: FileId, kind: Kind) {
-        let (now, mut jobs, mut state) = (Instant::now(), Vec::new(), self.state());
+        let (now, mut jobs, mut state) = (Instant::now(), Vec::new(), self.state.lock());
         let State { index, ahead, used } = &mut *state;
         *used = used.map(|_| now);
         let chunk = index.used((file, kind), now, |attr| {
@@ -239,14 +236,14 @@ impl Prefetch {
         (file, kind): (FileId, Kind),
         is_last: impl FnOnce(usize) -> bool,
     ) -> Option<Bytes> {
-        let job = self.state().ahead.get(&(file, kind))?.clone();
+        let job = self.state.lock().ahead.get(&(file, kind))?.clone();
         let current = Box::pin(async {
             let result = job.result(vfs, ctx, file, kind).await?;
             (version(&self.getattr(vfs, ctx, file).await.ok()?.attr) == job.version).then_some(result)
         });
         let current = current.await;
         if current.as_ref().is_none_or(|bytes| is_last(bytes.len())) {
-            self.state().ahead.remove(&(file, kind));
+            self.state.lock().ahead.remove(&(file, kind));
         }
         current
     }
@@ -283,7 +280,7 @@ async fn sweep(prefetch: Weak<Prefetch>) {
     loop {
         tokio::time::sleep(IDLE).await;
         let Some(prefetch) = prefetch.upgrade() else { return };
-        let mut state = prefetch.state();
+        let mut state = prefetch.state.lock();
         if state.used.is_none_or(|used| used.elapsed() >= IDLE) {
             *state = State::default();
             return;

@@ -1,9 +1,10 @@
 //! The entries that an open directory has fetched and that did not fit into the kernel's buffer.
 
 use crate::prefetch::Fetch;
+use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use types::{Cookie, FileId};
 use vfs::{DirEntry, OpenId};
@@ -34,32 +35,24 @@ pub(crate) struct Remainders {
 }
 
 impl Remainders {
-    fn opens(&self) -> MutexGuard<'_, HashMap<OpenId, Remainder>> {
-        self.opens.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn open(&self) -> OpenId {
         OpenId(self.next_open.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn begun(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
-        self.begun.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A listing begins. All opens fill one cache in the kernel, so none may add entries from before now.
     pub(crate) fn begin(&self, dir: FileId) {
-        self.begun().insert(dir.ino.0 % GROUPS, Instant::now());
+        self.begun.lock().insert(dir.ino.0 % GROUPS, Instant::now());
     }
 
     /// Removes the remainder, and returns it if it is recent.
     pub(crate) fn take(&self, dir: FileId, open: OpenId) -> Option<Remainder> {
-        let remainder = self.opens().remove(&open)?;
-        let (sent, begun) = (remainder.fetch.sent, self.begun().get(&(dir.ino.0 % GROUPS)).copied());
+        let remainder = self.opens.lock().remove(&open)?;
+        let (sent, begun) = (remainder.fetch.sent, self.begun.lock().get(&(dir.ino.0 % GROUPS)).copied());
         (sent.elapsed() < AGE_MAX && begun.is_none_or(|begun| begun <= sent)).then_some(remainder)
     }
 
     pub(crate) fn keep(&self, open: OpenId, remainder: Remainder) {
-        let mut opens = self.opens();
+        let mut opens = self.opens.lock();
         if opens.len() >= OPENS_MAX {
             opens.retain(|_, remainder| remainder.fetch.sent.elapsed() < AGE_MAX);
         }

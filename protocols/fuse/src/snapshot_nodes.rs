@@ -7,8 +7,8 @@
 //! would move it away under a program that walks the other path. So a directory has a node for each parent node.
 
 use crate::wire::NodeId;
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{PoisonError, RwLock};
 use types::FileId;
 
 /// A file and, for a directory, the node of its parent.
@@ -35,18 +35,18 @@ impl Nodes {
 }
 
 pub(crate) fn node(place: Place) -> NodeId {
-    NodeId(NODES.read().unwrap_or_else(PoisonError::into_inner).probe(place))
+    NodeId(NODES.read().probe(place))
 }
 
 /// All nodes under which the kernel knows `file`.
 pub(crate) fn nodes(file: FileId) -> Vec<NodeId> {
-    let nodes = NODES.read().unwrap_or_else(PoisonError::into_inner);
+    let nodes = NODES.read();
     nodes.by_file.range((file, 0)..=(file, u64::MAX)).map(|(_, node)| NodeId(*node)).collect()
 }
 
 /// `None` for a node of the mounted filesystem itself.
 pub(crate) fn place(node: NodeId) -> Option<Place> {
-    NODES.read().unwrap_or_else(PoisonError::into_inner).places.get(&node.0).map(|(place, _)| *place)
+    NODES.read().places.get(&node.0).map(|(place, _)| *place)
 }
 
 /// The node in which a directory of a snapshot was found.
@@ -56,14 +56,14 @@ pub(crate) fn parent(node: NodeId) -> Option<NodeId> {
 
 /// Records a reply that raises the kernel's lookup count.
 pub(crate) fn looked_up(place: Place) {
-    let mut nodes = NODES.write().unwrap_or_else(PoisonError::into_inner);
+    let mut nodes = NODES.write();
     let node = nodes.probe(place);
     nodes.places.entry(node).or_insert((place, 0)).1 += 1;
     nodes.by_file.insert((place.0, node));
 }
 
 pub(crate) fn forget(node: NodeId, lookups: u64) {
-    let Nodes { places, by_file } = &mut *NODES.write().unwrap_or_else(PoisonError::into_inner);
+    let Nodes { places, by_file } = &mut *NODES.write();
     if let Some(((file, _), count)) = places.get_mut(&node.0) {
         *count = count.saturating_sub(lookups);
         if *count == 0 {

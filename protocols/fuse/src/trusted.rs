@@ -12,12 +12,13 @@
 
 use crate::entries::{Entries, Entry, Term};
 use crate::listings::Listings;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use types::{Attr, FileId, FileKind, Leased, Name};
@@ -71,17 +72,13 @@ impl Default for Trusted {
 }
 
 impl Trusted {
-    fn said(&self) -> MutexGuard<'_, Said> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn asked(&self) -> Asked {
         Asked(self.told.load(Ordering::Acquire))
     }
 
     /// Whether no invalidation of these has arrived since `asked`.
     pub(crate) fn is_unchanged(&self, asked: Asked, items: [Leased; 2]) -> bool {
-        let said = self.said();
+        let said = self.said.lock();
         !items.into_iter().any(|item| said.is_of_before(asked, item))
     }
 
@@ -91,7 +88,7 @@ impl Trusted {
             return trust;
         }
         let now = Instant::now();
-        let mut said = self.said();
+        let mut said = self.said.lock();
         if said.is_of_before(asked, Leased::Attributes(file)) {
             return Duration::ZERO;
         }
@@ -109,7 +106,7 @@ impl Trusted {
     /// `file` has just been made: for so long nobody gives it extended attributes without this being told.
     fn made(&self, asked: Asked, file: FileId, trust: Duration) {
         let now = Instant::now();
-        let mut said = self.said();
+        let mut said = self.said.lock();
         if said.bare.len() >= BARE_MAX {
             said.bare.retain(|_, until| *until > now);
         }
@@ -121,23 +118,23 @@ impl Trusted {
     /// Whether the file has no extended attributes, as far as is known here. The kernel asks for one before the first write to a file, and
     /// before it gets another owner.
     pub(crate) fn is_bare(&self, file: FileId) -> bool {
-        self.said().bare.get(&file).is_some_and(|until| *until > Instant::now())
+        self.said.lock().bare.get(&file).is_some_and(|until| *until > Instant::now())
     }
 
     /// The end of the lease on the attributes that the kernel got last, unless it has passed.
     pub(crate) fn lease_end(&self, file: FileId) -> Option<Instant> {
-        self.said().attributes.get(&file).map(|term| term.until).filter(|until| *until > Instant::now())
+        self.said.lock().attributes.get(&file).map(|term| term.until).filter(|until| *until > Instant::now())
     }
 
     /// The kernel gives it one.
     pub(crate) fn dresses(&self, file: FileId) {
-        self.said().bare.remove(&file);
+        self.said.lock().bare.remove(&file);
     }
 
     /// A folder is listed from now on; what it is was asked for before.
     pub(crate) fn listed(&self, asked: Asked, dir: &Attr, trust: Duration) {
         let until = Instant::now() + trust;
-        let mut said = self.said();
+        let mut said = self.said.lock();
         if !trust.is_zero() && !said.is_of_before(asked, Leased::Attributes(dir.file)) {
             said.listings.begin(dir, until);
         }
@@ -145,7 +142,7 @@ impl Trusted {
 
     /// What a folder is, while what the kernel has been told last of its names is right.
     pub(crate) fn listing(&self, dir: FileId) -> Option<Attr> {
-        self.said().listings.of(dir).cloned()
+        self.said.lock().listings.of(dir).cloned()
     }
 
     /// How long the kernel may trust `what` of `name` in `dir`, which this remembers.
@@ -160,7 +157,7 @@ impl Trusted {
             return trust;
         }
         let now = Instant::now();
-        let mut said = self.said();
+        let mut said = self.said.lock();
         if said.is_of_before(asked, what) {
             return Duration::ZERO;
         }
@@ -171,17 +168,17 @@ impl Trusted {
 
     /// The kernel asks for this rename, and holds the locks of both folders until it is answered.
     pub(crate) fn renaming(&self, from: &Entry, to: &Entry, exchange: bool) {
-        self.said().names.renaming(from, to, exchange);
+        self.said.lock().names.renaming(from, to, exchange);
     }
 
     /// That rename is done, and will be answered.
     pub(crate) fn renamed(&self, from: Entry, to: Entry, exchange: bool) {
-        self.said().names.renamed(from, to, exchange);
+        self.said.lock().names.renamed(from, to, exchange);
     }
 
     /// Answers to what was asked before count no more.
     fn changes(&self, what: Leased) -> MutexGuard<'_, Said> {
-        let mut said = self.said();
+        let mut said = self.said.lock();
         let number = self.told.load(Ordering::Acquire) + 1;
         if said.changed.len() >= TOLD_MAX {
             said.changed.clear();
@@ -211,7 +208,7 @@ impl Trusted {
             }
             _ => {}
         }
-        let mut said = self.said();
+        let mut said = self.said.lock();
         if said.attributes.get(&file) == Some(&term) {
             said.attributes.remove(&file);
         }
@@ -229,7 +226,7 @@ impl Trusted {
         drop(self.changes(what));
         // One after the other: what is renamed meanwhile has another name then.
         loop {
-            let next = self.said().names.any(what, begun);
+            let next = self.said.lock().names.any(what, begun);
             let Some((entry, term)) = next else { return };
             let Term { said, until } = term;
             if let Leased::Names(_) = what {
@@ -262,7 +259,7 @@ impl Trusted {
                 () = telling => {}
                 () = ended => {}
             }
-            self.said().names.forget(what, &entry, term);
+            self.said.lock().names.forget(what, &entry, term);
         }
     }
 }
@@ -422,7 +419,7 @@ mod tests {
         let locked = Mutex::new(locked);
         let begun = Instant::now();
         let tell = move |_, _: &OsStr| {
-            let _ = locked.lock().unwrap().recv();
+            let _ = locked.lock().recv();
             Ok(())
         };
         trusted.end_names(NAMES, Arc::new(tell)).await;

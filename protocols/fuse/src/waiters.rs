@@ -2,9 +2,10 @@
 
 use crate::caller::is_killed;
 use crate::wire::Reply;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -51,20 +52,14 @@ pub(crate) struct Waits<'a> {
 
 impl Drop for Waits<'_> {
     fn drop(&mut self) {
-        self.table.state().waiting.remove(&self.number);
-    }
-}
-
-impl Table {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.0.lock().waiting.remove(&self.number);
     }
 }
 
 impl Waiters {
     /// The process `caller` waits; when it is killed its reply is taken, and it is told so.
     pub(crate) fn enter(&self, caller: u32, reply: SharedReply) -> Waits<'_> {
-        let mut state = self.0.state();
+        let mut state = self.0.0.lock();
         let number = state.next;
         state.next += 1;
         state.waiting.insert(number, Waiter { caller, since: Instant::now(), reply });
@@ -92,7 +87,7 @@ impl Waiters {
 
 /// Sends those away that have been killed; whether anybody waits.
 fn look(table: &Table) -> bool {
-    let mut state = table.state();
+    let mut state = table.0.lock();
     if state.waiting.is_empty() {
         state.looking = Looking::Asleep(thread::current());
         return false;
@@ -101,7 +96,7 @@ fn look(table: &Table) -> bool {
     let old: Vec<(u32, SharedReply)> = old.map(|waiter| (waiter.caller, waiter.reply.clone())).collect();
     drop(state);
     for (_, reply) in old.into_iter().filter(|(caller, _)| is_killed(*caller)) {
-        let reply = reply.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let reply = reply.lock().take();
         if let Some(reply) = reply {
             reply.error(Errno::INTR);
         }

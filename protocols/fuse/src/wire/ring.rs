@@ -16,13 +16,14 @@ use super::reply::{Reply, Sink};
 use super::request::{Args, Handler, opcode};
 use super::ring_entry::{self, PAYLOAD_BYTES, RingEntry};
 use io_uring::{IoUring, cqueue, squeue};
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
 /// The entries of a queue for requests that are not parked. Further requests wait in the kernel.
@@ -103,12 +104,8 @@ impl Mailbox {
         Ok(Arc::new(Mailbox { state: Mutex::default(), wake, parked: AtomicUsize::new(0), number }))
     }
 
-    fn state(&self) -> MutexGuard<'_, MailboxState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn post(&self, change: impl FnOnce(&mut MailboxState)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         change(&mut state);
         let is_asleep = std::mem::take(&mut state.is_asleep);
         drop(state);
@@ -215,7 +212,7 @@ impl Queue {
                     (_, Some(error)) => return Err(error.into()),
                 }
             }
-            let mut state = self.mailbox.state();
+            let mut state = self.mailbox.state.lock();
             if state.is_stopped {
                 return Ok(());
             }
@@ -227,7 +224,7 @@ impl Queue {
                 self.push(&commit.user_data(index as u64))?;
             }
             self.enter(usize::from(self.completed.is_empty()))?;
-            self.mailbox.state().is_asleep = false;
+            self.mailbox.state.lock().is_asleep = false;
         }
     }
 
