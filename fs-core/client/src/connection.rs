@@ -298,7 +298,7 @@ impl Greeting<'_> {
         let Answer::Hello { instance, known } = answer else { return Err(ConnectError::Confused) };
         let revision = match member.call(Call::Revision, Bytes::new(), None).await {
             Ok((Answer::Revision(revision), _)) if revision >= wire::OLDEST_REVISION => revision,
-            Ok((Answer::Revision(_), _)) | Err(FabricError::Protocol(_)) => {
+            Ok((Answer::Revision(_), _)) | Err(FabricError::Protocol(fabric::NOT_UNDERSTOOD)) => {
                 return Err(ConnectError::OldDaemon);
             }
             Ok(_) => return Err(ConnectError::Confused),
