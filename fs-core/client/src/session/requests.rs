@@ -227,7 +227,7 @@ pub(crate) async fn once(
     request: Request,
     remark: Option<RequestNote>,
 ) -> Exchanged {
-    let (request, data): (Request, Bytes) = wire::split_request(request);
+    let (request, data) = wire::split_request(request);
     exchange(client, Call::Request { ctx, request, remark }, data).await
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
     let active = fe.inodes.get(file);
     super::setattr::settle_doubts(fe, &active).await?;
     let reservations = match reserve_space(fe, &active, &request).await {
-        Ok(room) => room,
+        Ok(reservations) => reservations,
         // A retried append that completed before space ran out still succeeds.
         Err(error) => match Box::pin(earlier_append(fe, &active, append_id(ctx, &request))).await? {
             Some(Appended { offset, whole: true, .. }) => {

@@ -7,6 +7,7 @@ mod write_behind;
 pub(crate) use relays::{RENEWAL_MARGIN, Unreachable};
 
 use crate::notify::Listeners;
+use crate::recall::coherent::millis;
 use crate::recall::delegation_file::{DelegationFile, Recovered};
 use crate::recall::lease_marker::off_runtime;
 use crate::sessions::mounts::MountRegistry;
@@ -443,8 +444,4 @@ impl DelegationTable {
 fn not_written(error: &io::Error) -> NotDelegated {
     tracing::warn!(%error, "cannot write the delegation file: delegation refused");
     NotDelegated::Full
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -103,6 +103,10 @@ impl ClusterHandler {
         let lease = Arc::new(LeaseGate { has_lease, has_ended: AtomicBool::new(false) });
         let mounts = Service::new(vfs.clone(), options.clone());
         let heads = Heads::new(vfs, options, mounts.clone(), lease.clone());
+        ClusterHandler::sharing(mounts, heads, lease)
+    }
+
+    fn sharing(mounts: Arc<Service>, heads: Arc<Heads>, lease: Arc<LeaseGate>) -> ClusterHandler {
         ClusterHandler {
             mounts,
             heads,
@@ -145,17 +149,8 @@ impl ClusterHandler {
     /// A handler of the same mounts for connections that hold no floating address, with the files that it serves
     /// and the owner's instance.
     pub(crate) fn for_mounts(&self) -> (ClusterHandler, Arc<Coherent>, u64) {
-        let (mounts, heads, lease) = (self.mounts.clone(), self.heads.clone(), self.lease.clone());
-        let (vfs, instance) = (mounts.vfs.clone(), mounts.options.instance);
-        let handler = ClusterHandler {
-            mounts,
-            heads,
-            lease,
-            holdings: Mutex::default(),
-            is_current: Box::new(|_| false),
-            joining: Joining::default(),
-        };
-        (handler, vfs, instance)
+        let handler = ClusterHandler::sharing(self.mounts.clone(), self.heads.clone(), self.lease.clone());
+        (handler, self.mounts.vfs.clone(), self.mounts.options.instance)
     }
 
     /// Whether `client` is a mount that has connected and has not been ended.

@@ -313,9 +313,9 @@ impl Asked {
 impl Handler<Call, Answer> for Service {
     async fn handle(&self, peer: &Peer, ask: Call, payload: Bytes) -> (Answer, Bytes) {
         super::meter::count_call(&ask);
-        match ask {
+        let answer = match ask {
             Call::Sequence { steps, returned } => {
-                super::sequence::run(self, peer, (steps, returned), payload).await
+                return super::sequence::run(self, peer, (steps, returned), payload).await;
             }
             Call::Hello { client, mounted, listens } => {
                 let hello = self.hello(peer, client, mounted);
@@ -323,15 +323,15 @@ impl Handler<Call, Answer> for Service {
                     self.vfs.page_caches.remove_mount(client);
                     Box::pin(self.vfs.subscribers().reconnected(client, process_of(peer))).await;
                 }
-                (hello, Bytes::new())
+                hello
             }
             Call::Request { request, .. } if request.is_of_heads() => {
-                (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
+                Answer::Done(Err(FsError::NotSupported), None)
             }
             // A new mount's first request. One that is running goes on, so that it loses no retained writes.
             Call::Request { request: Request::Filesystem(_), .. } if self.vfs.mount_list.is_old(peer) => {
                 tracing::warn!(who = ?peer.who, "mount refused: its release is older than 0.12; upgrade its program");
-                (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
+                Answer::Done(Err(FsError::NotSupported), None)
             }
             Call::Request { mut ctx, request, remark } => {
                 ctx.origin = Some(origin_of(peer));
@@ -339,59 +339,51 @@ impl Handler<Call, Answer> for Service {
                 let measurement = super::meter::Measurement::begin(&request);
                 let (reply, beside) = self.answer(peer, &ctx, request, remark).await;
                 measurement.end(&reply);
-                wire::split_reply(reply, beside)
+                return wire::split_reply(reply, beside);
             }
-            Call::PollCallbacks { client } => (
-                Answer::Callbacks(
-                    Box::pin(self.vfs.subscribers().next_callbacks(client, process_of(peer))).await,
-                ),
-                Bytes::new(),
+            Call::PollCallbacks { client } => Answer::Callbacks(
+                Box::pin(self.vfs.subscribers().next_callbacks(client, process_of(peer))).await,
             ),
-            Call::Heartbeat { client } => (Answer::Heartbeat(self.vfs.hear(client)), Bytes::new()),
+            Call::Heartbeat { client } => Answer::Heartbeat(self.vfs.hear(client)),
             Call::Invalidated { told: notified } => {
                 self.vfs.subscribers().invalidated(&notified);
-                (Answer::Noted, Bytes::new())
+                Answer::Noted
             }
             Call::WriteBehind { client, file, reclaim } => {
-                let given = Box::pin(self.vfs.let_write_behind(client, file, reclaim)).await;
-                (Answer::WriteBehind(given), Bytes::new())
+                Answer::WriteBehind(Box::pin(self.vfs.let_write_behind(client, file, reclaim)).await)
             }
-            Call::IsOurs { client, id } => (Answer::IsOurs(self.vfs.is_left_to(client, id)), Bytes::new()),
-            Call::Locks { client, file, id, held } => {
-                (Answer::IsOurs(self.vfs.holds(client, file, id, &held)), Bytes::new())
-            }
+            Call::IsOurs { client, id } => Answer::IsOurs(self.vfs.is_left_to(client, id)),
+            Call::Locks { client, file, id, held } => Answer::IsOurs(self.vfs.holds(client, file, id, &held)),
             Call::Done { question } => {
                 self.vfs.answered(question);
-                (Answer::Noted, Bytes::new())
+                Answer::Noted
             }
             Call::CachesPages { client } => {
                 self.vfs.page_caches.add_mount(client);
-                (Answer::Noted, Bytes::new())
+                Answer::Noted
             }
             Call::Refreshed { client, file, question, mutes } => {
                 page_caches::refreshed(&self.vfs, client, file, question, mutes);
-                (Answer::Noted, Bytes::new())
+                Answer::Noted
             }
             Call::ReturnDelegation { id } => {
                 self.vfs.give_back(id);
-                (Answer::Noted, Bytes::new())
+                Answer::Noted
             }
             Call::CaughtUp { client, passing } => {
                 Box::pin(self.vfs.subscribers().caught_up(client, process_of(peer), passing)).await;
-                (Answer::Noted, Bytes::new())
+                Answer::Noted
             }
-            Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
+            Call::Probe => Answer::Hello { instance: self.options.instance, known: false },
             Call::Revision => {
                 self.vfs.mount_list.note_current(peer);
-                (Answer::Revision(wire::REVISION), Bytes::new())
+                Answer::Revision(wire::REVISION)
             }
-            Call::Suspend => (Answer::Suspended(self.suspend(peer)), Bytes::new()),
-            Call::PollEpochs(sum) => {
-                (Box::pin(suspension::next_epochs(self.vfs.owners(), sum)).await, Bytes::new())
-            }
+            Call::Suspend => Answer::Suspended(self.suspend(peer)),
+            Call::PollEpochs(sum) => Box::pin(suspension::next_epochs(self.vfs.owners(), sum)).await,
             Call::ProbeTrees => {
                 let answer = self.vfs.supports_trees().await.then_some(TreeAnswer::Supported);
-                (Answer::Tree(answer.ok_or(FsError::NotSupported)), Bytes::new())
+                Answer::Tree(answer.ok_or(FsError::NotSupported))
             }
             Call::Tree { mut ctx, root, call } => {
                 ctx.origin = Some(origin_of(peer));
@@ -400,15 +392,13 @@ impl Handler<Call, Answer> for Service {
                 let vfs = self.vfs.clone();
                 let answer =
                     run_to_completion(async move { vfs.tree_call(&ctx, root, (call, payload)).await }).await;
-                (Answer::Tree(answer), Bytes::new())
+                Answer::Tree(answer)
             }
-            Call::Join => (Answer::Noted, Bytes::new()),
-            Call::HasOpen { client, open, .. } => {
-                (Answer::IsOurs(self.vfs.client_of(open) == Some(client)), Bytes::new())
-            }
+            Call::Join => Answer::Noted,
+            Call::HasOpen { client, open, .. } => Answer::IsOurs(self.vfs.client_of(open) == Some(client)),
             Call::Locate(files) => {
                 let owners = files.into_iter().map(|file| self.vfs.owners().map().of_file(file));
-                (Answer::Located(owners.collect()), Bytes::new())
+                Answer::Located(owners.collect())
             }
             Call::HeadHello { .. }
             | Call::Authenticate { .. }
@@ -419,8 +409,9 @@ impl Handler<Call, Answer> for Service {
             | Call::Restored { .. }
             | Call::Head { .. }
             | Call::Delegation { .. }
-            | Call::CancelLock { .. } => (Answer::Done(Err(FsError::NotSupported), None), Bytes::new()),
-        }
+            | Call::CancelLock { .. } => Answer::Done(Err(FsError::NotSupported), None),
+        };
+        (answer, Bytes::new())
     }
 
     fn gone(&self, peer: &Peer) {
