@@ -32,48 +32,12 @@ pub use hands::lead_hands;
 pub use places::Way;
 pub use worker::CoherenceWorker;
 
-use crate::daemon::{DaemonError, DaemonOptions};
-use crate::guest::{Guest, GuestError};
+use crate::daemon::DaemonOptions;
+use crate::error::RunError;
+use crate::guest::Guest;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// Why a run did not come to a good end.
-#[derive(Debug, thiserror::Error)]
-pub enum CoherenceError {
-    /// Of the machine.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    /// Of the daemon.
-    #[error(transparent)]
-    Daemon(#[from] DaemonError),
-    /// Of the guest.
-    #[error(transparent)]
-    Guest(#[from] GuestError),
-    /// A worker failed or is stuck, or the end is not as it should be.
-    #[error("seed {seed}: {what}\n{daemon}")]
-    Failed {
-        /// The seed that all follows from.
-        seed: u64,
-        /// What happened.
-        what: String,
-        /// The end of what the daemon logged.
-        daemon: String,
-    },
-    /// What was seen cannot have been.
-    #[error("seed {seed}: {count} violations; the first:\n{shown}\nfaults: {faults}")]
-    Violated {
-        /// The seed that all follows from.
-        seed: u64,
-        /// How many objects have one.
-        count: usize,
-        /// The shortest histories that show some of them.
-        shown: String,
-        /// What was done to whom.
-        faults: String,
-    },
-}
 
 /// The cluster of a run: `data + parity` nodes in network namespaces of their own.
 #[derive(Clone, Copy, Debug)]
@@ -199,8 +163,8 @@ impl Coherence {
     /// Checks once more what a former run has kept in `folder`.
     ///
     /// # Errors
-    /// See [`CoherenceError`].
-    pub fn weigh(folder: &Path) -> Result<CoherenceReport, CoherenceError> {
+    /// See [`RunError`].
+    pub fn weigh(folder: &Path) -> Result<CoherenceReport, RunError> {
         let weighed = evidence::Evidence::kept(folder)?.weigh(folder)?;
         let (operations, unknown, undecided) = (weighed.operations, weighed.unknown, weighed.undecided);
         let (interrupted, clock, checked) = (weighed.interrupted, weighed.clock, weighed.took);
@@ -211,8 +175,8 @@ impl Coherence {
     /// Has all workers work, and checks what they have seen.
     ///
     /// # Errors
-    /// See [`CoherenceError`].
-    pub fn run(&self) -> Result<CoherenceReport, CoherenceError> {
+    /// See [`RunError`].
+    pub fn run(&self) -> Result<CoherenceReport, RunError> {
         run::run(self)
     }
 }

@@ -14,8 +14,9 @@ mod step;
 
 pub use hand::serve;
 
-use crate::daemon::{Daemon, DaemonError, DaemonOptions};
-use crate::guest::{Guest, GuestError};
+use crate::daemon::{Daemon, DaemonOptions};
+use crate::error::RunError;
+use crate::guest::Guest;
 use crate::mount::Mount;
 use crate::programs::build_folder;
 use draw::Draw;
@@ -25,50 +26,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
-
-/// Why a run did not come to a good end.
-#[derive(Debug, thiserror::Error)]
-pub enum DoorsError {
-    /// Of the machine.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    /// Of the daemon.
-    #[error(transparent)]
-    Daemon(#[from] DaemonError),
-    /// Of the guest.
-    #[error(transparent)]
-    Guest(#[from] GuestError),
-    /// A hand is gone or stuck.
-    #[error("the last steps:\n{last}\n{daemon}\nstep {step} of seed {seed}: the hand at {hand}: {what}")]
-    Hand {
-        /// Which step.
-        step: u64,
-        /// The seed that the steps follow from.
-        seed: u64,
-        /// Whose hand.
-        hand: String,
-        /// What happened.
-        what: String,
-        /// The last steps.
-        last: String,
-        /// The end of what the daemon logged.
-        daemon: String,
-    },
-    /// A door does not answer as the reference.
-    #[error("the last steps:\n{last}\n{daemon}\nstep {step} of seed {seed}, {what}")]
-    Different {
-        /// Which step.
-        step: u64,
-        /// The seed that the steps follow from.
-        seed: u64,
-        /// The difference.
-        what: String,
-        /// The last steps.
-        last: String,
-        /// The end of what the daemon logged.
-        daemon: String,
-    },
-}
 
 /// What to do.
 #[derive(Clone, Debug)]
@@ -139,8 +96,8 @@ impl Doors {
     /// Does all steps.
     ///
     /// # Errors
-    /// See [`DoorsError`].
-    pub fn run(&self) -> Result<DoorsReport, DoorsError> {
+    /// See [`RunError`].
+    pub fn run(&self) -> Result<DoorsReport, RunError> {
         let folder = tempfile::Builder::new().prefix("plexus-doors-").tempdir()?;
         // Beside the programs, which are on a file system that has attributes, not in a memory that may not.
         let reference = tempfile::Builder::new().prefix("plexus-doors-").tempdir_in(build_folder()?)?;
@@ -179,14 +136,14 @@ impl Doors {
             report: DoorsReport::default(),
         };
         if let Err(error) = run.all() {
-            let shrinks = self.shrinks && matches!(error, DoorsError::Different { .. });
+            let shrinks = self.shrinks && matches!(error, RunError::Different { .. });
             return Err(if shrinks { run.shrink(error)? } else { error });
         }
         let Run { mut report, hands, step, .. } = run;
         report.took = start.elapsed();
         drop(hands);
         let done = guest.wait()?;
-        let different = |what: String| DoorsError::Different {
+        let different = |what: String| RunError::Different {
             step,
             seed: self.seed,
             what,

@@ -1,9 +1,9 @@
 //! Programs that people run, in the daemon's file system through one client.
 
-use crate::daemon::{Daemon, DaemonError, DaemonOptions};
-use crate::guest::{Guest, GuestError};
+use crate::daemon::{Daemon, DaemonOptions};
+use crate::error::RunError;
+use crate::guest::Guest;
 use crate::mount::Mount;
-use std::io;
 use std::process::Command;
 use std::time::Duration;
 
@@ -19,28 +19,6 @@ umount /tmp/nfs
 "#;
 /// What all parts take at size 1, with much to spare for a machine that is busy.
 const LIMIT: Duration = Duration::from_secs(600);
-
-/// Why a program did not do what it does elsewhere.
-#[derive(Debug, thiserror::Error)]
-pub enum EverydayError {
-    /// Of the machine.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    /// Of the daemon.
-    #[error(transparent)]
-    Daemon(#[from] DaemonError),
-    /// Of the guest.
-    #[error(transparent)]
-    Guest(#[from] GuestError),
-    /// A program failed, or found something else than it had put there.
-    #[error("{output}\n{daemon}")]
-    Failed {
-        /// What was printed.
-        output: String,
-        /// The end of what the daemon logged.
-        daemon: String,
-    },
-}
 
 /// Whose client.
 #[derive(Clone, Debug)]
@@ -76,8 +54,8 @@ impl Everyday {
     /// Runs them. What each took comes back, a line a part.
     ///
     /// # Errors
-    /// See [`EverydayError`].
-    pub fn run(&self) -> Result<Vec<String>, EverydayError> {
+    /// See [`RunError`].
+    pub fn run(&self) -> Result<Vec<String>, RunError> {
         let folder = tempfile::Builder::new().prefix("plexus-everyday-").tempdir()?;
         let daemon = Daemon::start(&folder.path().join("daemon"), &self.options)?;
         let host = folder.path().join("host");
@@ -102,12 +80,12 @@ impl Everyday {
             }
         };
         if !well {
-            return Err(EverydayError::Failed { output, daemon: daemon.log() });
+            return Err(RunError::Program { output, daemon: daemon.log() });
         }
         let fsck = daemon.plexus(&["fsck"])?;
         if !fsck.status.success() {
             let output = String::from_utf8_lossy(&fsck.stdout).into_owned();
-            return Err(EverydayError::Failed { output, daemon: daemon.log() });
+            return Err(RunError::Program { output, daemon: daemon.log() });
         }
         // Beside these lines, make wonders at clocks that differ.
         let is_part =

@@ -16,6 +16,7 @@ mod daemon;
 mod disk;
 mod doors;
 mod environment;
+mod error;
 mod everyday;
 mod guest;
 mod kills;
@@ -36,14 +37,14 @@ mod workload;
 pub use attached::{attach, make, run};
 pub use cluster::{Cluster, ClusterOptions};
 pub use coherence::{
-    CacheChecks, CacheWorker, ClusterPlan, Coherence, CoherenceError, CoherenceReport, CoherenceWorker, Way,
-    lead_hands,
+    CacheChecks, CacheWorker, ClusterPlan, Coherence, CoherenceReport, CoherenceWorker, Way, lead_hands,
 };
 pub use daemon::{Daemon, DaemonError, DaemonOptions, Network, TABLES};
 pub use disk::Disk;
-pub use doors::{Doors, DoorsError, DoorsReport, serve};
+pub use doors::{Doors, DoorsReport, serve};
 pub use environment::isolate;
-pub use everyday::{Everyday, EverydayError, Through};
+pub use error::{RunError, RunError as CoherenceError, RunError as DoorsError, RunError as EverydayError};
+pub use everyday::{Everyday, Through};
 pub use guest::{Guest, GuestDone, GuestError, RunningGuest};
 pub use kills::{KillError, KillReport, Kills};
 pub use lan::{Lan, Partition};

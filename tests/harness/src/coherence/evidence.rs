@@ -1,6 +1,6 @@
 //! What a run has left: the logs of all workers, and what else has to be known to weigh them.
 
-use super::CoherenceError;
+use super::RunError;
 use super::cache_workers::{CacheChecks, CacheWorker, judge};
 use super::check::{Doer, Violation, violations};
 use super::history::{Act, Behind, Kind, Operation, Outcome, read};
@@ -71,7 +71,7 @@ impl Evidence {
     }
 
     /// Checks all that the workers have said in the folder `job`.
-    pub(super) fn weigh(&self, job: &Path) -> Result<Weighed, CoherenceError> {
+    pub(super) fn weigh(&self, job: &Path) -> Result<Weighed, RunError> {
         let start = Instant::now();
         let (mut all, mut operations, mut clock) = (Vec::new(), BTreeMap::new(), Duration::ZERO);
         for (worker, life) in self.lives.iter().enumerate() {
@@ -112,7 +112,7 @@ impl Evidence {
             format!("{count} times at {who}: {act} failed with {}", io::Error::from_raw_os_error(*error))
         }));
         text.extend(cache_violations.iter().cloned());
-        Err(CoherenceError::Violated {
+        Err(RunError::Violated {
             seed: self.seed,
             count: found.len() + errors.len() + cache_violations.len(),
             shown: text.join("\n"),

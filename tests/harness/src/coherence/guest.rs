@@ -2,7 +2,7 @@
 
 use super::hands::Far;
 use super::servers::Servers;
-use super::{Coherence, CoherenceError};
+use super::{Coherence, RunError};
 use crate::guest::{Guest, RunningGuest};
 use crate::programs::build_folder;
 use std::io::{self, ErrorKind};
@@ -38,7 +38,7 @@ pub(super) fn boot(
     servers: &Servers,
     listener: &TcpListener,
     job: &Path,
-) -> Result<(RunningGuest, Far), CoherenceError> {
+) -> Result<(RunningGuest, Far), RunError> {
     let for_operations = Duration::from_millis(50) * u32::try_from(plan.operations).unwrap_or(u32::MAX);
     let limit = Duration::from_secs(600) + plan.cluster.map_or(for_operations, |cluster| cluster.duration);
     let limit = if plan.grown_from.is_some() { limit + Duration::from_secs(3600) } else { limit };

@@ -10,7 +10,7 @@ use super::node_faults::Nodes;
 use super::places::Way;
 use super::servers::Servers;
 use super::worker::log_of;
-use super::{Coherence, CoherenceError, CoherenceReport};
+use super::{Coherence, CoherenceReport, RunError};
 use crate::daemon::{Daemon, tail};
 use crate::disk::Disk;
 use crate::guest::RunningGuest;
@@ -89,7 +89,7 @@ struct Run<'a> {
     begun: Instant,
 }
 
-pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
+pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, RunError> {
     let scratch = tempfile::Builder::new().prefix("plexus-coherence-").tempdir()?;
     let folder = scratch.path().to_owned();
     let job = match &plan.kept {
@@ -166,10 +166,10 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
 }
 
 impl Run<'_> {
-    fn failed(&mut self, what: impl Into<String>) -> CoherenceError {
+    fn failed(&mut self, what: impl Into<String>) -> RunError {
         let recovery = self.end_node_faults().err().map(|error| format!("; {error}")).unwrap_or_default();
         let what = format!("{}{recovery}\nfaults: {}", what.into(), self.told.join(" "));
-        CoherenceError::Failed { seed: self.plan.seed, what, daemon: self.servers.logs() }
+        RunError::Failed { seed: self.plan.seed, what, daemon: self.servers.logs() }
     }
 
     /// Ends the faults of a cluster, and records them. Fails if the cluster has not recovered from one.
@@ -204,10 +204,7 @@ impl Run<'_> {
     }
 
     /// Has the hands in the guest do something; nothing comes back if there is no guest.
-    fn with_far<T>(
-        &mut self,
-        does: impl FnOnce(&mut Far) -> io::Result<T>,
-    ) -> Result<Option<T>, CoherenceError> {
+    fn with_far<T>(&mut self, does: impl FnOnce(&mut Far) -> io::Result<T>) -> Result<Option<T>, RunError> {
         let Some((guest, far)) = &mut self.guest else { return Ok(None) };
         match does(far) {
             Ok(done) => Ok(Some(done)),
@@ -224,7 +221,7 @@ impl Run<'_> {
         self.guest.as_mut().map(|(guest, _)| guest.cut()).unwrap_or_default()
     }
 
-    fn tell_all(&mut self, order: &Order) -> Result<Vec<(u32, String)>, CoherenceError> {
+    fn tell_all(&mut self, order: &Order) -> Result<Vec<(u32, String)>, RunError> {
         let mut replies = vec![self.here.obey(order)];
         replies.extend(self.with_far(|far| far.tell(order))?);
         let mut ended = Vec::new();
@@ -243,7 +240,7 @@ impl Run<'_> {
     }
 
     /// A new life for who works at a post.
-    fn hire(&mut self, post: usize) -> Result<(), CoherenceError> {
+    fn hire(&mut self, post: usize) -> Result<(), RunError> {
         let door = self.posts[post].door;
         let way = DOORS[door].1;
         let number = self.lives.len() as u32;
@@ -269,7 +266,7 @@ impl Run<'_> {
         self.order(door, &Order::Hire(number, arguments))
     }
 
-    fn order(&mut self, door: usize, order: &Order) -> Result<(), CoherenceError> {
+    fn order(&mut self, door: usize, order: &Order) -> Result<(), RunError> {
         let reply = match Self::in_guest(door) {
             true => self.with_far(|far| far.tell(order))?,
             false => Some(self.here.obey(order)),
@@ -281,7 +278,7 @@ impl Run<'_> {
     }
 
     /// Until as many operations are done as shall be.
-    fn work(&mut self) -> Result<(), CoherenceError> {
+    fn work(&mut self) -> Result<(), RunError> {
         let victims = Victims {
             workers: self.posts.len(),
             guest: self.guest.is_some(),
@@ -360,7 +357,7 @@ impl Run<'_> {
         Ok(if lines < 100 { 200 } else { 2 * bytes.len() as u64 / lines })
     }
 
-    fn watch(&mut self) -> Result<(), CoherenceError> {
+    fn watch(&mut self) -> Result<(), RunError> {
         let ended = self.tell_all(&Order::Watch)?;
         let is_over = self.guest.as_mut().map_or(Ok(false), |(guest, _)| guest.has_ended())?;
         if is_over || !ended.is_empty() {
@@ -371,7 +368,7 @@ impl Run<'_> {
     }
 
     /// Who has stood still for long enough goes on; or all who stand still.
-    fn resume(&mut self, all: bool) -> Result<(), CoherenceError> {
+    fn resume(&mut self, all: bool) -> Result<(), RunError> {
         let now = Instant::now();
         let is_due = |at: Instant| all || at <= now;
         let guest_stands = self.resumed.iter().any(|(at, fault)| *fault == Fault::StopGuest && !is_due(*at));
@@ -427,13 +424,13 @@ impl Run<'_> {
         }
     }
 
-    fn push(&mut self, post: usize, push: Push) -> Result<(), CoherenceError> {
+    fn push(&mut self, post: usize, push: Push) -> Result<(), RunError> {
         let Post { door, number } = self.posts[post];
         self.order(door, &Order::Push(number, push))
     }
 
     /// Nobody whom this one needs, or who is told something, stands still.
-    fn wake(&mut self, which: impl Fn(Fault) -> bool) -> Result<(), CoherenceError> {
+    fn wake(&mut self, which: impl Fn(Fault) -> bool) -> Result<(), RunError> {
         let now = Instant::now();
         for (at, fault) in &mut self.resumed {
             if which(*fault) {
@@ -443,7 +440,7 @@ impl Run<'_> {
         self.resume(false)
     }
 
-    fn disturb(&mut self, fault: Fault, faults: &mut Faults) -> Result<(), CoherenceError> {
+    fn disturb(&mut self, fault: Fault, faults: &mut Faults) -> Result<(), RunError> {
         *self.report.faults.entry(fault.name()).or_default() += 1;
         self.told.push(format!("{:.1}:{fault:?}", self.begun.elapsed().as_secs_f64()));
         let until = Instant::now() + faults.stop();
@@ -477,7 +474,7 @@ impl Run<'_> {
     }
 
     /// The daemon dies with its disk, and both come back.
-    fn cut_power(&mut self) -> Result<(), CoherenceError> {
+    fn cut_power(&mut self) -> Result<(), RunError> {
         let Some(disk) = &mut self.disk else { return Ok(()) };
         self.resumed.retain(|(_, other)| *other != Fault::StopDaemon);
         // Whoever is served now must not hear of a disk that fails.
@@ -490,7 +487,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn kill_mount(&mut self, mount: usize) -> Result<(), CoherenceError> {
+    fn kill_mount(&mut self, mount: usize) -> Result<(), RunError> {
         let killed = now();
         self.mounts[mount].kill()?;
         self.end_stops(mount);
@@ -504,7 +501,7 @@ impl Run<'_> {
     }
 
     /// All that the guest has not told its server is lost, as with a client machine that loses its power.
-    fn kill_guest(&mut self) -> Result<(), CoherenceError> {
+    fn kill_guest(&mut self) -> Result<(), RunError> {
         self.resumed.retain(|(_, other)| match other {
             Fault::StopWorker(post) => !Self::in_guest(self.posts[*post].door),
             other => *other != Fault::StopGuest,
@@ -525,7 +522,7 @@ impl Run<'_> {
     }
 
     /// Everybody comes to an end, and is asked how.
-    fn end(&mut self) -> Result<(), CoherenceError> {
+    fn end(&mut self) -> Result<(), RunError> {
         self.resume(true)?;
         File::create(self.job.join("stop"))?;
         let ended = self.tell_all(&Order::Leave)?;
@@ -549,7 +546,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn check(mut self) -> Result<CoherenceReport, CoherenceError> {
+    fn check(mut self) -> Result<CoherenceReport, RunError> {
         let lives = self.lives.iter().enumerate().map(|(number, life)| evidence::Life {
             number: number as u32,
             door: DOORS[life.door].0.to_owned(),

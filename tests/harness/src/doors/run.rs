@@ -4,7 +4,7 @@ use super::differences::{agree, kind_of};
 use super::draw::Draw;
 use super::hands::Hand;
 use super::step::{self, Answer, Held, Kind, Place, Step};
-use super::{Doors, DoorsError, DoorsReport};
+use super::{Doors, DoorsReport, RunError};
 use crate::daemon::Daemon;
 use crate::power::Door;
 use std::collections::{BTreeMap, VecDeque};
@@ -55,7 +55,7 @@ fn parse(line: &str) -> Option<(Door, Step)> {
 }
 
 impl Run<'_> {
-    pub(super) fn all(&mut self) -> Result<(), DoorsError> {
+    pub(super) fn all(&mut self) -> Result<(), RunError> {
         self.begin(TREE)?;
         for line in &self.doors.replayed {
             let (door, step) = parse(line).ok_or_else(|| io::Error::other(format!("no step: {line}")))?;
@@ -76,7 +76,7 @@ impl Run<'_> {
     }
 
     /// All hands go to an empty tree.
-    pub(super) fn begin(&mut self, tree: &str) -> Result<(), DoorsError> {
+    pub(super) fn begin(&mut self, tree: &str) -> Result<(), RunError> {
         for (hand, make) in [("fuse", true), ("fuse-twin", true), ("nfs", false), ("nfs-twin", false)] {
             let answer = self.ask(hand, &Step::Begin { tree: tree.to_owned(), make })?;
             if answer != Answer::Done {
@@ -87,7 +87,7 @@ impl Run<'_> {
     }
 
     /// One step at a door and at its twin.
-    pub(super) fn one(&mut self, door: Door, step: &Step) -> Result<(), DoorsError> {
+    pub(super) fn one(&mut self, door: Door, step: &Step) -> Result<(), RunError> {
         let text = serde_json::to_string(step).map_err(io::Error::from)?;
         self.remember(format!("{} {} {text}", self.step, name(door)));
         if self.doors.shrinks {
@@ -139,7 +139,7 @@ impl Run<'_> {
         step: &Step,
         answer: &Answer,
         reference: &Answer,
-    ) -> Result<bool, DoorsError> {
+    ) -> Result<bool, RunError> {
         match step {
             Step::SeekData { held, offset } | Step::SeekHole { held, offset } => {
                 return self.seeks_agree(door, step, (*held, *offset), answer);
@@ -161,7 +161,7 @@ impl Run<'_> {
 
     /// A client that holds a folder does not learn that it was moved at the other door until it looks there, and
     /// refuses by itself to move a folder into what it takes for a part of it.
-    fn find_held(&mut self, door: Door, step: &Step) -> Result<(), DoorsError> {
+    fn find_held(&mut self, door: Door, step: &Step) -> Result<(), RunError> {
         for held in step.held() {
             if let Answer::Text(path) = self.ask(twin(door), &Step::Where { held })? {
                 self.ask(name(door), &Step::Stat { at: Place { from: None, path } })?;
@@ -177,11 +177,11 @@ impl Run<'_> {
         step: &Step,
         (held, offset): (Held, u64),
         answer: &Answer,
-    ) -> Result<bool, DoorsError> {
+    ) -> Result<bool, RunError> {
         let Answer::Stat(seen) = self.ask(twin(door), &Step::StatHeld { held })? else { return Ok(false) };
         let size = seen.size.unwrap_or(0);
         let mut first_data = |offset| match self.ask(twin(door), &Step::FirstData { held, offset })? {
-            Answer::Count(at) => Ok::<u64, DoorsError>(at),
+            Answer::Count(at) => Ok::<u64, RunError>(at),
             _ => Ok(u64::MAX),
         };
         let next = first_data(offset)?;
@@ -204,7 +204,7 @@ impl Run<'_> {
         step: &Step,
         answer: &Answer,
         reference: &Answer,
-    ) -> Result<String, DoorsError> {
+    ) -> Result<String, RunError> {
         match (step, answer, reference) {
             (Step::Read { held, offset, .. }, Answer::Bytes(_, ours), Answer::Bytes(_, theirs)) => {
                 let block = ours.iter().zip(theirs).position(|(ours, theirs)| ours != theirs).unwrap_or(0);
@@ -251,23 +251,23 @@ impl Run<'_> {
         }
     }
 
-    fn ask(&mut self, hand: &str, step: &Step) -> Result<Answer, DoorsError> {
+    fn ask(&mut self, hand: &str, step: &Step) -> Result<Answer, RunError> {
         self.tell(hand, step)?;
         self.hear(hand)
     }
 
-    fn tell(&mut self, hand: &str, step: &Step) -> Result<(), DoorsError> {
+    fn tell(&mut self, hand: &str, step: &Step) -> Result<(), RunError> {
         let told = self.hands.get_mut(hand).map(|hand| hand.tell(step));
         told.unwrap_or(Err(ErrorKind::NotFound.into())).map_err(|err| self.gone(hand, &err))
     }
 
-    fn hear(&mut self, hand: &str) -> Result<Answer, DoorsError> {
+    fn hear(&mut self, hand: &str) -> Result<Answer, RunError> {
         let heard = self.hands.get_mut(hand).map(Hand::hear);
         heard.unwrap_or(Err(ErrorKind::NotFound.into())).map_err(|err| self.gone(hand, &err))
     }
 
-    fn gone(&self, hand: &str, err: &io::Error) -> DoorsError {
-        DoorsError::Hand {
+    fn gone(&self, hand: &str, err: &io::Error) -> RunError {
+        RunError::Hand {
             step: self.step,
             seed: self.doors.seed,
             hand: hand.to_owned(),
@@ -277,9 +277,9 @@ impl Run<'_> {
         }
     }
 
-    fn different(&self, what: String) -> DoorsError {
+    fn different(&self, what: String) -> RunError {
         let (step, seed) = (self.step, self.doors.seed);
-        DoorsError::Different { step, seed, what, last: self.last(), daemon: self.daemon.log() }
+        RunError::Different { step, seed, what, last: self.last(), daemon: self.daemon.log() }
     }
 
     fn last(&self) -> String {

@@ -1,6 +1,6 @@
 //! Fewer steps that end in the same failure.
 
-use super::DoorsError;
+use super::RunError;
 use super::run::{Run, TREE};
 use super::step::Step;
 use crate::power::Door;
@@ -11,7 +11,7 @@ const TRIES_MAX: u32 = 400;
 
 impl Run<'_> {
     /// Leaves out what the failure does not need, in trees of their own; `error` itself when it does not come back.
-    pub(super) fn shrink(&mut self, error: DoorsError) -> Result<DoorsError, DoorsError> {
+    pub(super) fn shrink(&mut self, error: RunError) -> Result<RunError, RunError> {
         let mut steps = std::mem::take(&mut self.done);
         let Some(last) = steps.pop() else { return Ok(error) };
         let mut best = error;
@@ -44,22 +44,22 @@ impl Run<'_> {
         steps: &[(Door, Step)],
         last: &(Door, Step),
         difference: &str,
-    ) -> Result<Option<DoorsError>, DoorsError> {
+    ) -> Result<Option<RunError>, RunError> {
         self.begin(&format!("{}-{number}", TREE))?;
         (self.last, self.step) = (VecDeque::new(), 0);
         for (door, step) in steps {
             self.step += 1;
             match self.one(*door, step) {
                 Ok(()) => {}
-                Err(DoorsError::Different { .. }) => return Ok(None),
+                Err(RunError::Different { .. }) => return Ok(None),
                 Err(error) => return Err(error),
             }
         }
         self.step += 1;
         match self.one(last.0, &last.1) {
             Ok(()) => Ok(None),
-            Err(error @ DoorsError::Different { .. }) if self.difference == difference => Ok(Some(error)),
-            Err(DoorsError::Different { .. }) => Ok(None),
+            Err(error @ RunError::Different { .. }) if self.difference == difference => Ok(Some(error)),
+            Err(RunError::Different { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
