@@ -20,7 +20,7 @@ use drive::map::{DriveMap, StoreDamage};
 use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError, SplitGate};
 use env::block::files;
 use env::{Random, durable};
-use metadata::{LogReplica, StoreReplica};
+use metadata::{LogReplica, LogStatus, ReplicaStatus, StoreReplica, StoreState};
 use parking_lot::Mutex;
 use std::io;
 use std::ops::Range;
@@ -188,6 +188,35 @@ impl OpenDrive {
         self.store_failed.store(true, Ordering::Relaxed);
     }
 
+    /// Whether the log replica assigned at `since` takes part in all `shards`. If not, the log is marked as failed.
+    pub(crate) fn survey_log(&self, since: u64, shards: &[ReplicaStatus]) -> bool {
+        let intact = LogStatus { incarnation: self.incarnation(since), takes_part: true };
+        let is_intact = shards.iter().all(|shard| shard.log_replicas.contains(&intact));
+        self.log_failed.fetch_or(!is_intact, Ordering::Relaxed);
+        is_intact
+    }
+
+    /// [`Self::is_store_whole`], which also marks the store as failed if any shard has dropped it.
+    pub(crate) fn survey_store(&self, since: u64, shards: &[ReplicaStatus]) -> bool {
+        if self.store_states(since, shards).contains(&StoreState::Out) {
+            self.mark_store_failed();
+        }
+        self.is_store_whole(since, shards)
+    }
+
+    /// Whether the store replica assigned at `since` is complete in all `shards`.
+    pub(crate) fn is_store_whole(&self, since: u64, shards: &[ReplicaStatus]) -> bool {
+        self.store_states(since, shards)
+            .iter()
+            .all(|it| matches!(it, StoreState::Primary | StoreState::Whole))
+    }
+
+    fn store_states(&self, since: u64, shards: &[ReplicaStatus]) -> Vec<StoreState> {
+        let own = self.incarnation(since);
+        let stores = shards.iter().map(|shard| shard.stores.iter().find(|store| store.incarnation == own));
+        stores.map(|store| store.map_or(StoreState::Out, |store| store.state)).collect()
+    }
+
     /// Closes the log, then the chunk store.
     pub(crate) async fn close(&self) {
         let log = self.log.lock().take();
@@ -213,7 +242,7 @@ pub struct DriveSettings {
     pub random: Arc<dyn Random>,
     /// The machine.
     pub platform: Arc<dyn Platform>,
-    /// Open from cluster version 13.
+    /// Open once the cluster supports [`types::Feature::SplitChunks`].
     pub split_gate: SplitGate,
 }
 
@@ -344,7 +373,7 @@ impl DriveSettings {
         chunks.set_split_gate(self.split_gate.clone());
         let chunks = Arc::new(chunks);
         Ok(OpenDrive {
-            peer: Arc::new(peer::DrivePeer::new(&chunks)),
+            peer: self.platform.route_to_drive(Arc::new(peer::DrivePeer::new(&chunks))),
             chunks,
             map,
             log: Mutex::new(Some(log)),

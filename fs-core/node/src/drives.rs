@@ -22,13 +22,11 @@ use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
 use drive::{DriveError, DriveRequest, Writer};
 use futures_util::future::{TryFutureExt, join_all};
-use metadata::{
-    LogReplica, PersistBudget, ReplicaStatus, ShardConfig, ShardOptions, StoreReplica, StoreState,
-};
+use metadata::{LogReplica, PersistBudget, ReplicaStatus, ShardConfig, ShardOptions, StoreReplica};
 use namespace::Namespace;
 use parking_lot::RwLock;
 use placement::{CellState, DomainId, DriveInfo, DriveState, MapError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -233,11 +231,6 @@ impl DriveSet {
         self.layout.log_replicas.iter().filter_map(replica).collect()
     }
 
-    /// The usable log replicas of one shard; all shards use the same drives.
-    fn any_log_replicas(&self) -> Vec<LogReplica> {
-        self.layout.slots.shards().first().map_or(Vec::new(), |shard| self.log_replicas(*shard))
-    }
-
     /// The usable metadata store replicas, which all shards share.
     fn store_replicas(&self) -> Vec<StoreReplica> {
         let map = |placement: &cluster_map::ReplicaPlacement| {
@@ -248,8 +241,20 @@ impl DriveSet {
 
     /// The incarnations of the log and store replicas. The shards must be reopened when they change.
     fn incarnations(&self) -> (Vec<u128>, Vec<u128>) {
-        let log_replicas = self.any_log_replicas().iter().map(|replica| replica.incarnation).collect();
+        // All shards use the same drives.
+        let logs = self.layout.slots.shards().first().map_or(Vec::new(), |shard| self.log_replicas(*shard));
+        let log_replicas = logs.iter().map(|replica| replica.incarnation).collect();
         (log_replicas, self.store_replicas().iter().map(|map| map.incarnation).collect())
+    }
+
+    /// Marks the log and store replicas that any of the `shards` has dropped as failed.
+    fn mark_dropped_replicas(&self, shards: &[ReplicaStatus]) {
+        for at in &self.layout.log_replicas {
+            _ = self.placed_drive(at).map(|open| open.survey_log(at.since, shards));
+        }
+        for at in &self.layout.store_replicas {
+            _ = self.placed_drive(at).map(|open| open.survey_store(at.since, shards));
+        }
     }
 
     /// Reassigns replicas from unusable drives, but only if all `shards` can be opened from the replicas that
@@ -263,6 +268,7 @@ impl DriveSet {
         if !self.layout.reassign_replicas(log, map) {
             return false;
         }
+        debug_assert!(self.layout.map.epoch > before.map.epoch, "a moved replica must not count as intact");
         let (log_replicas, store_replicas) = self.intact_replicas(shards);
         let is_enough = log_replicas >= self.log_quorum() && store_replicas > 0;
         if !is_enough {
@@ -338,28 +344,6 @@ pub(crate) fn out_of_service(settings: &DriveSettings, number: u16, drive: Drive
 }
 
 impl DriveManager {
-    /// Takes over drives that are open and fenced, with the stripe store and shards on them.
-    pub fn new(
-        settings: DriveSettings,
-        writer: Writer,
-        current: DriveSet,
-        store: StripeStore,
-        shards: Shards,
-    ) -> DriveManager {
-        DriveManager {
-            lost_stripes: RwLock::new(loss::load(&settings)),
-            settings,
-            writer,
-            store,
-            shards,
-            current: RwLock::new(Arc::new(current)),
-            changing: AsyncMutex::default(),
-            changed: Notify::new(),
-            is_retired: AtomicBool::new(false),
-            invalidated: AtomicU64::new(u64::MAX),
-        }
-    }
-
     /// The current drives and cluster layout.
     pub fn current(&self) -> Arc<DriveSet> {
         self.current.read().clone()
@@ -428,6 +412,7 @@ impl DriveManager {
         let id = next_generation(info.id).ok_or(DriveChangeError::IdsExhausted(number))?;
         self.check_erasable(info.id, Erasure::Replace).await?;
         find(&self.current(), number)?.close_failed().await;
+        debug_assert!(failed(info.id), "a drive is erased only after the stored map has it as failed");
         self.settings.clear(bay, failed).await?;
         let share = info.weight;
         let bytes =
@@ -527,7 +512,7 @@ impl DriveManager {
         if self.rebuild_damaged_stores(&all).await? {
             return Ok(());
         }
-        all.iter().for_each(|status| mark_dropped_replicas(&current, status));
+        current.mark_dropped_replicas(&all);
         let mut next = DriveSet::clone(&current);
         if next.reassign_replicas(&all) {
             tracing::warn!(log_replicas = ?next.layout.log_replicas, store_replicas = ?next.layout.store_replicas, "moving metadata replicas");
@@ -549,7 +534,7 @@ impl DriveManager {
             }
             let (map, shards) = (open.map.clone(), current.layout.slots.shards());
             let drop_all = move || shards.into_iter().try_for_each(|shard| map.keep_only(shard, None));
-            let dropped = tokio::task::spawn_blocking(drop_all).await;
+            let dropped = self.settings.platform.workers().blocking(drop_all).await;
             if let Ok(Err(error)) = dropped {
                 tracing::warn!(bay = bay.number, %error, "an unassigned metadata store replica could not be deleted");
             }
@@ -573,7 +558,15 @@ impl DriveManager {
         if let Some(all) = shards::replica_status(&self.shards) {
             next.reassign_replicas(&all);
         }
-        next.layout.map.validate()?;
+        let layout = &next.layout;
+        debug_assert!(self.changing.try_lock().is_err(), "changes of the drives are serialized");
+        debug_assert!(layout.map.epoch >= before.layout.map.epoch, "the map's epoch never falls");
+        for all in [&layout.log_replicas, &layout.store_replicas] {
+            debug_assert!(all.iter().all(|at| at.since <= layout.map.epoch), "a replica's epoch is used up");
+            let drives = || all.iter().map(|at| at.drive).collect::<BTreeSet<_>>();
+            debug_assert_eq!(drives().len(), all.len(), "replicas are on distinct drives");
+        }
+        layout.map.validate()?;
         cluster_map::save(&self.settings.data_dir, &next.layout)?;
         self.store.update(next.layout.map.clone(), next.peers())?;
         let moves = before.incarnations() != next.incarnations();
@@ -603,25 +596,6 @@ impl DriveManager {
         let drives = DriveSet::clone(&self.current());
         *self.current.write() = Arc::new(DriveSet { bays: Vec::new(), ..drives.clone() });
         (drives, closed)
-    }
-}
-
-/// Marks the log and store replicas that the shard has dropped as failed.
-fn mark_dropped_replicas(current: &DriveSet, status: &ReplicaStatus) {
-    for placement in &current.layout.log_replicas {
-        let Some(open) = current.placed_drive(placement) else { continue };
-        let incarnation = open.incarnation(placement.since);
-        if !status.log_replicas.iter().any(|replica| replica.incarnation == incarnation && replica.takes_part)
-        {
-            open.mark_log_failed();
-        }
-    }
-    for placement in &current.layout.store_replicas {
-        let Some(open) = current.placed_drive(placement) else { continue };
-        let incarnation = open.incarnation(placement.since);
-        if status.stores.iter().any(|map| map.incarnation == incarnation && map.state == StoreState::Out) {
-            open.mark_store_failed();
-        }
     }
 }
 

@@ -22,6 +22,7 @@ pub async fn run(drives: Arc<DriveManager>) {
             tracing::error!(%error, "the metadata replicas could not follow the drives and the protection");
         }
         tokio::select! {
+            biased;
             () = changed => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }

@@ -10,7 +10,7 @@ use env::{Engine, Random, durable};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use types::DriveId;
+use types::{DriveId, Feature};
 
 /// An empty file in an added bay. The option `drive_size` does not apply to such a drive.
 const ADDED: &str = "added";
@@ -181,9 +181,9 @@ pub async fn grow_drives(
         }
         let refusal = if new < old {
             Some("a drive cannot shrink".to_owned())
-        } else if cluster_version < namespace::VERSION_2 {
+        } else if !Feature::LayoutChanges.is_in(cluster_version) {
             Some("run `plexus upgrade finish` first, then restart".to_owned())
-        } else if cluster_version < namespace::VERSION_13
+        } else if !Feature::DriveFiles.is_in(cluster_version)
             && !files::file_bytes_max(&path.join("chunks"), bytes).is_ok_and(|most| bytes <= most)
         {
             Some("this size needs several files; run `plexus upgrade finish` first, then restart".to_owned())

@@ -5,7 +5,7 @@ use crate::bays::{Bay, BayError, Inspected};
 use crate::shards;
 use control::cluster_map::{ClusterLayout, ReplicaPlacement};
 use control::topology::drive_number;
-use metadata::{LogReplica, ReplicaStatus, StoreReplica, StoreState};
+use metadata::{LogReplica, ReplicaStatus, StoreReplica};
 use std::collections::BTreeSet;
 use types::ShardId;
 
@@ -59,9 +59,7 @@ impl DriveSet {
             let Some(open) = self.placed_drive(placement).filter(|open| open.has_store()) else {
                 return false;
             };
-            let incarnation = open.incarnation(placement.since);
-            let state = status.stores.iter().find(|map| map.incarnation == incarnation).map(|map| map.state);
-            matches!(state, Some(StoreState::Primary | StoreState::Whole))
+            open.is_store_whole(placement.since, std::slice::from_ref(status))
                 && !open.map.damage().iter().any(|damage| damage.shard == shard && !damage.is_deleted)
         })
     }
@@ -112,7 +110,7 @@ impl DriveManager {
                 }
                 tracing::warn!(bay = bay.number, shard = shard.0, "rebuilding a damaged metadata store");
                 let map = open.map.clone();
-                match tokio::task::spawn_blocking(move || map.keep_only(shard, None)).await {
+                match self.settings.platform.workers().blocking(move || map.keep_only(shard, None)).await {
                     Ok(Ok(())) => drop(deleted.insert(shard)),
                     _ => open.mark_store_failed(),
                 }

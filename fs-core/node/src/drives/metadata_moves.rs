@@ -10,11 +10,11 @@ use control::cluster_map::{ReplicaPlacement, weight};
 use control::snapshot::{CONTROL_SHARD, ControlMachine};
 use control::topology::Adopted;
 use control::topology::drive_replicas::DriveReplicas;
-use metadata::{MIRRORED_LOGS, ReplicaStatus, Shard, ShardConfig, StoreState};
+use metadata::{MIRRORED_LOGS, ReplicaStatus, Shard, ShardConfig};
 use placement::SlotTable;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use types::DriveId;
+use types::{DriveId, Feature};
 
 /// `old`, followed by those of `new` that it lacks.
 fn union(old: &[ReplicaPlacement], new: &[ReplicaPlacement]) -> Vec<ReplicaPlacement> {
@@ -24,13 +24,8 @@ fn union(old: &[ReplicaPlacement], new: &[ReplicaPlacement]) -> Vec<ReplicaPlace
 impl DriveSet {
     /// Whether a store replica is complete in all shards.
     fn is_store_whole(&self, placement: &ReplicaPlacement, shards: &[ReplicaStatus]) -> bool {
-        self.placed_drive(placement).filter(|open| open.has_store()).is_some_and(|open| {
-            let incarnation = open.incarnation(placement.since);
-            let is_whole = |state| matches!(state, StoreState::Primary | StoreState::Whole);
-            shards.iter().all(|shard| {
-                shard.stores.iter().any(|map| map.incarnation == incarnation && is_whole(map.state))
-            })
-        })
+        self.placed_drive(placement)
+            .is_some_and(|open| open.has_store() && open.is_store_whole(placement.since, shards))
     }
 
     fn is_log_usable(&self, placement: &ReplicaPlacement) -> bool {
@@ -44,7 +39,7 @@ impl DriveManager {
     #[env::boxed]
     pub async fn settle_replicas(&self) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
-        while self.shards.cluster_version() >= namespace::VERSION_2 && self.settle_once().await? {}
+        while Feature::LayoutChanges.is_in(self.shards.cluster_version()) && self.settle_once().await? {}
         Ok(())
     }
 
@@ -52,6 +47,8 @@ impl DriveManager {
     async fn settle_once(&self) -> Result<bool, DriveChangeError> {
         let current = self.current();
         let Some(status) = shards::replica_status(&self.shards) else { return Ok(false) };
+        // A joint configuration cannot be opened with a log replica that has failed.
+        current.mark_dropped_replicas(&status);
         let mut next = DriveSet::clone(&current);
         for bay in current.bays.iter().filter(|bay| bay.serves()) {
             next.layout.map.set_weight(bay.drive, weight(bay.size));

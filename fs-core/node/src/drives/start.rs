@@ -1,6 +1,6 @@
 //! Starts the shards and the stripe store on open drives, and detects when only another start can help them.
 
-use super::{DriveManager, DriveSet};
+use super::{DriveManager, DriveSet, loss};
 use crate::bays::{Bay, DriveSettings};
 use crate::shards;
 use data::{StripeStore, StripeStoreConfig};
@@ -34,7 +34,18 @@ impl DriveManager {
                 })
             })?;
         shards.raise_cluster_version(version).await.map_err(|error| error.to_string())?;
-        Ok(DriveManager::new(settings, writer, drives, store, shards))
+        Ok(DriveManager {
+            lost_stripes: loss::load(&settings).into(),
+            settings,
+            writer,
+            store,
+            shards,
+            current: Arc::new(drives).into(),
+            changing: Default::default(),
+            changed: Default::default(),
+            is_retired: false.into(),
+            invalidated: u64::MAX.into(),
+        })
     }
 
     /// Whether a shard has stopped, and a metadata store has failed on a drive that works and has space.
@@ -52,6 +63,6 @@ impl DriveManager {
         let has_space = move || {
             failed.iter().any(|it| it.left().is_ok_and(|left| left.bytes >= it.whole / HEADROOM_DIVISOR))
         };
-        tokio::task::spawn_blocking(has_space).await.unwrap_or(false)
+        self.settings.platform.workers().blocking(has_space).await.unwrap_or(false)
     }
 }

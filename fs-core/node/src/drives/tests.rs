@@ -12,10 +12,9 @@ use drive::{ChunkStore, Incarnation, Writer};
 use env::SystemRandom;
 use env::sim::SimDisk;
 use metadata::Member;
-use namespace::NEWEST_VERSION;
 use std::sync::Arc;
 use tempfile::TempDir;
-use types::DriveId;
+use types::{DriveId, NEWEST_VERSION};
 
 async fn start(drives: u16, parity: u8) -> (TempDir, DriveManager) {
     let (dir, shape) = (tempfile::tempdir().unwrap(), (drives, 1 + parity, parity));
