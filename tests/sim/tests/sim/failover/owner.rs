@@ -142,7 +142,8 @@ pub(crate) async fn start_owner(
     let config = ShardSetConfig { slots, members, machine, executor: 1, epoch, clock: clock.clone() };
     let shards = ShardSet::open(config, &*random).await.map_err(|error| error.to_string())?;
     // Before version 9, the list of sessions is a document.
-    let version = if seed % 4 == 3 { namespace::VERSION_8 } else { namespace::NEWEST_VERSION };
+    let version =
+        if seed % 4 == 3 { types::Feature::StoredSessions.version() - 1 } else { types::NEWEST_VERSION };
     shards.raise_cluster_version(version).await.map_err(|error| error.to_string())?;
     let workers = env::sim::workers(random.clone());
     let options = Options { grace, workers, ..Options::default() };

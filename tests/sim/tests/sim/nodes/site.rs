@@ -285,7 +285,7 @@ fn first_states(shape: Shape, founding: Founding) -> Vec<NodeState> {
     for (name, content) in [
         (topology::DOCUMENT, topology.encode()),
         (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
-        (snapshot::VERSION_DOCUMENT, snapshot::encode(&namespace::NEWEST_VERSION)),
+        (snapshot::VERSION_DOCUMENT, snapshot::encode(&types::NEWEST_VERSION)),
     ] {
         snapshot.put(name, 0, content).unwrap();
     }

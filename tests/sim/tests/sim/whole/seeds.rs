@@ -41,6 +41,8 @@ struct Outcome {
     /// Bytes copied to other drives, and drives removed after a drain.
     moved: u64,
     drained: u64,
+    /// Lives in which metadata replicas moved under the workload.
+    replica_moves: u64,
 }
 
 impl Outcome {
@@ -55,6 +57,7 @@ impl Outcome {
         self.removed += one.removed;
         self.moved += one.moved;
         self.drained += one.drained;
+        self.replica_moves += one.replica_moves;
     }
 
     fn note(&mut self, core: &Core) {
@@ -63,6 +66,7 @@ impl Outcome {
         self.freed += background.freed;
         self.reconstructed += counters.reconstructed;
         self.repaired += counters.repaired;
+        self.replica_moves += u64::from(core.have_replicas_moved());
     }
 }
 
@@ -82,7 +86,7 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
     for life in 0..1 + random.below(4) + u64::from(resizes) {
         site.draw_fates();
         if resizes && life > 0 {
-            site.resize();
+            site.plan_resize();
         }
         let until = Duration::from_micros(random.below(if resizes { 200_000 } else { 40_000 }));
         let rebuilds = random.below(2) == 0 || resizes;
@@ -111,12 +115,13 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
     site.live(async |core| {
         begin(&mut clients, &mut tenant, core, true).await;
         assert_eq!(core.repair(&moved).await, 0, "steps of the repair failed although no drive has a fault");
+        core.metadata_protected().await;
         core.scrub().await;
         core.check().await;
         outcome.note(core);
         core.close().await;
     });
-    (outcome.moved, outcome.drained) = (moved.load(Ordering::Relaxed), site.finish_drains());
+    (outcome.moved, outcome.drained) = (moved.load(Ordering::Relaxed), site.drained());
     if site.lose_others() {
         site.live(async |core| begin(&mut clients, &mut tenant, core, true).await);
         site.end_faults();
@@ -190,21 +195,22 @@ fn all_of(seeds: Range<u64>, threads: usize) -> Outcome {
 
 /// Runs enough seeds to meet every kind of event.
 fn cover(seeds: Range<u64>) {
-    let all = all_of(seeds, 1);
+    let all = all_of(seeds.clone(), 1);
     let met = [all.again, all.lost, all.folded, all.freed, all.reconstructed, all.repaired, all.removed];
-    assert!(met.iter().all(|number| *number > 0) && all.steps > 10_000, "{all:?}");
+    assert!(met.iter().all(|number| *number > 0) && all.replica_moves > 0, "{all:?}");
+    assert!(all.steps > 50 * (seeds.end - seeds.start), "{all:?}");
 }
 
 #[test]
-fn the_first_200_seeds() {
-    cover(0..200);
+fn the_first_150_seeds() {
+    cover(0..150);
 }
 
 #[test]
 #[ignore = "run by the long run further-seeds"]
 fn further_seeds_up_to_1000() {
-    for first in (200..1000).step_by(200) {
-        cover(first..first + 200);
+    for first in (150..1000).step_by(170) {
+        cover(first..first + 170);
     }
 }
 
@@ -224,10 +230,8 @@ fn further_seeds_with_added_and_drained_drives() {
 #[test]
 #[ignore = "run by the long run seeds"]
 fn chosen_seeds() {
-    let number = |name, or| std::env::var(name).map_or(or, |number| number.parse().expect("a number"));
-    let (first, count) = (number("PLEXUS_SEED", 1000), number("PLEXUS_SEEDS", 1));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    all_of(first..first + count, threads);
+    all_of(crate::replay::chosen_seeds(200), threads);
 }
 
 #[test]

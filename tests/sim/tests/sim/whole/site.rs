@@ -1,37 +1,34 @@
 //! Drives that outlive the processes that run on them, and one process after another.
 
-use crate::whole::bugs::{Bug, Forgetful};
-use crate::whole::drive::{Drive, Fate, Way};
-use data::{ChunkPeer, StripeStore, StripeStoreConfig};
-use drive::log::{DriveLog, LogOptions};
-use drive::{ChunkKey, ChunkStore, Writer};
+use crate::whole::bugs::Bug;
+use crate::whole::drive::{CHUNK_FILE_BYTES, Drive, Fate};
+use crate::whole::machine::Machine;
+use control::cluster_map::{self, ClusterLayout, ReplicaPlacement, weight};
+use drive::{ChunkInfo, ChunkKey, SplitGate};
 use env::sim::SimClock;
-use env::{Clock, Random, SeededRandom};
+use env::{Random, SeededRandom};
 use frontend::{DataPlane, Frontend, Options};
-use map::{Machine, MapError};
-use metadata::{
-    Locking, LogReplica, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
-    StoreReplica,
-};
-use namespace::Namespace;
+use map::MapError;
+use metadata::{Locking, MetadataError, ShardOptions, StoreState};
+use node::bays::DriveSettings;
+use node::drives::{DriveChangeError, DriveManager, DriveSet};
+use node::shards::{ShardHandle, replica_status, start_frontend};
 use parking_lot::Mutex;
 use placement::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
-use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tempfile::TempDir;
 use tokio::time::Instant;
 use types::limits::COMMAND_BYTES_MAX;
-use types::{DriveId, FileId, ShardId};
+use types::{DriveId, FileId, NEWEST_VERSION, ShardId};
 
 pub(crate) type Files = Frontend;
 
-/// Small, so that a shard that is in the way of others is told so.
-const LOG: LogOptions = LogOptions { file_bytes: 16 << 10, purge_bytes: 32 << 10 };
+const CLUSTER: [u8; 16] = [7; 16];
 /// What takes longer never ends.
 const LIFE_MAX: Duration = Duration::from_secs(300);
-/// Distance of the ids of drives that follow each other in one place.
-const LIVES: u32 = 100;
 /// A cluster grows no further.
 const DRIVES_MAX: usize = 9;
 
@@ -46,18 +43,20 @@ pub(crate) struct Size {
 /// What is there when the power is off.
 pub(crate) struct Site {
     random: Arc<SeededRandom>,
-    drives: Vec<Drive>,
-    map: Arc<Mutex<ClusterMap>>,
-    slots: SlotTable,
+    /// The data directory.
+    directory: TempDir,
+    /// By the number of the bay.
+    drives: Arc<Mutex<Vec<Drive>>>,
     options: Options,
     shards: ShardOptions,
     bug: Option<Bug>,
     lives: u32,
-    /// A life has begun in which everything was there.
-    founded: bool,
+    /// The next start adds or drains a drive.
+    is_resize_due: bool,
     /// How far all lives together have come.
     age: Duration,
-    /// The drives that faults may meet: as many as may be lost.
+    /// The bays that faults may meet: as many as may be lost. A failure moves replicas only off these, so a quorum of
+    /// the logs and a complete store stay on the others.
     victims: Vec<usize>,
 }
 
@@ -66,25 +65,17 @@ pub(crate) struct Core {
     pub(crate) files: Files,
     pub(crate) top: FileId,
     pub(crate) began: Instant,
-    pub(crate) store: StripeStore,
-    pub(crate) peers: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
-    shards: ShardSet<Shard>,
-    pub(crate) chunks: BTreeMap<DriveId, Arc<ChunkStore>>,
-    pub(crate) map: Arc<Mutex<ClusterMap>>,
-    slots: SlotTable,
+    pub(crate) manager: Arc<DriveManager>,
+    /// The layout when the frontend started.
+    first_layout: ClusterLayout,
 }
 
 impl Site {
     pub(crate) fn new(seed: u64, size: Size, bug: Option<Bug>) -> Site {
         let random = Arc::new(SeededRandom::new(seed));
-        let drives: Vec<Drive> = (0..size.drives).map(|n| Drive::new(n, &random)).collect();
-        let info = |drive: &Drive| {
-            let (id, domain) = (drive.id, DomainId(drive.id.0));
-            DriveInfo { id, domain, weight: 1, state: DriveState::Up }
-        };
-        let scheme: Scheme = size.scheme.parse().unwrap();
-        let map = ClusterMap::create([7; 16], scheme, drives.iter().map(info).collect()).unwrap();
-        let slots = SlotTable::even(size.shards).unwrap();
+        let drives: Vec<Drive> = (0..size.drives).map(|_| Drive::new(&random)).collect();
+        let (directory, scheme) = (tempfile::tempdir_in("/dev/shm").unwrap(), size.scheme.parse().unwrap());
+        cluster_map::save(directory.path(), &first_layout(size, scheme)).unwrap();
         let options = Options {
             grace: Duration::from_secs(5),
             dirty_age: Duration::from_millis(1 + random.below(200)),
@@ -107,9 +98,8 @@ impl Site {
         while victims.len() > scheme.parity() {
             victims.remove(random.below(victims.len() as u64) as usize);
         }
-        let map = Arc::new(Mutex::new(map));
-        let (lives, founded, age) = (0, false, Duration::ZERO);
-        Site { random, drives, map, slots, options, shards, bug, lives, founded, age, victims }
+        let (drives, age) = (Arc::new(Mutex::new(drives)), Duration::ZERO);
+        Site { random, directory, drives, options, shards, bug, lives: 0, is_resize_due: false, age, victims }
     }
 
     pub(crate) fn random(&self) -> Arc<SeededRandom> {
@@ -118,70 +108,93 @@ impl Site {
 
     /// Draws what becomes of the drives that faults may meet, until the end of the next life.
     pub(crate) fn draw_fates(&mut self) {
-        // A shard is made on all its homes or not at all.
-        if !self.founded {
+        // A shard is created on all its log replicas or not at all.
+        if self.lives == 0 {
             return;
         }
         // Often all that may be lost at once is.
         let all = self.random.below(4) == 0;
-        for n in self.victims.clone() {
-            match self.random.below(6) {
-                _ if all => self.replace(n),
-                0 => self.replace(n),
-                1 => self.drives[n].rot(&self.random),
+        // Drives die together: a shard whose primary store fails while it is reopened stops until the next start.
+        let death = Duration::from_micros(self.random.below(30_000));
+        let mut drives = self.drives.lock();
+        for &n in &self.victims {
+            match if all { 0 } else { self.random.below(6) } {
+                0 => drives[n] = Drive::new(&self.random),
+                1 => drives[n].rot(&self.random),
                 _ => {}
             }
-            self.drives[n].fate = Drive::some_fate(&self.random);
+            drives[n].fate = Drive::some_fate(&self.random, death);
         }
     }
 
-    /// Adds a drive without metadata, or begins to drain one that no fault meets, or both.
-    pub(crate) fn resize(&mut self) {
-        let mut map = self.map.lock();
+    /// Has the next start add a drive, or begin to drain one that no fault meets, or both.
+    pub(crate) fn plan_resize(&mut self) {
+        self.is_resize_due = true;
+    }
+
+    async fn resize(&self, manager: &DriveManager) {
+        let (map, bays) = (manager.current().layout.map.clone(), self.drives.lock().len());
         let can_drain = map.domains_up() > map.scheme.width();
-        if self.drives.len() < DRIVES_MAX && (!can_drain || self.random.below(2) == 0) {
-            let new = Drive::new(self.drives.len() as u32, &self.random);
-            let (id, domain) = (new.id, DomainId(new.id.0));
-            map.add_drive(DriveInfo { id, domain, weight: 1, state: DriveState::Up }).unwrap();
-            self.drives.push(new);
+        let adds = bays < DRIVES_MAX && (!can_drain || self.random.below(2) == 0);
+        if adds {
+            self.drives.lock().push(Drive::new(&self.random));
+            manager.add(&self.bay(bays), None).await.unwrap();
         }
-        let n = self.random.below(self.drives.len() as u64) as usize;
-        let (id, mut drained) = (self.drives[n].id, map.clone());
-        let is_eligible = !self.victims.contains(&n) && map.is(id, DriveState::Up);
-        if is_eligible && self.random.below(3) > 0 && drained.drain(&[id], 0).is_ok() {
-            *map = drained;
+        let n = self.random.below(bays as u64 + u64::from(adds)) as u32;
+        // Only the bays of victims get new drives, so the id is the bay's number.
+        let is_up = manager.current().layout.map.is(DriveId(n), DriveState::Up);
+        if is_up && !self.victims.contains(&(n as usize)) && self.random.below(3) > 0 {
+            let drained = manager.drain(n, 0).await;
+            assert!(matches!(drained, Ok(()) | Err(DriveChangeError::Map(_))), "{drained:?}");
         }
     }
 
-    /// Removes the drained drives that have no metadata. Returns their number.
-    pub(crate) fn finish_drains(&mut self) -> u64 {
-        let mut map = self.map.lock();
-        let logs = &self.drives[..=2 * map.scheme.parity()];
-        map.finish_drains(|id| logs.iter().any(|drive| drive.id == id)).len() as u64
+    /// The number of drives that have been removed after a drain.
+    pub(crate) fn drained(&self) -> u64 {
+        self.stored_layout().map.drives.iter().filter(|drive| drive.state == DriveState::Removed).count()
+            as u64
     }
 
     /// From now on all drives are fine.
     pub(crate) fn end_faults(&mut self) {
-        self.drives.iter_mut().for_each(|drive| drive.fate = Fate::Fine);
+        self.drives.lock().iter_mut().for_each(|drive| drive.fate = Fate::Fine);
     }
 
     /// As many drives go as may, none of those that faults have met. Whether any does.
     pub(crate) fn lose_others(&mut self) -> bool {
-        let others: Vec<usize> = (0..self.drives.len()).filter(|n| !self.victims.contains(n)).collect();
-        others.into_iter().take(self.victims.len()).for_each(|n| self.drives[n].fate = Fate::Away);
+        let mut drives = self.drives.lock();
+        let others = (0..drives.len()).filter(|n| !self.victims.contains(n));
+        others.take(self.victims.len()).for_each(|n| drives[n].fate = Fate::Away);
         !self.victims.is_empty()
     }
 
-    /// Puts an empty drive in the place of one that is gone for good.
-    fn replace(&mut self, n: usize) {
-        let old = self.drives[n].id;
-        let new = Drive::new(old.0 + LIVES, &self.random);
-        let mut map = self.map.lock();
-        map.fail_drive(old).unwrap();
-        let (id, domain) = (new.id, DomainId(n as u32));
-        map.add_drive(DriveInfo { id, domain, weight: 1, state: DriveState::Up }).unwrap();
-        map.replace_lost();
-        self.drives[n] = new;
+    fn bay(&self, number: usize) -> PathBuf {
+        self.directory.path().join(format!("drive-{number}"))
+    }
+
+    fn stored_layout(&self) -> ClusterLayout {
+        let path = self.directory.path().join("cluster-map");
+        cluster_map::parse(&path, &fs::read_to_string(&path).unwrap()).unwrap()
+    }
+
+    /// Replaces the drives that are present and cannot be opened: lost ones, and those whose first blocks are damaged.
+    async fn replace_unusable(&self, manager: &DriveManager, lags: &[Duration]) {
+        let unusable = |set: Arc<DriveSet>| -> Vec<(u16, Option<String>)> {
+            let bays = set.bays.iter().filter(|bay| !set.serves(bay.drive));
+            bays.map(|bay| (bay.number, bay.open.as_ref().err().cloned())).collect()
+        };
+        for (number, error) in unusable(manager.current()) {
+            let n = usize::from(number);
+            let fate = self.drives.lock()[n].fate;
+            if fate == Fate::Away {
+                continue;
+            }
+            assert!(self.victims.contains(&n), "drive {n} cannot be opened: {error:?}");
+            let new = Drive { fate, ..Drive::new(&self.random) };
+            new.begin(lags[n]);
+            self.drives.lock()[n] = new;
+            manager.replace(number.into(), false).await.unwrap();
+        }
     }
 
     /// A process from its start until `life` has ended; what it has not done by then it never will.
@@ -191,9 +204,9 @@ impl Site {
         let outcome = runtime.block_on(async {
             let began = Instant::now();
             let core = tokio::time::timeout(LIFE_MAX, self.start()).await.expect("it does not start");
-            self.founded = true;
             let random = SeededRandom::new(self.random.next());
-            let fates = self.drives.iter().map(|drive| drive.fare(&random));
+            let drives = self.drives.lock().clone();
+            let fates = drives.iter().map(|drive| drive.fare(&random));
             let outcome = tokio::select! {
                 biased;
                 outcome = tokio::time::timeout(LIFE_MAX, life(&core)) => outcome.expect("it hangs"),
@@ -205,8 +218,10 @@ impl Site {
         // With it goes every task.
         drop(runtime);
         let mood = self.random.below(3);
-        for drive in &self.drives {
+        for (n, drive) in self.drives.lock().iter().enumerate() {
             drive.lose_power(if mood == 2 { self.random.below(2) == 0 } else { mood == 1 });
+            // A lock ends with its process, whatever references to the drive have leaked.
+            let _ = fs::remove_file(self.bay(n).join("lock"));
         }
         outcome
     }
@@ -217,114 +232,76 @@ impl Site {
         let random = Arc::new(SeededRandom::new(self.random.next()));
         let clock = Arc::new(SimClock::new());
         clock.jump(self.age.as_secs() as i64 + i64::from(self.lives));
-        let writer = Writer { id: 1, epoch: u64::from(self.lives) };
-        let mut chunks = BTreeMap::new();
         // Often those that will not be lost have what others have only a while later.
         let others_lag = random.below(3) == 0;
-        for n in 0..self.drives.len() {
-            let lags = if others_lag { !self.victims.contains(&n) } else { random.below(2) == 0 };
-            let lag = Duration::from_micros(if lags { random.below(8_000) } else { 0 });
-            self.drives[n].begin(lag);
-            if self.drives[n].fate == Fate::Away || self.map.lock().is(self.drives[n].id, DriveState::Removed)
-            {
-                continue;
-            }
-            let mut opened = self.drives[n].open_chunks(&random).await;
-            if let Err(error) = &opened {
-                assert!(self.victims.contains(&n), "drive {n} cannot be opened: {error}");
-                // What it has lied about, or what has rotten, is its first block: somebody puts another in its place.
-                if self.drives[n].fate == Fate::Fine {
-                    self.replace(n);
-                    self.drives[n].begin(lag);
-                    opened = self.drives[n].open_chunks(&random).await;
-                }
-            }
-            if let Ok(store) = opened {
-                store.fence(writer).await.unwrap();
-                chunks.insert(self.drives[n].id, Arc::new(store));
-            }
+        let mut lags = Vec::new();
+        for (n, drive) in self.drives.lock().iter().enumerate() {
+            let is_late = if others_lag { !self.victims.contains(&n) } else { random.below(2) == 0 };
+            lags.push(Duration::from_micros(if is_late { random.below(8_000) } else { 0 }));
+            drive.begin(lags[n]);
         }
-        let shards = self.open_shards(clock.clone(), &random).await;
-        let peer = |(id, store): (&DriveId, &Arc<ChunkStore>)| {
-            let way = Way { store: store.clone(), random: random.clone() };
-            (*id, Arc::new(way) as Arc<dyn ChunkPeer>)
+        let (drives, shards, bug) = (self.drives.clone(), self.shards, self.bug);
+        let settings = DriveSettings {
+            data_dir: self.directory.path().to_owned(),
+            cluster: CLUSTER,
+            bytes: CHUNK_FILE_BYTES,
+            cache_bytes: 1 << 20,
+            random: random.clone(),
+            platform: Arc::new(Machine { drives, random: random.clone(), clock: clock.clone(), shards, bug }),
+            split_gate: SplitGate::opened(),
         };
-        let (map, peers) = (self.map.lock().clone(), chunks.iter().map(peer).collect::<BTreeMap<_, _>>());
-        let config = StripeStoreConfig { map, peers: peers.clone(), writer, random: random.clone() };
-        let store = StripeStore::open(config).unwrap();
-        let plane = DataPlane::start(store.clone(), Arc::new(|| frontend::Room::Ample)).await;
-        let options = self.options.clone();
+        let set = DriveSet::open(self.stored_layout(), &settings, self.lives > 1).await.unwrap();
+        let manager = Arc::new(DriveManager::start(set, settings, self.lives, NEWEST_VERSION).await.unwrap());
+        self.replace_unusable(&manager, &lags).await;
+        if std::mem::take(&mut self.is_resize_due) {
+            self.resize(&manager).await;
+        }
+        place_replicas(&manager).await;
+        let plane = DataPlane::start(manager.store().clone(), Arc::new(|| frontend::Room::Ample)).await;
+        let (shards, options) = (manager.shards().clone(), self.options.clone());
         let files = match self.bug {
             Some(Bug::Reclamation) => {
-                frontend::sim::start_freeing_early(shards.clone(), plane, options, clock, &*random).await
+                frontend::sim::start_freeing_early(shards, plane, options, clock, &*random).await
             }
-            _ => Frontend::start(shards.clone(), plane, options, clock, &*random).await,
+            _ => start_frontend(shards, plane, options, clock, &*random).await,
         };
         let files = files.unwrap();
         let top = FileId::root(files.make_filesystem("default", &*random).await.unwrap());
-        let (map, slots) = (self.map.clone(), self.slots.clone());
-        Core { files, top, began, store, peers, shards, chunks, map, slots }
+        env::spawn(node::replica_monitor::run(manager.clone()));
+        let first_layout = manager.current().layout.clone();
+        Core { files, top, began, manager, first_layout }
     }
+}
 
-    fn machine(&self) -> Arc<dyn Machine> {
-        match self.bug {
-            Some(Bug::Replay) => Arc::new(Forgetful),
-            _ => Arc::new(Namespace),
-        }
+/// The layout of a new node, with fewer shards.
+fn first_layout(size: Size, scheme: Scheme) -> ClusterLayout {
+    let (weight, state) = (weight(CHUNK_FILE_BYTES), DriveState::Up);
+    let drives = (0..size.drives).map(|n| DriveInfo { id: DriveId(n), domain: DomainId(n), weight, state });
+    let first = |count: usize| -> Vec<ReplicaPlacement> {
+        (0..count as u32).map(|n| ReplicaPlacement { drive: DriveId(n), since: 0 }).collect()
+    };
+    ClusterLayout {
+        map: ClusterMap::create(CLUSTER, scheme, drives.collect()).unwrap(),
+        slots: SlotTable::even(size.shards).unwrap(),
+        log_replicas: first(2 * scheme.parity() + 1),
+        store_replicas: first(scheme.parity() + 1),
     }
+}
 
-    async fn open_shards(&self, clock: Arc<dyn Clock>, random: &Arc<SeededRandom>) -> ShardSet<Shard> {
-        let workers = env::sim::workers(random.clone());
-        let parity = self.map.lock().scheme.parity();
-        let (mut logs, mut maps) = (Vec::new(), Vec::new());
-        for (n, drive) in self.drives.iter().enumerate().filter(|(_, drive)| drive.fate != Fate::Away) {
-            let incarnation = u128::from_be_bytes(drive.incarnation.0);
-            if n < 2 * parity + 1 {
-                logs.push((incarnation, drive.log.open(LOG, &workers).unwrap()));
-            }
-            if n < parity + 1 {
-                maps.push(StoreReplica { map: drive.maps.open().unwrap(), incarnation });
-            }
+/// Moves the replicas off absent drives, and completes the planned moves, which no drive may die in. The stores that
+/// replace failed ones are still being filled afterwards.
+async fn place_replicas(manager: &DriveManager) {
+    loop {
+        let before = manager.current().layout.clone();
+        let mut stores = replica_status(manager.shards()).unwrap().into_iter().flat_map(|shard| shard.stores);
+        let is_filling = stores.any(|store| matches!(store.state, StoreState::Filling | StoreState::Joining));
+        manager.move_failed_replicas().await.unwrap();
+        manager.settle_replicas().await.unwrap();
+        let now = manager.current().layout.clone();
+        if now.store_replicas.len() == now.map.scheme.parity() + 1 || (!is_filling && now == before) {
+            return;
         }
-        let slots = Arc::new(self.slots.clone());
-        let mut opening = JoinSet::new();
-        for id in slots.shards() {
-            let home = |(incarnation, log): &(u128, DriveLog)| LogReplica {
-                log: log.shard(id),
-                incarnation: *incarnation,
-            };
-            let config = ShardConfig {
-                id,
-                voter: 1,
-                machine: self.machine(),
-                slots: slots.clone(),
-                log_replicas: logs.iter().map(home).collect(),
-                log_count: 2 * parity + 1,
-                stores: maps.clone(),
-                options: self.shards,
-                together: Arc::default(),
-                workers: workers.clone(),
-            };
-            let early = self.bug == Some(Bug::Quorum);
-            opening.spawn(async move {
-                let opened = if early {
-                    metadata::sim::open_acknowledging_early(config).await
-                } else {
-                    Shard::open(config).await
-                };
-                (id, opened.unwrap())
-            });
-        }
-        let members: BTreeMap<ShardId, Shard> = opening.join_all().await.into_iter().collect();
-        let (machine, executor, epoch) = (self.machine(), 1, self.lives);
-        let config = ShardSetConfig { slots, members, machine, executor, epoch, clock };
-        let opened = match self.bug {
-            Some(Bug::TwoPhase) => metadata::sim::open_without_asking(config, &**random).await,
-            _ => ShardSet::open(config, &**random).await,
-        };
-        let shards = opened.unwrap();
-        shards.raise_to_newest().await.unwrap();
-        shards
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
@@ -332,13 +309,30 @@ impl Core {
     /// Ends in order, as when it is told to.
     pub(crate) async fn close(&self) {
         self.files.write_back().flush_all().await.unwrap();
-        self.shards.finish().await;
-        for (_, shard) in self.shards.members() {
-            shard.close().await.unwrap();
+        self.manager.shards().finish().await;
+        self.manager.close().await.unwrap();
+    }
+
+    /// Whether a metadata replica has moved while the frontend was running.
+    pub(crate) fn have_replicas_moved(&self) -> bool {
+        let (first, now) = (&self.first_layout, self.manager.current());
+        first.log_replicas != now.layout.log_replicas || first.store_replicas != now.layout.store_replicas
+    }
+
+    /// The chunks of each open drive.
+    fn chunks(&self) -> Vec<(DriveId, Vec<ChunkInfo>)> {
+        let (current, mut all) = (self.manager.current(), Vec::new());
+        for bay in &current.bays {
+            let Ok(open) = &bay.open else { continue };
+            let (mut chunks, mut from) = (Vec::new(), Some(ChunkKey::FIRST));
+            while let Some(at) = from {
+                let listed = open.chunks.list(at, drive::service::LIST_MAX).unwrap();
+                from = listed.last().and_then(|last| last.key.next());
+                chunks.extend(listed);
+            }
+            all.push((bay.drive, chunks));
         }
-        for chunks in self.chunks.values() {
-            chunks.close().await;
-        }
+        all
     }
 
     /// The records of all shards agree with each other and with the chunks on the drives.
@@ -349,14 +343,15 @@ impl Core {
         }
     }
 
-    async fn still(&self) -> Result<metadata::Views<Shard>, MetadataError> {
+    async fn still(&self) -> Result<metadata::Views<ShardHandle>, MetadataError> {
+        let shards = self.manager.shards();
         let open = || {
-            let views = self.shards.view(Locking::Nobody);
+            let views = shards.view(Locking::Nobody);
             // In this process a view is opened by asking for it.
-            self.shards.members().try_for_each(|(id, _)| views.of(id).map(drop))?;
+            shards.members().try_for_each(|(id, _)| views.of(id).map(drop))?;
             Ok(views)
         };
-        self.shards.still(open).await
+        shards.still(open).await
     }
 
     async fn checked(&self) -> Result<(), MapError> {
@@ -364,20 +359,15 @@ impl Core {
         let views = self.still().await.map_err(away)?;
         let findings = sim::audit::audit(&views)?;
         assert!(findings.is_empty(), "{}", findings.join("\n"));
-        let stored = |(id, shard): (ShardId, &Shard)| {
-            Ok((id, shard.view_as(Locking::Nobody).map_err(away)?.into_stored()))
-        };
-        let stored = self.shards.members().map(stored).collect::<Result<_, MapError>>()?;
-        let shards = fsck::Shards::new(self.slots.clone(), stored)?;
-        let mut chunks = fsck::Chunks::new(self.map.lock().clone());
-        for (id, store) in &self.chunks {
-            let mut from = Some(ChunkKey::FIRST);
-            while let Some(at) = from {
-                let listed = store.list(at, drive::service::LIST_MAX).unwrap();
-                chunks.add(*id, &listed);
-                from = listed.last().and_then(|last| last.key.next());
-            }
-            chunks.listed(*id);
+        let stored =
+            |(id, shard): (ShardId, &ShardHandle)| Ok((id, shard.local_view().map_err(away)?.into_stored()));
+        let stored = self.manager.shards().members().map(stored).collect::<Result<_, MapError>>()?;
+        let ClusterLayout { map, slots, .. } = self.manager.current().layout.clone();
+        let shards = fsck::Shards::new(slots, stored)?;
+        let mut chunks = fsck::Chunks::new(map);
+        for (id, listed) in self.chunks() {
+            chunks.add(id, &listed);
+            chunks.listed(id);
         }
         let mut checked = fsck::check(&shards, chunks)?;
         checked.look_at_shards(&shards)?;
@@ -394,8 +384,7 @@ impl Core {
         let views = self.still().await.unwrap();
         let records = sim::audit::Audit::read(&views).unwrap().remains();
         let mut left: Vec<String> = records.iter().map(|(what, count)| format!("{count} {what}")).collect();
-        for (id, store) in &self.chunks {
-            let chunks = store.list(ChunkKey::FIRST, drive::service::LIST_MAX).unwrap();
+        for (id, chunks) in self.chunks() {
             left.extend(chunks.iter().map(|chunk| format!("{:?} on drive {}", chunk.key, id.0)));
         }
         left
@@ -403,6 +392,6 @@ impl Core {
 
     /// Of everything that the data plane has met.
     pub(crate) fn counters(&self) -> data::Counters {
-        self.store.counters()
+        self.manager.store().counters()
     }
 }

@@ -123,7 +123,8 @@ async fn own(
 /// Reports the list of sessions that an owner keeps in its shards. The first one was stored by `author`.
 async fn follow_sessions(owner: &Owner, epoch: u32, mut author: u64, world: &Mutex<World>) {
     let mut known = String::new();
-    while owner.shards.cluster_version() >= namespace::VERSION_9 && world.lock().epoch == epoch {
+    while types::Feature::StoredSessions.is_in(owner.shards.cluster_version()) && world.lock().epoch == epoch
+    {
         let list = MountRegistry::stored_text(&owner.files);
         if list != known {
             world.lock().history.stored(author, &list);
