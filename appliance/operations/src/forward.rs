@@ -27,8 +27,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// For how long the owner then stays, so that its last replies and refusals arrive.
 const LINGER_TIME: Duration = Duration::from_millis(300);
-/// The refusal of a call that was not run and is to be repeated.
-const CHANGING: &str = "the owners are changing; try again";
 
 /// A [`ControlCall`] as JSON, whose optional fields the fabric's own encoding cannot carry.
 #[derive(Serialize, Deserialize)]
@@ -37,7 +35,34 @@ struct Call(String);
 impl Query for Call {}
 
 /// The reply as JSON.
-type Reply = Result<String, ControlError>;
+type Reply = Result<String, Refusal>;
+
+/// Why a forwarded call has no reply. Release 0.12 sends and expects a bare [`ControlError`].
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "ControlError", into = "ControlError")]
+enum Refusal {
+    /// The call has changed nothing, and is to be repeated.
+    Changing,
+    Final(ControlError),
+}
+
+/// The message that stands for [`Refusal::Changing`] on the wire.
+const CHANGING: &str = "the owners are changing; try again";
+
+impl From<ControlError> for Refusal {
+    fn from(error: ControlError) -> Refusal {
+        if error.message == CHANGING { Refusal::Changing } else { Refusal::Final(error) }
+    }
+}
+
+impl From<Refusal> for ControlError {
+    fn from(refusal: Refusal) -> ControlError {
+        match refusal {
+            Refusal::Changing => ControlError::new(ErrorKind::Conflict, CHANGING),
+            Refusal::Final(error) => error,
+        }
+    }
+}
 
 fn limits() -> Limits {
     Limits { meta_bytes: 16 << 20, payload_bytes: 0, ..Limits::default() }
@@ -52,7 +77,8 @@ fn within_limit(reply: String, is_in_process: bool) -> Reply {
     const FRAMING_BYTES: usize = 16;
     let limit = limits().meta_bytes as usize;
     if !is_in_process && reply.len() + FRAMING_BYTES > limit {
-        return Err(failed(format!("the reply is larger than a cluster's limit of {} MiB", limit >> 20)));
+        let why = format!("the reply is larger than a cluster's limit of {} MiB", limit >> 20);
+        return Err(Refusal::Final(failed(why)));
     }
     Ok(reply)
 }
@@ -85,14 +111,6 @@ fn why_not_served(owner: Option<u32>, voters: usize, silent: &[u32]) -> String {
     }
 }
 
-fn changing() -> Reply {
-    Err(ControlError::new(ErrorKind::Conflict, CHANGING))
-}
-
-fn is_changing(reply: &Reply) -> bool {
-    reply.as_ref().is_err_and(|error| error.message == CHANGING)
-}
-
 fn changes_nothing(call: &ControlCall) -> bool {
     call.operation().is_read() || matches!(call, ControlCall::fsck {} | ControlCall::filesystem_fence { .. })
 }
@@ -111,7 +129,7 @@ async fn reply_of_owner(node: &ClusterNode, call: ControlCall) -> Result<serde_j
     serde_json::from_str(&send(node, call).await?).map_err(failed)
 }
 
-async fn send(node: &ClusterNode, call: ControlCall) -> Reply {
+async fn send(node: &ClusterNode, call: ControlCall) -> Result<String, ControlError> {
     let (mut since, mut extensions, mut round) = (Instant::now(), 0..2, 0);
     while node.topology().layout.is_some() && since.elapsed() < OWNER_TIMEOUT {
         let relay = || {
@@ -123,9 +141,10 @@ async fn send(node: &ClusterNode, call: ControlCall) -> Reply {
         let target = node.owner().map(|owner| (owner, SERVICE)).or_else(relay);
         if let Some(client) = connect(node, target).await {
             let sent = Instant::now();
-            let reply = attempt(node, &client, &call).await;
-            if !is_changing(&reply) {
-                return reply;
+            match attempt(node, &client, &call).await {
+                Ok(reply) => return Ok(reply),
+                Err(Refusal::Final(error)) => return Err(error),
+                Err(Refusal::Changing) => {}
             }
             // The time for which a call has run, such as `fsck`, was not spent waiting for an owner.
             if sent.elapsed() > FAIL_OVER_TIME && extensions.next().is_some() {
@@ -144,21 +163,21 @@ async fn connect(node: &ClusterNode, target: Option<(u32, &'static str)>) -> Opt
     address.connect(service, limits()).await.ok()
 }
 
-/// Fails with [`CHANGING`] if the call may be repeated.
 async fn attempt(node: &ClusterNode, client: &Client<Call, Reply>, call: &ControlCall) -> Reply {
     // An owner that is leaving may vanish before it can refuse a change. An empty call finds that out without doubt.
     if !changes_nothing(call) && !node.is_standalone() {
-        match client.call(Call(String::new()), Bytes::new(), None).await {
-            Ok((reply, _)) if !is_changing(&reply) => {}
-            _ => return changing(),
+        let probe = client.call(Call(String::new()), Bytes::new(), None).await;
+        if matches!(probe, Err(_) | Ok((Err(Refusal::Changing), _))) {
+            return Err(Refusal::Changing);
         }
     }
     let text = serde_json::to_string(call).map_err(failed)?;
     match client.call(Call(text), Bytes::new(), None).await {
         Ok((reply, _)) => reply,
-        Err(_) if changes_nothing(call) => changing(),
+        Err(_) if changes_nothing(call) => Err(Refusal::Changing),
         Err(error) => {
-            Err(failed(format!("the owner did not confirm the change ({error}); check whether it was made")))
+            let why = format!("the owner did not confirm the change ({error}); check whether it was made");
+            Err(Refusal::Final(failed(why)))
         }
     }
 }
@@ -179,7 +198,7 @@ struct Relay(Arc<ClusterNode>);
 impl Relay {
     async fn pass_on(&self, call: &str) -> Reply {
         let (call, target) = (parse(call)?, self.0.owner().map(|owner| (owner, SERVICE)));
-        let Some(client) = connect(&self.0, target).await else { return changing() };
+        let Some(client) = connect(&self.0, target).await else { return Err(Refusal::Changing) };
         attempt(&self.0, &client, &call).await
     }
 }
@@ -244,7 +263,7 @@ impl Service {
     async fn answer(&self, call: &str) -> Reply {
         let Some(running) = self.running.try_read().ok().filter(|_| !self.is_closed.load(Ordering::SeqCst))
         else {
-            return changing();
+            return Err(Refusal::Changing);
         };
         let call = parse(call)?;
         if changes_nothing(&call) && !self.is_standalone {
@@ -263,12 +282,12 @@ impl Service {
     async fn read(&self, call: ControlCall) -> Reply {
         let owners = self.node.group_owners();
         let reply = self.run(call).await;
-        let has_failed = reply.as_ref().is_err_and(|error| error.kind == ErrorKind::Failed);
+        let has_failed = matches!(&reply, Err(Refusal::Final(error)) if error.kind == ErrorKind::Failed);
         if has_failed && owners.len() > 1 {
             sleep(NOTICE_TIME).await;
         }
         let has_changed = self.is_closed.load(Ordering::SeqCst) || self.node.group_owners() != owners;
-        if has_failed && has_changed { changing() } else { reply }
+        if has_failed && has_changed { Err(Refusal::Changing) } else { reply }
     }
 
     async fn run(&self, call: ControlCall) -> Reply {
@@ -279,7 +298,7 @@ impl Service {
 impl Handler<Call, Reply> for Service {
     async fn handle(&self, _: &Peer, Call(call): Call, _: Bytes) -> (Reply, Bytes) {
         let reply = Box::pin(self.answer(&call)).await;
-        while !is_changing(&reply) && !(self.has_lease)() {
+        while !matches!(reply, Err(Refusal::Changing)) && !(self.has_lease)() {
             sleep(RETRY_PAUSE).await;
         }
         (reply, Bytes::new())
@@ -288,7 +307,14 @@ impl Handler<Call, Reply> for Service {
 
 #[cfg(test)]
 mod tests {
-    use super::why_not_served;
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_sent_as_release_0_12_sends_it() {
+        let sent = r#"{"kind":"conflict","message":"the owners are changing; try again"}"#;
+        assert_eq!(serde_json::to_string(&Refusal::Changing).unwrap(), sent);
+        assert!(matches!(serde_json::from_str::<Refusal>(sent).unwrap(), Refusal::Changing));
+    }
 
     #[test]
     fn a_missing_majority_is_blamed_only_if_it_is_missing() {
