@@ -20,6 +20,7 @@ use enrol::{Enroller, Outcome};
 use env::{Random, SystemRandom};
 use heads::separate::HeadsSocket;
 use heads::{Heads, Host, Listeners, ServerIdentity, Settings, TenantHeads, holder};
+use node::cluster_node::join::Enrolment;
 use node::cluster_node::{ClusterNode, Standalone};
 use operations::{ClusterMember, MountTokenStore, NodeParts, ReplicationNode};
 use settings::tenants::Tenants;
@@ -27,7 +28,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use task::Task;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use types::Cred;
@@ -101,23 +102,53 @@ impl Context {
     }
 }
 
+/// The running parts. They are dropped in this order, the reverse of their start.
+struct Daemon {
+    /// The state with which the next run starts, if the node is to format its drives.
+    enrolment: Option<Enrolment>,
+    /// `None` until the protocol servers have started.
+    head_tasks: Option<(heads::HeadTasks, Arc<TenantHeads>)>,
+    files: Arc<VfsClient>,
+    session: ClientOptions,
+    owner: owner::Owner,
+    admin: Task<std::io::Result<()>>,
+    requests: mpsc::Receiver<enrol::Request>,
+    context: Arc<Context>,
+    _services: [fabric::Registration; 5],
+    _network_monitor: JoinSet<()>,
+    _membership: JoinSet<()>,
+    /// Whether a node that founds a cluster has the same listeners afterwards.
+    keeps_listeners: bool,
+    /// See [`node_start::Started::prepared`].
+    prepared: Option<(Listeners, Settings)>,
+    live: Arc<settings::options::NodeOptions>,
+}
+
 /// Runs until a signal stops it, or until the node has to format its drives for a cluster.
 pub(crate) async fn run(
-    mut config: Config,
+    config: Config,
     options: Options,
     signals: &mut Signals,
 ) -> Result<Ending, Box<dyn Error>> {
+    let mut daemon = Box::pin(start(config, &options)).await?;
+    let ending = Box::pin(serve(&mut daemon, &options, signals)).await?;
+    Box::pin(stop(daemon, ending)).await?;
+    Ok(ending)
+}
+
+/// Starts the node, its administration and its owner.
+async fn start(mut config: Config, options: &Options) -> Result<Daemon, Box<dyn Error>> {
     let begun = Instant::now();
     let heads_socket = crate::heads_mode::socket(&config)?.map(std::path::Path::to_owned);
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let node_start::Started { node, live, standalone, object_stores, prepared } =
-        Box::pin(node_start::start(&mut config, &options, random.clone())).await?;
+        Box::pin(node_start::start(&mut config, options, random.clone())).await?;
     // Only now is the data directory locked.
     env::spawn(env::steady::keep());
     // Roles divide the work among several nodes.
     let (starts_alone, roles) = (standalone.is_some(), config.cluster_roles);
     let (has_api, has_metrics) = (starts_alone || roles.management, starts_alone || roles.telemetry);
-    let mut _membership = if starts_alone { JoinSet::new() } else { follow_cluster(&config, &node)? };
+    let _membership = if starts_alone { JoinSet::new() } else { follow_cluster(&config, &node)? };
     let listeners =
         AdminListeners::open(&config.data, config.admin_listen).await?.offering(has_api, has_metrics);
     let management = management::Management::open(&config, Some(node.clone()), live.clone()).await?;
@@ -125,10 +156,10 @@ pub(crate) async fn run(
     let mut network_monitor = JoinSet::new();
     network_monitor.spawn(addresses::health::monitor(node.clone(), addresses.clone()));
     let mount_tokens = Arc::new(MountTokenStore::open(node.clone(), management.tenants())?);
-    let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
+    let mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
     let of_relay = node.clone();
-    let _relay = server::serve_relay(node.port(), Arc::new(move || of_relay.voter_addresses()));
-    let _chunks = direct::serve(node.port(), node.direct_host(config.cluster_direct_io));
+    let [relay, token_relay] = server::serve_relay(node.port(), Arc::new(move || of_relay.voter_addresses()));
+    let chunks = direct::serve(node.port(), node.direct_host(config.cluster_direct_io));
     let mut separate = None;
     if let Some(path) = &heads_socket {
         let socket =
@@ -137,7 +168,7 @@ pub(crate) async fn run(
         // A standalone node listens only to say why it refuses.
         separate = (!starts_alone).then_some(socket);
     }
-    let (clients, _client_service) = heads::clients::ClientDirectory::for_cluster(&node, separate.clone());
+    let (clients, client_service) = heads::clients::ClientDirectory::for_cluster(&node, separate.clone());
     let tenant_heads = watch::Sender::new(None);
     let context = Arc::new(Context {
         replication: ReplicationNode::open(node.clone(), standalone.clone(), tenant_heads.subscribe())?,
@@ -162,7 +193,7 @@ pub(crate) async fn run(
     let of_console = context.tenant_heads.subscribe();
     let probed = Arc::new(std::sync::OnceLock::new());
     let listeners = crate::console::add(listeners, probed.clone(), move || of_console.borrow().clone());
-    let (enrolment, mut requests) = enrol::requests();
+    let (enrolment, requests) = enrol::requests();
     let parts = NodeParts {
         enrolment,
         standalone: context.standalone.clone(),
@@ -188,7 +219,7 @@ pub(crate) async fn run(
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
         serve_admin(stopped).await
     });
-    let mut owner = owner::start(&context);
+    let owner = owner::start(&context);
     if starts_alone {
         let mut serving = context.serving.subscribe();
         tokio::select! {
@@ -201,61 +232,88 @@ pub(crate) async fn run(
     let owners = node.clone().owner_address();
     let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
     probed.get_or_init(|| Arc::downgrade(&files));
-    let started = tokio::select! {
-        started = start_heads(&context, &live, files.clone(), prepared) => Some(started?),
-        error = node.removed() => return Err(error.into()),
-        () = signals.stop.recv() => None,
-    };
-    let (mut head_tasks, mut ending, mut enrolment) = (None, Ending::Exit, None);
-    if let Some((heads, mut tasks)) = started {
-        let tenant_heads = TenantHeads::start(&context.config, &context.identity(), heads.clone()).await;
-        let of_listener = Arc::downgrade(&tenant_heads);
-        node.on_documents(move || of_listener.upgrade().iter().for_each(|heads| heads.refresh_settings()));
-        context.tenant_heads.send_replace(Some(tenant_heads.clone()));
-        context.heads.send_replace(Some(heads.clone()));
-        let (stop_holder, holder_stopped) = serve::shutdown();
-        let of_holder = holder::Context {
-            node: node.clone(),
-            addresses: context.addresses.clone(),
-            tenants: context.tenants.clone(),
-        };
-        let holder = match context.separate.clone() {
-            Some(socket) => env::spawn(socket.run(context.addresses.clone(), holder_stopped)),
-            None => env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped)),
-        };
-        crate::console::announce_ready(&heads, &context.config);
-        let keeps_listeners = roles.frontend && roles.management && roles.telemetry && heads_socket.is_none();
-        let mut needs_restart = Box::pin(node.needs_restart());
-        while ending == Ending::Exit {
-            tokio::select! {
-                error = tasks.failed() => return Err(error),
-                error = node.removed() => return Err(error.into()),
-                () = signals.stop.recv() => break,
-                () = live.restart_requested() => ending = Ending::Restart,
-                () = &mut needs_restart, if node.is_standalone() => {
-                    tracing::error!("a metadata store failed and can be reopened: restarting the daemon");
-                    let error = crate::restart::exec_self();
-                    return Err(format!("cannot restart automatically; restart plexusd: {error}").into());
-                }
-                Some(request) = requests.recv() => match Box::pin(Enroller(&context).answer(request, &mut owner)).await {
-                    Outcome::Refused => {}
-                    Outcome::Founded(tasks) if keeps_listeners => {
-                        _membership = tasks;
-                        crate::console::announce_ready(&heads, &context.config);
-                    }
-                    // The listeners of the roles that it lacks must close.
-                    Outcome::Founded(_) => ending = Ending::RunAgain,
-                    Outcome::Format(first) => (ending, enrolment) = (Ending::RunAgain, Some(*first)),
-                },
-                _ = signals.hangup.recv() => heads.reload(options.config.as_deref(), options.overrides()).await,
-            }
-        }
-        stop_holder.fire();
-        holder.await?;
-        head_tasks = Some((tasks, tenant_heads));
-    }
+    Ok(Daemon {
+        enrolment: None,
+        head_tasks: None,
+        files,
+        session,
+        owner,
+        admin,
+        requests,
+        context,
+        _services: [client_service, chunks, relay, token_relay, mount_nodes],
+        _network_monitor: network_monitor,
+        _membership,
+        keeps_listeners: roles.frontend && roles.management && roles.telemetry && heads_socket.is_none(),
+        prepared,
+        live,
+    })
+}
 
-    drop(requests);
+/// Starts the protocol servers, and handles signals and enrolment until the run has to end.
+async fn serve(
+    daemon: &mut Daemon,
+    options: &Options,
+    signals: &mut Signals,
+) -> Result<Ending, Box<dyn Error>> {
+    let (context, node, live) = (&daemon.context, &daemon.context.node, &daemon.live);
+    let (heads, mut tasks) = tokio::select! {
+        started = start_heads(context, live, daemon.files.clone(), daemon.prepared.take()) => started?,
+        error = node.removed() => return Err(error.into()),
+        () = signals.stop.recv() => return Ok(Ending::Exit),
+    };
+    let tenant_heads = TenantHeads::start(&context.config, &context.identity(), heads.clone()).await;
+    let of_listener = Arc::downgrade(&tenant_heads);
+    node.on_documents(move || of_listener.upgrade().iter().for_each(|heads| heads.refresh_settings()));
+    context.tenant_heads.send_replace(Some(tenant_heads.clone()));
+    context.heads.send_replace(Some(heads.clone()));
+    let (stop_holder, holder_stopped) = serve::shutdown();
+    let of_holder = holder::Context {
+        node: node.clone(),
+        addresses: context.addresses.clone(),
+        tenants: context.tenants.clone(),
+    };
+    let holder = match context.separate.clone() {
+        Some(socket) => env::spawn(socket.run(context.addresses.clone(), holder_stopped)),
+        None => env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped)),
+    };
+    crate::console::announce_ready(&heads, &context.config);
+    let (mut ending, mut needs_restart) = (Ending::Exit, Box::pin(node.needs_restart()));
+    while ending == Ending::Exit {
+        tokio::select! {
+            error = tasks.failed() => return Err(error),
+            error = node.removed() => return Err(error.into()),
+            () = signals.stop.recv() => break,
+            () = live.restart_requested() => ending = Ending::Restart,
+            () = &mut needs_restart, if node.is_standalone() => {
+                tracing::error!("a metadata store failed and can be reopened: restarting the daemon");
+                let error = crate::restart::exec_self();
+                return Err(format!("cannot restart automatically; restart plexusd: {error}").into());
+            }
+            Some(request) = daemon.requests.recv() => match Box::pin(Enroller(context).answer(request, &mut daemon.owner)).await {
+                Outcome::Refused => {}
+                Outcome::Founded(tasks) if daemon.keeps_listeners => {
+                    daemon._membership = tasks;
+                    crate::console::announce_ready(&heads, &context.config);
+                }
+                // The listeners of the roles that it lacks must close.
+                Outcome::Founded(_) => ending = Ending::RunAgain,
+                Outcome::Format(first) => (ending, daemon.enrolment) = (Ending::RunAgain, Some(*first)),
+            },
+            _ = signals.hangup.recv() => heads.reload(options.config.as_deref(), options.overrides()).await,
+        }
+    }
+    stop_holder.fire();
+    holder.await?;
+    daemon.head_tasks = Some((tasks, tenant_heads));
+    Ok(ending)
+}
+
+/// Stops the protocol servers, then the owner and the administration, and then the node.
+async fn stop(mut daemon: Daemon, ending: Ending) -> Result<(), Box<dyn Error>> {
+    drop(daemon.requests);
+    let (context, node, admin) = (&daemon.context, &daemon.context.node, &daemon.admin);
+    let (files, session) = (&daemon.files, &daemon.session);
     if ending == Ending::Exit {
         println!("plexus is stopping");
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
@@ -264,7 +322,7 @@ pub(crate) async fn run(
     }
     // No other owner takes over a standalone node's clients.
     let last_tenure = context.serving.borrow().clone().filter(|_| node.is_standalone());
-    if let Some((tasks, tenant_heads)) = head_tasks {
+    if let Some((tasks, tenant_heads)) = daemon.head_tasks {
         let leave = async {
             tasks.drain();
             tenant_heads.stop().await;
@@ -281,27 +339,27 @@ pub(crate) async fn run(
         };
         let has_left = tokio::select! {
             left = leave => left.is_ok(),
-            () = owner_is_overdue(&context) => false,
+            () = owner_is_overdue(context) => false,
         };
         if !has_left {
             tracing::warn!("no owner answers: writes that this node's clients have not synced may be lost");
         }
     }
-    if enrolment.is_some()
-        && let Err(error) = Enroller(&context).check_empty().await
+    if daemon.enrolment.is_some()
+        && let Err(error) = Enroller(context).check_empty().await
     {
         tracing::error!(%error, "this daemon stays a single node");
-        enrolment = None;
+        daemon.enrolment = None;
     }
-    let (flushed, administered) = tokio::join!(owner.stop(), admin.stop());
+    let (flushed, administered) = tokio::join!(daemon.owner.stop(), admin.stop());
     heads::audit::stop().await;
     node.close().await?;
     flushed?.transpose()?;
     administered?.transpose()?;
     if let Some(standalone) = &context.standalone {
-        standalone.release(enrolment)?;
+        standalone.release(daemon.enrolment)?;
     }
-    Ok(ending)
+    Ok(())
 }
 
 /// Starts what a node needs once it may have others beside it. Local mounts are served until the result is dropped.
