@@ -27,7 +27,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Other nodes are asked from cluster version 13.
+/// Other nodes are asked only with `Feature::PortSurvey`.
 const SERVICE: &str = "network/1";
 /// The length of a round. The limits in this module count rounds, so that a paused daemon finds no fault.
 const INTERVAL: Duration = Duration::from_secs(1);

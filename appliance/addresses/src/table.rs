@@ -74,7 +74,7 @@ pub enum Problem {
     /// Serving the address failed otherwise.
     #[error("serving the address failed; see that node's log")]
     Failed,
-    /// From cluster version 9: other nodes reach an owner that this one does not.
+    /// With `Feature::RelayedHeartbeats`: other nodes reach an owner that this one does not.
     #[error("it does not reach the owner of a shard group; see `plexus status`")]
     CutOff,
 }

@@ -4,7 +4,7 @@
 //! ```text
 //! group Name: Handler {
 //!     /// What it does; this text goes into the OpenAPI document.
-//!     method(PLACE argument: Type, ..) -> Reply, VERB "/v1/path/{argument}", ROLE, SCOPE;
+//!     method(PLACE argument: Type, ..) -> Reply, VERB "/v1/path/{argument}", ROLE, SCOPE[, needs FEATURE];
 //! }
 //! ```
 //!
@@ -17,6 +17,8 @@
 //!
 //! `SCOPE` is what keeps the operation inside a tenant: see `tenancy/rules.rs`. An operation that names a path on
 //! the server, an outbound URL or a user of the host is `CLUSTER` or `reserved()`.
+//!
+//! `FEATURE` is a [`types::Feature`]. The operation is refused until the cluster version has it.
 
 use crate::tenancy::rules::{AWARE, CLUSTER, OWN, shared};
 use crate::*;
@@ -34,11 +36,12 @@ crate::declare::operations! {
         /// Puts an empty drive in the place of one that is lost.
         drive_replace(path id: u32) -> (), POST "/v1/drives/{id}/replace", Operator, CLUSTER;
         /// Moves a drive's data to the others in the background, then erases and removes it.
-        drive_remove(path id: u32) -> (), DELETE "/v1/drives/{id}", Admin, CLUSTER;
+        drive_remove(path id: u32) -> (), DELETE "/v1/drives/{id}", Admin, CLUSTER, needs LayoutChanges;
         /// Removes all drives of a node in the same way.
-        node_drain(path id: u32) -> (), POST "/v1/nodes/{id}/drain", Admin, CLUSTER;
+        node_drain(path id: u32) -> (), POST "/v1/nodes/{id}/drain", Admin, CLUSTER, needs LayoutChanges;
         /// Changes the protection. Existing data are re-encoded in the background.
-        protection_set(body request: SetProtection) -> (), PUT "/v1/protection", Admin, CLUSTER;
+        protection_set(body request: SetProtection) -> (),
+            PUT "/v1/protection", Admin, CLUSTER, needs LayoutChanges;
         /// Switches to the newest cluster version. Older releases cannot open the data afterwards.
         upgrade_finish() -> UpgradeStatus, POST "/v1/upgrade/finish", Admin, CLUSTER;
         /// Removes a filesystem and all that is in it; its space is freed in the background.
@@ -46,11 +49,12 @@ crate::declare::operations! {
             DELETE "/v1/filesystems/{name}", Admin, shared(&["/request/name"], &["/name"]);
         /// Waits until clients that have lost their NFS export or mount token can no longer change the filesystem.
         filesystem_fence(path name: String) -> (),
-            POST "/v1/filesystems/{name}/fence", Admin, shared(&["/name"], &[]);
+            POST "/v1/filesystems/{name}/fence", Admin, shared(&["/name"], &[]), needs Fences;
         /// Permanently removes a node that is down or drained.
         node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin, CLUSTER;
         /// Puts a node into another rack or zone. Data follow in the background.
-        node_label(path id: u32, body request: LabelNode) -> (), PUT "/v1/nodes/{id}/label", Admin, CLUSTER;
+        node_label(path id: u32, body request: LabelNode) -> (),
+            PUT "/v1/nodes/{id}/label", Admin, CLUSTER, needs LabelChanges;
         /// Keeps a node from being replaced for a time. It is refused if the node cannot be spared.
         node_maintenance(path id: u32, body request: BeginMaintenance) -> MaintenanceReport,
             PUT "/v1/nodes/{id}/maintenance", Operator, CLUSTER;
@@ -69,7 +73,7 @@ crate::declare::operations! {
     group Node: NodeHandler {
         /// Creates a drive in a directory of the node that is asked. It takes its share of the data in the
         /// background.
-        drive_add(body request: AddDrive) -> Drive, POST "/v1/drives", Admin, CLUSTER;
+        drive_add(body request: AddDrive) -> Drive, POST "/v1/drives", Admin, CLUSTER, needs LayoutChanges;
         /// The cluster version in use, and the release of each node.
         upgrade_status() -> UpgradeStatus, GET "/v1/upgrade", ReadOnly, CLUSTER;
         /// All floating addresses.
@@ -126,7 +130,7 @@ crate::declare::operations! {
         /// This node's block devices.
         disks() -> Disks, GET "/v1/disks", ReadOnly, CLUSTER;
         /// Formats a disk of this node and adds it as a drive.
-        disk_add(body request: AddDisk) -> (), POST "/v1/disks/add", Admin, CLUSTER;
+        disk_add(body request: AddDisk) -> (), POST "/v1/disks/add", Admin, CLUSTER, needs LayoutChanges;
         /// Formats a disk of this node and rebuilds a failed drive on it.
         disk_replace(body request: ReplaceDisk) -> (), POST "/v1/disks/replace", Operator, CLUSTER;
     }
@@ -146,7 +150,8 @@ crate::declare::operations! {
         /// Starts measuring a directory in the background.
         space_scan(body request: ScanSpace) -> (), POST "/v1/usage/space", Admin, shared(&["/request/path"], &[]);
         /// The stored sizes of a directory and its subdirectories. The path begins with the filesystem's name.
-        directory_sizes(query path: String) -> DirectorySizes, GET "/v1/usage/sizes", Admin, shared(&["/path"], &[]);
+        directory_sizes(query path: String) -> DirectorySizes,
+            GET "/v1/usage/sizes", Admin, shared(&["/path"], &[]), needs DirectorySizes;
         /// The paths of up to 100 inodes in their filesystems. Each is `FILESYSTEM_ID:INODE`; commas separate them.
         inode_paths(query inodes: String) -> ResolvedNames, GET "/v1/inode-paths", Admin, CLUSTER;
     }
@@ -158,7 +163,7 @@ crate::declare::operations! {
             GET "/v1/filesystems/{name}/snapshots", ReadOnly, shared(&["/name"], &[]);
         /// Takes a snapshot.
         snapshot_create(path name: String, body request: CreateSnapshot) -> SnapshotReport,
-            POST "/v1/filesystems/{name}/snapshots", Operator, shared(&["/name"], &[]);
+            POST "/v1/filesystems/{name}/snapshots", Operator, shared(&["/name"], &[]), needs Snapshots;
         /// Deletes a snapshot that is not locked; its space is freed in the background.
         snapshot_delete(path name: String, path snapshot: String) -> SnapshotReport,
             DELETE "/v1/filesystems/{name}/snapshots/{snapshot}", Admin, shared(&["/name"], &[]);
@@ -171,7 +176,8 @@ crate::declare::operations! {
             POST "/v1/filesystems/{name}/snapshots/{snapshot}/restore", Admin, shared(&["/name"], &[]);
         /// Creates a writable filesystem that shares the data of a snapshot.
         snapshot_clone(path name: String, path snapshot: String, body request: CreateClone) -> CloneReport,
-            POST "/v1/filesystems/{name}/snapshots/{snapshot}/clones", Admin, shared(&["/name"], &["/name"]);
+            POST "/v1/filesystems/{name}/snapshots/{snapshot}/clones", Admin, shared(&["/name"], &["/name"]),
+            needs Clones;
         /// The paths that differ between a snapshot and the newer snapshot `to`, or the live files.
         snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>,
             query after: Option<String>) -> SnapshotDiff,
@@ -192,7 +198,7 @@ crate::declare::operations! {
             GET "/v1/filesystems/{name}/recycle-bin", ReadOnly, shared(&["/name"], &[]);
         /// Switches the recycle bin on or off, or changes how long it keeps entries.
         recycle_bin_set(path name: String, body request: SetRecycleBin) -> RecycleBin,
-            PUT "/v1/filesystems/{name}/recycle-bin", Admin, shared(&["/name"], &[]);
+            PUT "/v1/filesystems/{name}/recycle-bin", Admin, shared(&["/name"], &[]), needs RecycleBin;
         /// The latest entries of the recycle bin, or those at and below an old path.
         recycle_bin_entries(path name: String, query path: Option<String>) -> DeletedEntries,
             GET "/v1/filesystems/{name}/recycle-bin/entries", Admin, shared(&["/name"], &[]);
@@ -224,7 +230,7 @@ crate::declare::operations! {
             POST "/v1/archives/show", Admin, CLUSTER;
         /// Restores an archived snapshot into a new or empty filesystem, in the background.
         archive_restore(path name: String, body request: RestoreArchive) -> ArchivedSnapshot,
-            POST "/v1/filesystems/{name}/archive/restore", Admin, CLUSTER;
+            POST "/v1/filesystems/{name}/archive/restore", Admin, CLUSTER, needs Archives;
         /// Reads an archive whole and checks it, in the background.
         archive_verify(body request: VerifyArchive) -> ArchiveVerification,
             POST "/v1/archives/verifications", Admin, CLUSTER;
@@ -239,37 +245,39 @@ crate::declare::operations! {
             GET "/v1/replications", ReadOnly, shared(&[], &["/replications/*/filesystem"]);
         /// Starts replicating a filesystem, once the receiver has accepted the token.
         replication_create(path name: String, body request: SetReplication) -> (),
-            POST "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved();
+            POST "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Changes how a filesystem is sent.
         replication_set(path name: String, body request: SetReplication) -> (),
-            PATCH "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved();
+            PATCH "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Stops sending a filesystem, or forgets that a promoted one was a replica. No data are deleted.
         replication_delete(path name: String) -> (),
-            DELETE "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved();
+            DELETE "/v1/replications/{name}", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Takes a snapshot now, and sends it in the background.
         replication_sync(path name: String) -> PendingSnapshot,
-            POST "/v1/replications/{name}/sync", Operator, shared(&["/name"], &[]).reserved();
+            POST "/v1/replications/{name}/sync", Operator, shared(&["/name"], &[]).reserved(),
+            needs Replication;
         /// Makes a source read-only, and sends its last snapshot in the background.
         replication_switch(path name: String) -> PendingSnapshot,
-            POST "/v1/replications/{name}/switch", Admin, shared(&["/name"], &[]).reserved();
+            POST "/v1/replications/{name}/switch", Admin, shared(&["/name"], &[]).reserved(),
+            needs Replication;
         /// Makes a filesystem a replica, and returns its token. An earlier token ends.
         replica_accept(path name: String, body request: AcceptReplica) -> AcceptedReplica,
-            POST "/v1/replicas/{name}", Admin, shared(&["/name"], &[]).reserved();
+            POST "/v1/replicas/{name}", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Changes a replica's retention or alert.
         replica_set(path name: String, body request: ReplicaPolicy) -> (),
-            PATCH "/v1/replicas/{name}", Admin, shared(&["/name"], &[]).reserved();
+            PATCH "/v1/replicas/{name}", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Revokes a replica's token. It stays read-only, and its snapshots no longer expire.
         replica_revoke(path name: String) -> (),
-            DELETE "/v1/replicas/{name}/token", Admin, shared(&["/name"], &[]).reserved();
+            DELETE "/v1/replicas/{name}/token", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Makes a replica writable, and revokes its token. That needs `force` unless its source has switched.
         replica_promote(path name: String, query force: bool) -> (),
-            POST "/v1/replicas/{name}/promote", Admin, shared(&["/name"], &[]).reserved();
+            POST "/v1/replicas/{name}/promote", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// The shares, exports, quotas, users and groups that have come with a replica.
         replica_settings(path name: String) -> CarriedSettings,
-            GET "/v1/replicas/{name}/settings", Admin, shared(&["/name"], &[]).reserved();
+            GET "/v1/replicas/{name}/settings", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
         /// Switches those on in the replica's tenant. Nothing that exists is changed.
         replica_activate(path name: String) -> CarriedSettings,
-            POST "/v1/replicas/{name}/settings", Admin, shared(&["/name"], &[]).reserved();
+            POST "/v1/replicas/{name}/settings", Admin, shared(&["/name"], &[]).reserved(), needs Replication;
     }
 
     /// Quotas, on the frontend.
@@ -281,7 +289,7 @@ crate::declare::operations! {
             GET "/v1/filesystems/{name}/quotas", ReadOnly, shared(&["/name"], &[]);
         /// Adds a quota, or replaces its limits. Existing files are counted in the background.
         quota_set(path name: String, body request: SetQuota) -> QuotaReport,
-            PUT "/v1/filesystems/{name}/quotas", Admin, shared(&["/name"], &[]);
+            PUT "/v1/filesystems/{name}/quotas", Admin, shared(&["/name"], &[]), needs Quotas;
         /// Removes the quota of a directory, a user or a group, or else that of the whole filesystem.
         quota_remove(path name: String, query directory: Option<String>, query uid: Option<u32>, query gid: Option<u32>)
             -> QuotaReport,
@@ -290,7 +298,7 @@ crate::declare::operations! {
         tenant_quotas() -> QuotaList, GET "/v1/tenant-quotas", ReadOnly, CLUSTER;
         /// Adds a quota over all filesystems of a tenant, or replaces its limits.
         tenant_quota_set(path name: String, body limits: QuotaLimits) -> QuotaReport,
-            PUT "/v1/tenant-quotas/{name}", Admin, CLUSTER;
+            PUT "/v1/tenant-quotas/{name}", Admin, CLUSTER, needs Quotas;
         /// Removes a tenant's quota.
         tenant_quota_remove(path name: String) -> QuotaReport,
             DELETE "/v1/tenant-quotas/{name}", Admin, CLUSTER;
@@ -301,7 +309,8 @@ crate::declare::operations! {
         /// All object stores, without their credentials.
         object_stores() -> ObjectStores, GET "/v1/object-stores", ReadOnly, CLUSTER;
         /// Adds an object store, after writing, reading and deleting an object in it.
-        object_store_add(body request: AddObjectStore) -> (), POST "/v1/object-stores", Admin, CLUSTER;
+        object_store_add(body request: AddObjectStore) -> (),
+            POST "/v1/object-stores", Admin, CLUSTER, needs Tier;
         /// Replaces an object store's credentials, after testing them.
         object_store_set_credentials(path name: String, body request: SetStoreCredentials) -> (),
             PUT "/v1/object-stores/{name}/credentials", Admin, CLUSTER;
@@ -311,7 +320,7 @@ crate::declare::operations! {
         tier_status() -> TierStatus, GET "/v1/tier", ReadOnly, CLUSTER;
         /// Moves a filesystem's cold data to an object store, in place of any earlier policy.
         tier_policy_set(path filesystem: String, body request: SetTierPolicy) -> (),
-            PUT "/v1/tier/policies/{filesystem}", Admin, CLUSTER;
+            PUT "/v1/tier/policies/{filesystem}", Admin, CLUSTER, needs Tier;
         /// Stops moving a filesystem's data. What has moved stays readable.
         tier_policy_remove(path filesystem: String) -> (),
             DELETE "/v1/tier/policies/{filesystem}", Admin, CLUSTER;
@@ -328,36 +337,39 @@ crate::declare::operations! {
         /// All imports from other servers, each with its last pass.
         imports() -> Imports, GET "/v1/imports", ReadOnly, CLUSTER;
         /// Starts a pass in the background. It replaces an import with the same URL and target.
-        import_start(body request: StartImport) -> ImportReport, POST "/v1/imports", Admin, CLUSTER;
+        import_start(body request: StartImport) -> ImportReport,
+            POST "/v1/imports", Admin, CLUSTER, needs Imports;
         /// An import's last pass, and what it could not copy.
-        import_show(path id: u32) -> ImportDetails, GET "/v1/imports/{id}", Admin, CLUSTER;
+        import_show(path id: u32) -> ImportDetails, GET "/v1/imports/{id}", Admin, CLUSTER, needs Imports;
         /// Starts another pass, which copies only differences.
         import_repeat(path id: u32, body pass: ImportPass) -> ImportReport,
-            POST "/v1/imports/{id}/repeat", Admin, CLUSTER;
+            POST "/v1/imports/{id}/repeat", Admin, CLUSTER, needs Imports;
         /// Stops a pass. The next one continues its work.
-        import_stop(path id: u32) -> ImportReport, POST "/v1/imports/{id}/stop", Admin, CLUSTER;
+        import_stop(path id: u32) -> ImportReport,
+            POST "/v1/imports/{id}/stop", Admin, CLUSTER, needs Imports;
         /// Stops and forgets an import, with its password. The files stay.
-        import_remove(path id: u32) -> (), DELETE "/v1/imports/{id}", Admin, CLUSTER;
+        import_remove(path id: u32) -> (), DELETE "/v1/imports/{id}", Admin, CLUSTER, needs Imports;
     }
 
     /// Compression, keys and key servers, on the frontend.
     group Encryption: EncryptionHandler {
         /// Changes a filesystem's compression or key server, or encrypts it.
         filesystem_set_encoding(path name: String, body request: SetEncoding) -> EncodingReport,
-            PUT "/v1/filesystems/{name}/encoding", Admin, shared(&["/name"], &[]);
+            PUT "/v1/filesystems/{name}/encoding", Admin, shared(&["/name"], &[]), needs Encoding;
         /// The key file and the key servers, without secrets.
         encryption() -> EncryptionStatus, GET "/v1/encryption", ReadOnly, CLUSTER;
         /// Creates the key file and encrypts all metadata, unless that is done, and returns the recovery key.
-        encryption_enable() -> RecoveryKey, POST "/v1/encryption/enable", Admin, CLUSTER;
+        encryption_enable() -> RecoveryKey, POST "/v1/encryption/enable", Admin, CLUSTER, needs Encoding;
         /// Returns the recovery key. It is a POST so that the event log records it.
-        recovery_key() -> RecoveryKey, POST "/v1/encryption/recovery-key", Admin, CLUSTER;
+        recovery_key() -> RecoveryKey, POST "/v1/encryption/recovery-key", Admin, CLUSTER, needs Encoding;
         /// Returns the next recovery key. The current one stays sufficient until the rotation is finished.
-        key_rotation_begin() -> RecoveryKey, POST "/v1/encryption/rotation", Admin, CLUSTER;
+        key_rotation_begin() -> RecoveryKey, POST "/v1/encryption/rotation", Admin, CLUSTER, needs Encoding;
         /// Rewraps all keys under the next recovery key, and drops the former one. No data are rewritten.
         key_rotation_finish(body request: FinishRotation) -> (),
             POST "/v1/encryption/rotation/finish", Admin, CLUSTER;
         /// Adds a key server, or replaces the one of the same name.
-        key_server_set(body request: SetKeyServer) -> KeyServerReport, PUT "/v1/key-servers", Admin, CLUSTER;
+        key_server_set(body request: SetKeyServer) -> KeyServerReport,
+            PUT "/v1/key-servers", Admin, CLUSTER, needs Encoding;
         /// Has a key server make a new master key, and rewraps the keys of its filesystems.
         key_server_rotate(path name: String) -> KeyServerReport,
             POST "/v1/key-servers/{name}/rotate", Admin, CLUSTER;
@@ -376,13 +388,14 @@ crate::declare::operations! {
         /// The Kerberos keys, without their secrets, and the rules that map principals to users.
         kerberos() -> KerberosReport, GET "/v1/kerberos", ReadOnly, OWN;
         /// Changes the options of Kerberos.
-        kerberos_set(body request: SetKerberos) -> (), PUT "/v1/kerberos", Admin, OWN;
+        kerberos_set(body request: SetKerberos) -> (), PUT "/v1/kerberos", Admin, OWN, needs Kerberos;
         /// Imports the AES keys of a keytab. They replace the earlier keys of the same principals.
-        kerberos_import(body request: ImportKeytab) -> KerberosReport, POST "/v1/kerberos/keys", Admin, OWN;
+        kerberos_import(body request: ImportKeytab) -> KerberosReport,
+            POST "/v1/kerberos/keys", Admin, OWN, needs Kerberos;
         /// Removes the imported keys of a service principal.
         kerberos_remove(query principal: String) -> (), DELETE "/v1/kerberos/keys", Admin, OWN;
         /// Adds a rule that maps a principal to a user, or replaces the one for the same principal.
-        kerberos_map(body rule: KerberosRule) -> (), PUT "/v1/kerberos/rules", Admin, OWN;
+        kerberos_map(body rule: KerberosRule) -> (), PUT "/v1/kerberos/rules", Admin, OWN, needs Kerberos;
         /// Removes the rule for a principal.
         kerberos_unmap(query principal: String) -> (), DELETE "/v1/kerberos/rules", Admin, OWN;
         /// The filesystems that are audited.
@@ -402,7 +415,8 @@ crate::declare::operations! {
         /// The roles for which STS issues temporary S3 keys.
         s3_roles() -> S3Roles, GET "/v1/s3/roles", ReadOnly, OWN;
         /// Adds an S3 role, or replaces its settings. A change revokes its keys.
-        s3_role_set(path name: String, body request: S3Role) -> S3RoleReport, PUT "/v1/s3/roles/{name}", Admin, OWN;
+        s3_role_set(path name: String, body request: S3Role) -> S3RoleReport,
+            PUT "/v1/s3/roles/{name}", Admin, OWN, needs SignOn;
         /// Ends all temporary keys that have been issued for a role.
         s3_role_revoke(path name: String) -> (), POST "/v1/s3/roles/{name}/revoke", Operator, OWN;
         /// Removes an S3 role, which ends its keys.
@@ -420,7 +434,7 @@ crate::declare::operations! {
         directory() -> DirectoryStatus, GET "/v1/directory", ReadOnly, OWN;
         /// Joins a domain, or replaces the settings of the joined one.
         directory_join(body request: JoinDirectory) -> DirectoryStatus,
-            POST "/v1/directory/join", Admin, OWN.reserved();
+            POST "/v1/directory/join", Admin, OWN.reserved(), needs Directory;
         /// Replaces the addresses of the computer's name in the domain's DNS.
         directory_register(body request: DnsRegistration) -> DnsRegistration,
             POST "/v1/directory/register", Admin, OWN.reserved();
@@ -442,9 +456,10 @@ crate::declare::operations! {
         directory_policy() -> DirectoryPolicy, GET "/v1/directory/policy", ReadOnly, OWN;
         /// Changes whether SID history and low group ids are accepted.
         directory_policy_set(body request: SetDirectoryPolicy) -> DirectoryPolicy,
-            PUT "/v1/directory/policy", Admin, OWN;
+            PUT "/v1/directory/policy", Admin, OWN, needs DirectoryPolicy;
         /// Accepts the users and groups of a trusted or child domain.
-        directory_trust_add(body request: AddTrust) -> DirectoryPolicy, PUT "/v1/directory/trusts", Admin, OWN;
+        directory_trust_add(body request: AddTrust) -> DirectoryPolicy,
+            PUT "/v1/directory/trusts", Admin, OWN, needs DirectoryPolicy;
         /// Ends the access of a trusted domain's users.
         directory_trust_remove(query domain: String) -> DirectoryPolicy,
             DELETE "/v1/directory/trusts", Admin, OWN;
@@ -473,9 +488,10 @@ crate::declare::operations! {
         /// The owner and the ACL of a file; the path begins with the filesystem's name.
         acl(query path: String) -> AclReport, GET "/v1/files/acl", Admin, OWN;
         /// Sets the ACL of a file, and optionally of everything below it. It replies when that is done.
-        acl_set(body request: SetAcl) -> AclOutcome, PUT "/v1/files/acl", Admin, OWN;
+        acl_set(body request: SetAcl) -> AclOutcome, PUT "/v1/files/acl", Admin, OWN, needs AclCommand;
         /// Who would gain or lose access by a new ACL. It changes nothing.
-        acl_preview(body request: SetAcl) -> AclPreview, POST "/v1/files/acl/preview", Admin, OWN;
+        acl_preview(body request: SetAcl) -> AclPreview,
+            POST "/v1/files/acl/preview", Admin, OWN, needs AclCommand;
         /// The id and the name of `USER`, `@GROUP`, `uid:N` or `gid:N`.
         principal(query name: String) -> AclPrincipal, GET "/v1/identity/principal", ReadOnly, OWN;
         /// The local and directory users and groups whose names begin with a text.
@@ -521,7 +537,8 @@ crate::declare::operations! {
         /// The settings of the cluster, their state on each node, and the certificates without their keys.
         settings() -> SettingsReport, GET "/v1/settings", ReadOnly, CLUSTER;
         /// Changes settings on all nodes. It is refused if a node that answers could not apply them.
-        settings_change(body request: ChangeSettings) -> SettingsReport, PATCH "/v1/settings", Admin, CLUSTER;
+        settings_change(body request: ChangeSettings) -> SettingsReport,
+            PATCH "/v1/settings", Admin, CLUSTER, needs Settings;
         /// Keeps the console's address or certificate that is being tried.
         settings_confirm() -> SettingsReport, POST "/v1/settings/confirm", Admin, CLUSTER;
         /// Returns to the console's former address and certificate at once.
@@ -530,14 +547,15 @@ crate::declare::operations! {
         settings_restart() -> (), POST "/v1/settings/restart", Admin, CLUSTER;
         /// Gives all nodes a certificate for the service `admin` or `s3`.
         certificate_set(path service: String, body request: SetCertificate) -> SettingsReport,
-            PUT "/v1/certificates/{service}", Admin, CLUSTER;
+            PUT "/v1/certificates/{service}", Admin, CLUSTER, needs Settings;
         /// Removes an uploaded certificate, so that each node uses its self-signed one.
         certificate_remove(path service: String) -> SettingsReport,
-            DELETE "/v1/certificates/{service}", Admin, CLUSTER;
+            DELETE "/v1/certificates/{service}", Admin, CLUSTER, needs Settings;
         /// All tenants.
         tenants() -> Tenants, GET "/v1/tenants", ReadOnly, CLUSTER;
         /// Creates a tenant, with an empty filesystem and an SMB share that are both named `default`.
-        tenant_create(body request: CreateTenant) -> TenantReport, POST "/v1/tenants", Admin, CLUSTER;
+        tenant_create(body request: CreateTenant) -> TenantReport,
+            POST "/v1/tenants", Admin, CLUSTER, needs Tenants;
         /// Changes a tenant's addresses or limits.
         tenant_set(path name: String, body request: SetTenant) -> TenantReport,
             PUT "/v1/tenants/{name}", Admin, CLUSTER;
@@ -565,9 +583,10 @@ crate::declare::operations! {
         /// How the caller has logged in.
         session_sign_on() -> SignOn, GET "/v1/session/sign-on", ReadOnly, AWARE;
         /// Draws a key for the caller's authenticator app. It is not yet in force.
-        session_totp_key() -> TotpKey, POST "/v1/session/totp", ReadOnly, AWARE;
+        session_totp_key() -> TotpKey, POST "/v1/session/totp", ReadOnly, AWARE, needs SignOn;
         /// Puts that key in force, returns the recovery codes, and ends the caller's sessions.
-        session_totp_enable(body request: EnableTotp) -> TotpKey, PUT "/v1/session/totp", ReadOnly, AWARE;
+        session_totp_enable(body request: EnableTotp) -> TotpKey,
+            PUT "/v1/session/totp", ReadOnly, AWARE, needs SignOn;
         /// Removes the caller's second factor, and ends the caller's sessions.
         session_totp_disable(body request: DisableTotp) -> (), POST "/v1/session/totp/disable", ReadOnly, AWARE;
         /// Begins a login through OpenID Connect. `redirect_uri` is the console's address, as the provider knows it.
@@ -577,7 +596,7 @@ crate::declare::operations! {
         /// The OpenID Connect provider, without its secret, and the claims that give a role.
         oidc() -> OidcStatus, GET "/v1/oidc", Admin, CLUSTER;
         /// Sets the provider, after fetching its keys. This ends the sessions that began through it.
-        oidc_set(body request: OidcProvider) -> (), PUT "/v1/oidc", Admin, CLUSTER;
+        oidc_set(body request: OidcProvider) -> (), PUT "/v1/oidc", Admin, CLUSTER, needs SignOn;
         /// Removes the provider with its roles, and ends its sessions.
         oidc_remove() -> (), DELETE "/v1/oidc", Admin, CLUSTER;
         /// Gives the users who have a claim a role in the cluster, or in the request's tenant.
@@ -595,7 +614,7 @@ crate::declare::operations! {
             PUT "/v1/administrators/{name}", Admin, shared(&["/name"], &[]);
         /// Gives an administrator a new second factor with recovery codes, and ends that administrator's sessions.
         administrator_totp_enable(path name: String) -> TotpKey,
-            POST "/v1/administrators/{name}/totp", Admin, shared(&["/name"], &[]);
+            POST "/v1/administrators/{name}/totp", Admin, shared(&["/name"], &[]), needs SignOn;
         /// Removes an administrator's second factor, and ends that administrator's sessions.
         administrator_totp_disable(path name: String) -> (),
             DELETE "/v1/administrators/{name}/totp", Admin, shared(&["/name"], &[]);
@@ -617,7 +636,8 @@ crate::declare::operations! {
         /// The silences of alerts.
         alert_silences() -> AlertSilences, GET "/v1/alert-silences", ReadOnly, CLUSTER;
         /// Keeps the alerts of a kind, or of one subject, from being sent for a time.
-        alert_silence(body request: SilenceAlert) -> AlertSilence, PUT "/v1/alert-silences", Operator, CLUSTER;
+        alert_silence(body request: SilenceAlert) -> AlertSilence,
+            PUT "/v1/alert-silences", Operator, CLUSTER, needs AlertRules;
         /// Ends a silence. Alerts that are still active are sent.
         alert_unsilence(path kind: String, query subject: Option<String>) -> (),
             DELETE "/v1/alert-silences/{kind}", Operator, CLUSTER;
@@ -625,7 +645,7 @@ crate::declare::operations! {
         alert_thresholds() -> AlertThresholds, GET "/v1/alert-thresholds", ReadOnly, CLUSTER;
         /// Changes a threshold on all nodes.
         alert_threshold_set(path name: String, body request: SetAlertThreshold) -> (),
-            PUT "/v1/alert-thresholds/{name}", Admin, CLUSTER;
+            PUT "/v1/alert-thresholds/{name}", Admin, CLUSTER, needs AlertRules;
         /// The mail servers and webhooks that receive alerts, without their secrets.
         alert_sinks() -> AlertSinks, GET "/v1/alert-sinks", Admin, CLUSTER;
         /// Adds an alert sink, or replaces the one of the same name.

@@ -109,13 +109,22 @@ macro_rules! argument {
     (owned $place:ident $type:ty, $value:ident) => { <$type as $crate::Parameter>::from_given($value) };
 }
 
+macro_rules! needed {
+    () => {
+        None
+    };
+    ($feature:ident) => {
+        Some(types::Feature::$feature)
+    };
+}
+
 macro_rules! operations {
     ($(
         $(#[doc = $group_doc:literal])*
         group $group:ident: $handler:ident {$(
             $(#[doc = $doc:literal])*
             $method:ident($($place:ident $argument:ident: $type:ty),*) -> $reply:ty,
-                $verb:ident $path:literal, $access:ident, $tenancy:expr;
+                $verb:ident $path:literal, $access:ident, $tenancy:expr $(, needs $feature:ident)?;
         )*}
     )*) => {
         $(
@@ -175,6 +184,7 @@ macro_rules! operations {
             path: $path,
             access: Access::$access,
             tenancy: $tenancy,
+            feature: $crate::declare::needed!($($feature)?),
             arguments: &[$($crate::operation::Argument {
                 name: stringify!($argument),
                 place: $crate::declare::argument!(place $place),
@@ -227,4 +237,4 @@ macro_rules! operations {
     };
 }
 
-pub(crate) use {argument, operations};
+pub(crate) use {argument, needed, operations};

@@ -50,6 +50,12 @@ impl ControlError {
     }
 }
 
+impl From<types::NeedsUpgrade> for ControlError {
+    fn from(refusal: types::NeedsUpgrade) -> ControlError {
+        ControlError::new(ErrorKind::Conflict, refusal.to_string())
+    }
+}
+
 impl IntoResponse for ControlError {
     fn into_response(self) -> Response {
         let status = match self.kind {

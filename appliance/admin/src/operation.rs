@@ -20,6 +20,8 @@ pub struct Operation {
     pub path: &'static str,
     /// The least role that may call it.
     pub access: Access,
+    /// What the cluster version must allow, whatever the arguments are.
+    pub feature: Option<types::Feature>,
     pub(crate) tenancy: crate::tenancy::Rule,
     pub(crate) arguments: &'static [Argument],
     pub(crate) reply: fn() -> Type,

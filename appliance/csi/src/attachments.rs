@@ -108,14 +108,11 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
     Ok(())
 }
 
-/// Waits until no late write of a detached node can take effect. A cluster before version 12 cannot ensure that.
+/// Waits until no late write of a detached node can take effect. A cluster without `Feature::Fences` cannot
+/// ensure that.
 async fn fence(api: &Api, volume: &str) -> Result<()> {
-    const TOO_OLD: [&str; 2] = ["needs cluster version", "does not know this call"];
     match api.send(Method::POST, &format!("filesystems/{volume}/fence"), String::new()).await {
-        // An earlier release lacks the route.
-        Err(error)
-            if error.code() == Code::NotFound || TOO_OLD.iter().any(|it| error.message().contains(it)) =>
-        {
+        Err(error) if error.code() == Code::NotFound || error.message().contains("needs cluster version") => {
             eprintln!("volume {volume} is detached without a fence: {}", error.message());
             Ok(())
         }

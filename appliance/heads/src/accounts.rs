@@ -9,6 +9,7 @@ use admin::{ControlError, CreateGroup};
 use settings::users::UserStore;
 use std::sync::Arc;
 use std::time::Duration;
+use types::Feature;
 
 const PIN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -103,7 +104,7 @@ impl Heads {
                 tokio::time::sleep(PIN_INTERVAL).await;
                 let Some((shares, kerberos)) = shares.upgrade().zip(kerberos.upgrade()) else { return };
                 let users = kerberos.service.users();
-                if version.upgrade().is_some_and(|version| version() >= namespace::VERSION_13)
+                if version.upgrade().is_some_and(|version| Feature::PinnedAccounts.is_in(version()))
                     && let Err(error) = shares.pin_accounts(users).await.and(kerberos.pin_accounts().await)
                 {
                     tracing::debug!(%error, "cannot pin the directory's accounts yet");

@@ -10,7 +10,7 @@ mod share_directory;
 mod tree;
 
 use crate::file_path::FilePath;
-use admin::errors::{conflict, invalid};
+use admin::errors::invalid;
 use admin::{AclBelow, AclEntry, AclOutcome, AclPreview, AclReport, ControlError, ErrorKind, SetAcl};
 use edit::Permissions;
 use identity::LocalUsers;
@@ -116,18 +116,8 @@ impl Acls<'_> {
         entries
     }
 
-    fn check_version(&self) -> Result<(), ControlError> {
-        if self.cluster_version < namespace::VERSION_7 {
-            return Err(conflict(
-                "setting an ACL needs cluster version 7: run `plexus upgrade finish` first",
-            ));
-        }
-        Ok(())
-    }
-
     /// Checks a request, and computes the new permissions of the file that it names.
     async fn plan(&self, request: &SetAcl) -> Result<Change, ControlError> {
-        self.check_version()?;
         let path = FilePath::parse(&request.path)?;
         let (attr, inheritable) = self.find(&path).await?;
         if request.if_version.as_ref().is_some_and(|expected| *expected != version(&attr)) {

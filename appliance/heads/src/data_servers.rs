@@ -19,6 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use types::Feature;
 
 pub(crate) const DOCUMENT: &str = "nfs-servers";
 /// Addresses of one node. With these, the document holds over a thousand nodes.
@@ -132,7 +133,7 @@ impl DataServers for DataServerList {
 pub(crate) async fn publish_forever(context: &Context, heads: &Heads) {
     let (node, generation) = (&*context.node, SystemRandom.next());
     loop {
-        if node.has_joined() && node.version() >= namespace::VERSION_12 && node.reaches_majority() {
+        if node.has_joined() && Feature::ParallelNfs.is_in(node.version()) && node.reaches_majority() {
             let bound = heads.ports.own.nfs.address().filter(|bound| !bound.ip().is_loopback());
             let listener = bound.map(|bound| Listener {
                 generation,

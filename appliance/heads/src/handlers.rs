@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use serve::Export;
 use settings::DEFAULT_FILESYSTEM;
 use settings::users::CarriedUser;
+use types::Feature;
 use vfs::Vfs;
 
 impl Heads {
@@ -191,7 +192,6 @@ impl HeadsHandler for Heads {
         name: String,
         request: admin::S3Role,
     ) -> Result<admin::S3RoleReport, ControlError> {
-        settings::sign_on::require_version((self.cluster_version)(), "an S3 role")?;
         self.keys.set_role(name, request).await
     }
 
@@ -208,7 +208,6 @@ impl HeadsHandler for Heads {
     }
 
     async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
-        settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.clear_user_name(&request.name).await?;
         self.users.create(request).await
     }
@@ -264,9 +263,6 @@ impl HeadsHandler for Heads {
     }
 
     async fn directory_role_set(&self, request: admin::GroupRole) -> Result<(), ControlError> {
-        if request.role == admin::Role::Operator {
-            settings::sign_on::require_version((self.cluster_version)(), "the operator role")?;
-        }
         self.users.directory.set_role(request, (self.cluster_version)()).await
     }
 
@@ -330,7 +326,6 @@ impl HeadsHandler for Heads {
     }
 
     async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
-        settings::users::check_name_version(&request.name, (self.cluster_version)())?;
         self.check_group_name(&request)?;
         self.clear_share_entries(&request.name, true).await?;
         self.users.create_group(request).await
@@ -342,7 +337,9 @@ impl HeadsHandler for Heads {
     }
 
     async fn group_add_member(&self, name: String, user: String) -> Result<(), ControlError> {
-        self.users.check_group_version(&name, (self.cluster_version)())?;
+        if self.users.is_builtin(&name) {
+            Feature::Administrators.require((self.cluster_version)())?;
+        }
         self.users.set_member(&name, user, true).await
     }
 

@@ -11,6 +11,7 @@ use node::cluster_node::{Availability, ClusterNode};
 use serde::{Deserialize, Serialize};
 use settings::tenants::Tenants;
 use std::sync::Arc;
+use types::Feature;
 
 /// Identifies one run of a node.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -92,7 +93,7 @@ impl ServerIdentity {
             cluster_version: Arc::new(move || of_version.version()),
             is_standalone: Arc::new(move || !of_standalone.has_joined()),
             tags_nfs_paths: Arc::new(move || {
-                !of_tags.has_joined() || of_tags.version() >= namespace::VERSION_6
+                !of_tags.has_joined() || Feature::TaggedNfsPaths.is_in(of_tags.version())
             }),
             data_servers: Arc::new(DataServerList::new(host.clone(), addresses.clone(), tenants.clone())),
             tenancy: tenants.default_tenancy(),

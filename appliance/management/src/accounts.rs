@@ -63,7 +63,7 @@ pub(super) struct Token {
     created: i64,
     expires: Option<i64>,
     sha256: String,
-    /// The local administrator with whom the token ends. From cluster version 13.
+    /// The local administrator with whom the token ends. Needs `Feature::TokenCreators`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     creator: Option<String>,
 }

@@ -123,16 +123,6 @@ pub(super) fn silence_of(silences: &[AlertSilence], alert: &Alert) -> Option<Ale
     silences.iter().filter(covers).max_by_key(|it| it.until).cloned()
 }
 
-/// A node of an older release would ignore the table, and would refuse a backup that has it.
-pub(super) async fn check_version(daemon: &dyn admin::Control) -> Result<(), ControlError> {
-    if daemon.upgrade_status().await?.version < namespace::VERSION_8 {
-        return Err(conflict(
-            "silences and thresholds need cluster version 8: run `plexus upgrade finish` first",
-        ));
-    }
-    Ok(())
-}
-
 pub(super) struct AlertRules(Arc<Table<Rule>>);
 
 impl AlertRules {

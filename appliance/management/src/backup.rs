@@ -10,6 +10,7 @@ use serde_json::json;
 use settings::table::registry;
 use settings::tenants::{self, row, storage};
 use std::collections::BTreeMap;
+use types::Feature;
 
 const FORMAT: &str = "plexus-backup";
 const VERSION: u32 = 1;
@@ -54,13 +55,14 @@ pub(super) async fn create(front: &Front) -> Result<Backup, ControlError> {
         let text = open_table(&name)?.text()?;
         tables.insert(name, text);
     }
-    crate::sign_on_guards::fit_backup(&**daemon, &mut tables).await?;
-    crate::options::fit_backup(front, &mut tables).await?;
+    let version = front.cluster_version().await?;
+    crate::backup_sign_on::fit(version, &mut tables)?;
+    crate::options::fit_backup(front, version, &mut tables)?;
     let capacities: Vec<(String, u64)> = front.capacities().await?.into_iter().collect();
     if !capacities.is_empty() {
         tables.insert(CAPACITIES.to_owned(), settings::table_file::encode_as(CAPACITIES, 1, &capacities)?);
     }
-    if daemon.upgrade_status().await?.version < namespace::VERSION_8 {
+    if !Feature::AlertRules.is_in(version) {
         tables.remove(crate::alert_rules::TABLE);
     }
     let schedules = backup_schedules::save(daemon, &filesystems).await?;
@@ -87,7 +89,7 @@ async fn take_tenants(
     let Some(text) = tables.remove(tenants::TABLE) else { return Ok(Vec::new()) };
     let rows = (row::format().decode)(tenants::TABLE, &text)
         .map_err(|why| refused(format!("the backup's tenants: {why}")))?;
-    front.require_tenants().await.map_err(refused)?;
+    Feature::Tenants.require(front.cluster_version().await?).map_err(refused)?;
     row::merged(rows.clone(), &front.state.tenants.rows.rows()).map_err(refused)?;
     if front.state.node().is_some() {
         storage::check_sizes(tables.iter().map(|(name, text)| (name.as_str(), text.len())))
@@ -120,7 +122,8 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
     let capacities =
         tables.remove(CAPACITIES).map(|text| settings::table_file::decode_up_to(CAPACITIES, 1, &text));
     let capacities: Vec<(String, u64)> = capacities.transpose().map_err(refused)?.unwrap_or_default();
-    crate::sign_on_guards::fit_backup(&**daemon, &mut tables).await.map_err(refused)?;
+    let version = front.cluster_version().await?;
+    crate::backup_sign_on::fit(version, &mut tables).map_err(refused)?;
     let tenants = take_tenants(front, &mut tables).await?;
     let schedules = match tables.remove(backup_schedules::TABLE) {
         Some(text) => backup_schedules::missing(daemon, &text, &missing).await.map_err(refused)?,
@@ -154,7 +157,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             refused(format!("the backup's table {name} is damaged, too large or of a newer release"))
         })?;
         if name == crate::alert_rules::TABLE && text != table.text()? {
-            crate::alert_rules::check_version(&**daemon).await.map_err(refused)?;
+            Feature::AlertRules.require(version).map_err(refused)?;
         }
         if name == "exports" {
             settings::exports::check_with(&config.exports, &text).map_err(refused)?;

@@ -1,14 +1,15 @@
 //! A restore deletes the users and groups that are newer than its backup. Their ids and S3 accounts must not pass
 //! to others.
 
-use super::{Front, conflict};
+use super::Front;
 use admin::ControlError;
 use settings::table::registry;
 use settings::tenants::storage;
 use std::collections::BTreeMap;
+use types::Feature;
 
-/// Whether a table binds names to accounts in a way that needs cluster version 13.
-fn needs_version_13(text: &str) -> bool {
+/// Whether a table binds names to accounts in a way that needs [`Feature::PinnedAccounts`].
+fn pins_accounts(text: &str) -> bool {
     ["plexus-shares 4 ", "plexus-kerberos 2 ", "version = 5\n"].iter().any(|header| text.starts_with(header))
         || (text.starts_with("plexus-directory ") && text.contains(r#""pin":"#))
         || (text.starts_with("plexus-api-tokens ") && text.contains(r#""creator":"#))
@@ -28,9 +29,9 @@ pub(super) async fn fit(
     front: &Front,
     tables: &mut BTreeMap<String, String>,
 ) -> Result<UserChanges, ControlError> {
-    let version = front.daemon.upgrade_status().await?.version;
-    if version < namespace::VERSION_13 && tables.values().any(|text| needs_version_13(text)) {
-        return Err(conflict("the backup needs cluster version 13: run `plexus upgrade finish` first"));
+    let version = front.cluster_version().await?;
+    if tables.values().any(|text| pins_accounts(text)) {
+        Feature::PinnedAccounts.require(version)?;
     }
     let (tenants, mut changes) = (front.state.tenants.all(), UserChanges::default());
     let prefixes: Vec<String> =
@@ -61,11 +62,11 @@ pub(super) async fn fit(
             }
             changes.dropped.push((tenant, settings::users::dropped_uids(&users, &old_users)?));
         }
-        if version >= namespace::VERSION_8 {
+        if Feature::RetiredIds.is_in(version) {
             tables.insert(names[1].clone(), restored);
         }
         let name = format!("{prefix}s3-keys");
-        if version >= namespace::VERSION_13
+        if Feature::PinnedAccounts.is_in(version)
             && let Some(table) = registry::find(&name)
             && let Some(text) = tables.get_mut(&name)
         {

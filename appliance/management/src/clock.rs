@@ -6,6 +6,7 @@ use admin::Alert;
 use env::steady;
 use std::sync::Arc;
 use std::time::Duration;
+use types::Feature;
 
 const KIND: &str = "clock_jump";
 /// A reboot must not raise an alert.
@@ -41,7 +42,7 @@ pub(super) async fn follow_majority(state: Arc<State>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Some(node) = state.node()
-            && node.cluster_version() >= namespace::VERSION_13
+            && node.supports(Feature::SteadyTime)
             && (steady::doubt().is_some() || state.alerts.list().iter().any(|alert| alert.kind == KIND))
         {
             let (times, silent) = state.ask_others::<i64>(Question::SteadyTime).await;

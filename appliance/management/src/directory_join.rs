@@ -1,10 +1,10 @@
 //! Completes a join with what a tenant's servers do not know: the cluster version, and the tenant's addresses.
 
 use crate::front::Front;
-use admin::errors::conflict;
 use admin::{
     ControlError, DirectoryKind, DirectoryStatus, DirectoryTransport, DnsRegistration, JoinDirectory,
 };
+use types::Feature;
 use vfs::tenant::DEFAULT;
 
 impl Front {
@@ -12,12 +12,7 @@ impl Front {
         &self,
         mut request: JoinDirectory,
     ) -> Result<DirectoryStatus, ControlError> {
-        if self.daemon.upgrade_status().await?.version < namespace::VERSION_7 {
-            if request.follow_referrals || request.transport == Some(DirectoryTransport::Kerberos) {
-                return Err(conflict(
-                    "referrals and the transport kerberos need cluster version 7: run `plexus upgrade finish` first",
-                ));
-            }
+        if !Feature::DirectoryJoinOptions.is_in(self.cluster_version().await?) {
             request.transport = Some(DirectoryTransport::Tls);
         }
         if request.kind == DirectoryKind::ActiveDirectory && request.addresses.is_none() {

@@ -40,10 +40,17 @@ impl Control for Front {
 }
 
 impl Front {
+    /// Fails while the daemon has no drives.
+    pub(crate) async fn cluster_version(&self) -> Result<u32, ControlError> {
+        match &self.state.peers {
+            Some(peers) => Ok(peers.node.cluster_version()),
+            None => Ok(self.daemon.upgrade_status().await?.version),
+        }
+    }
+
     /// Refuses a call that the cluster version or a tenant's limits rule out.
     async fn admit(&self, call: &ControlCall) -> Result<(), ControlError> {
-        version_gate::check(&*self.daemon, call).await?;
-        crate::sign_on_guards::check(&*self.daemon, call).await?;
+        version_gate::check(self, call).await?;
         tenant_guards::check(&*self.daemon, call).await?;
         match call {
             ControlCall::filesystem_create { request: CreateFilesystem { name, .. } } => {

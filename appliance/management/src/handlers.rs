@@ -3,12 +3,13 @@
 use super::peers::Question;
 use super::{Front, backup, bundle, conflict, event_log, failed, gauges, network, options, performance};
 use admin::{ControlError, ManagementHandler, Session};
+use types::Feature;
 
 /// The cluster version, or 0 while the daemon has no storage.
 async fn version_of_data(front: &Front) -> Result<u32, ControlError> {
-    match front.daemon.upgrade_status().await {
+    match front.cluster_version().await {
         Err(error) if error.kind == admin::ErrorKind::NotYet => Ok(0),
-        status => Ok(status?.version),
+        version => version,
     }
 }
 
@@ -261,7 +262,7 @@ impl ManagementHandler for Front {
         let accounts = &self.state.accounts;
         let mut creator =
             self.state.logins.caller().ok().map(|it| it.name).or_else(|| accounts.creator_of_caller());
-        if creator.is_some() && self.daemon.upgrade_status().await?.version < namespace::VERSION_13 {
+        if creator.is_some() && !Feature::TokenCreators.is_in(self.cluster_version().await?) {
             creator = None;
         }
         accounts.create_token(request, creator).await
@@ -289,7 +290,6 @@ impl ManagementHandler for Front {
     }
 
     async fn alert_silence(&self, request: admin::SilenceAlert) -> Result<admin::AlertSilence, ControlError> {
-        crate::alert_rules::check_version(&*self.daemon).await?;
         self.state.alert_rules.silence(request, self.state.now()).await
     }
 
@@ -306,7 +306,6 @@ impl ManagementHandler for Front {
         name: String,
         request: admin::SetAlertThreshold,
     ) -> Result<(), ControlError> {
-        crate::alert_rules::check_version(&*self.daemon).await?;
         self.state.alert_rules.set_threshold(name, request.value).await
     }
 

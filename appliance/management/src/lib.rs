@@ -10,6 +10,7 @@ mod alert_rules;
 mod backup;
 mod backup_accounts;
 mod backup_schedules;
+mod backup_sign_on;
 mod bundle;
 mod busiest;
 mod certificate;
@@ -38,7 +39,6 @@ mod peers;
 mod performance;
 mod quota_gauges;
 mod shared_devices;
-mod sign_on_guards;
 mod sink_changes;
 mod sinks;
 mod storage_gauges;
@@ -163,12 +163,12 @@ impl Management {
             .with_openapi(admin::system_openapi());
         Box::pin(async move {
             let (console, state) = (self.state.console.clone(), self.state);
-            let listeners = listeners.with_gate(state.clone()).with_tenants(state.tenants.clone());
+            let front = Front { state: state.clone(), daemon };
+            let listeners = listeners.with_gate(state.clone()).with_tenants(Arc::new(front.clone()));
             let acceptor =
                 move || console.certificate.in_force.lock().as_ref().map(s3::Certificates::acceptor);
             let listeners = listeners.with_tls(state.console.port.clone(), acceptor);
             let _service = state.peers.as_ref().map(|peers| peers.serve(state.clone()));
-            let front = Front { state: state.clone(), daemon };
             let mut background = JoinSet::new();
             background.spawn_boxed(clock::follow_majority(state.clone()));
             background.spawn_boxed(monitor::run(front.clone()));

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use types::Feature;
 
 /// How often this node retries what has failed, and checks for the end of a trial and for a renewed certificate.
 const APPLY_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,14 +67,6 @@ async fn update<T: Send + 'static>(
     state.options.table.update(of_rows).await
 }
 
-async fn has_settings(front: &Front) -> Result<bool, ControlError> {
-    Ok(front.daemon.upgrade_status().await?.version >= namespace::VERSION_8)
-}
-
-fn too_early() -> ControlError {
-    conflict("settings need cluster version 8: run `plexus upgrade finish` first")
-}
-
 fn refuse_during_trial(row: &Row, now: i64) -> Result<(), ControlError> {
     let why = "a change of the console is being tried: run `plexus settings confirm` or `plexus settings undo` first";
     row.trial_at(now).map_or(Ok(()), |_| Err(conflict(why)))
@@ -94,9 +87,6 @@ async fn store(
     let (state, seconds) = (&front.state, confirm_seconds.unwrap_or(TRIAL_SECONDS_DEFAULT));
     if !(1..=TRIAL_SECONDS_MAX).contains(&seconds) {
         return Err(invalid(format!("the time to confirm must be from 1 to {TRIAL_SECONDS_MAX} seconds")));
-    }
-    if !has_settings(front).await? {
-        return Err(too_early());
     }
     let mut row = state.options.row();
     refuse_during_trial(&row, state.options.now())?;
@@ -216,12 +206,13 @@ pub(crate) async fn check_others_are_up(front: &Front) -> Result<(), ControlErro
 }
 
 /// Keeps a trial out of the tables of a new backup, and all settings out of one that an earlier release must read.
-pub(crate) async fn fit_backup(
+pub(crate) fn fit_backup(
     front: &Front,
+    version: u32,
     tables: &mut BTreeMap<String, String>,
 ) -> Result<(), ControlError> {
     tables.remove(TABLE);
-    if has_settings(front).await? {
+    if Feature::Settings.is_in(version) {
         let row = Row { trial: None, ..front.state.options.row() };
         tables.insert(TABLE.to_owned(), table_file::encode_as(TABLE, 1, &[row])?);
     }
@@ -233,8 +224,8 @@ pub(crate) async fn fit_backup(
 pub(crate) async fn restored(front: &Front, text: &str) -> Result<String, ControlError> {
     let mut rows: Vec<Row> = table_file::decode_up_to(TABLE, 1, text).map_err(invalid)?;
     let (values, options) = (rows.pop().unwrap_or_default().kept, &front.state.options);
-    if values != Values::default() && !has_settings(front).await? {
-        return Err(too_early());
+    if values != Values::default() {
+        Feature::Settings.require(front.cluster_version().await?)?;
     }
     checked(values.options.clone(), Vec::new()).map_err(invalid)?;
     for upload in values.certificates.values() {

@@ -50,7 +50,7 @@ pub(super) enum Question {
     CheckSettings {
         options: BTreeMap<String, String>,
     },
-    /// The node's steady time. From cluster version 13.
+    /// The node's steady time. Needs `Feature::SteadyTime`.
     SteadyTime,
     /// Answered when the node's listeners and tenants match its tables.
     Settle,

@@ -67,14 +67,6 @@ impl Front {
         Ok(all)
     }
 
-    /// Refuses tenants while a node may run a release that would take their administrators for the cluster's.
-    pub(super) async fn require_tenants(&self) -> Result<(), ControlError> {
-        if self.daemon.upgrade_status().await?.version < namespace::VERSION_3 {
-            return Err(conflict("tenants need cluster version 3: run `plexus upgrade finish` first"));
-        }
-        Ok(())
-    }
-
     async fn check_addresses(&self, addresses: &[String]) -> Result<(), ControlError> {
         for text in addresses {
             let ip = row::parse_ip(text)?;
@@ -105,7 +97,6 @@ impl Front {
         row::check_name(&name)?;
         let capacity = settings.capacity;
         tenant_capacity::check(capacity)?;
-        self.require_tenants().await?;
         self.check_addresses(settings.addresses.as_deref().unwrap_or_default()).await?;
         let _changing = self.state.changing_tenants.lock().await;
         let remains = self.filesystems_of(&name).await?;

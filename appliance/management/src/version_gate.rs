@@ -1,48 +1,71 @@
-//! Refuses settings that an older release could not read, until the cluster's version rules that release out.
+//! Refuses a call that needs a feature, until the cluster version has that feature.
+//!
+//! The table of operations names the feature of an operation, and this module those of single arguments.
 
-use admin::{Control, ControlCall, ControlError, ErrorKind};
+use crate::front::Front;
+use admin::{Answer, ControlCall, ControlError, DirectoryTransport, Role, TenantServers};
+use settings::users::is_plain_name;
+use std::sync::Arc;
+use types::Feature;
 
-/// The feature, if `call` stores something of cluster version 3.
-fn new_feature(call: &ControlCall) -> Option<&'static str> {
+/// The feature that the arguments of `call` need. It is never older than the feature of the operation.
+fn feature_of_arguments(call: &ControlCall) -> Option<Feature> {
+    let of_role = |role: Role| (role == Role::Operator).then_some(Feature::SignOn);
+    let of_name = |name: &str| (!is_plain_name(name)).then_some(Feature::UnicodeAccountNames);
     match call {
-        ControlCall::kerberos_import { .. }
-        | ControlCall::kerberos_map { .. }
-        | ControlCall::kerberos_set { .. } => Some("Kerberos"),
-        ControlCall::directory_join { .. } => Some("a directory"),
-        ControlCall::bucket_set { request } if request.snapshot.as_ref().is_some_and(|it| !it.is_empty()) => {
-            Some("a bucket of a snapshot")
+        ControlCall::administrator_create { request } => of_role(request.role),
+        ControlCall::administrator_set { request, .. } => of_role(request.role?),
+        ControlCall::api_token_create { request } => of_role(request.role),
+        ControlCall::directory_role_set { request } => of_role(request.role),
+        ControlCall::user_create { request } => of_name(&request.name),
+        ControlCall::group_create { request } => of_name(&request.name),
+        ControlCall::mount_token_create { request } => request.direct_writes.then_some(Feature::DirectIo),
+        ControlCall::bucket_set { request } => {
+            request.snapshot.as_ref().is_some_and(|it| !it.is_empty()).then_some(Feature::SnapshotBuckets)
         }
-        ControlCall::export_set { export } => export
-            .security
-            .iter()
-            .flatten()
-            .any(|flavor| !flavor.eq_ignore_ascii_case("sys"))
-            .then_some("Kerberos"),
+        ControlCall::export_set { export } => {
+            let mut flavors = export.security.iter().flatten();
+            flavors.any(|flavor| !flavor.eq_ignore_ascii_case("sys")).then_some(Feature::Kerberos)
+        }
+        ControlCall::directory_join { request } => {
+            let is_kerberos = request.transport == Some(DirectoryTransport::Kerberos);
+            (request.follow_referrals || is_kerberos).then_some(Feature::DirectoryJoinOptions)
+        }
         _ => None,
     }
 }
 
-/// `daemon` is asked for the cluster's version only if it matters.
-pub(super) async fn check(daemon: &dyn Control, call: &ControlCall) -> Result<(), ControlError> {
-    if matches!(call, ControlCall::directory_policy_set { .. } | ControlCall::directory_trust_add { .. })
-        && daemon.upgrade_status().await?.version < namespace::VERSION_7
-    {
-        let why = "a directory's policy needs cluster version 7: run `plexus upgrade finish` first";
-        return Err(ControlError::new(ErrorKind::Conflict, why));
+pub(super) async fn check(front: &Front, call: &ControlCall) -> Result<(), ControlError> {
+    match feature_of_arguments(call).or(call.operation().feature) {
+        Some(feature) => Ok(feature.require(front.cluster_version().await?)?),
+        None => Ok(()),
     }
-    if matches!(call, ControlCall::directory_sizes { .. })
-        && daemon.upgrade_status().await?.version < namespace::VERSION_12
-    {
-        let why = "the sizes of directories need cluster version 12: run `plexus upgrade finish` first";
-        return Err(ControlError::new(ErrorKind::Conflict, why));
+}
+
+/// The router passes the calls for a tenant's own heads here, instead of to [`admin::Control::call`].
+impl TenantServers for Front {
+    fn exists(&self, tenant: &str) -> bool {
+        self.state.tenants.exists(tenant)
     }
-    match new_feature(call) {
-        Some(feature) if daemon.upgrade_status().await?.version < namespace::VERSION_3 => {
-            Err(ControlError::new(
-                ErrorKind::Conflict,
-                format!("{feature} needs cluster version 3: run `plexus upgrade finish` first"),
-            ))
+
+    fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static> {
+        Box::pin(async move {
+            check(&self, &call).await?;
+            self.state.tenants.clone().run(tenant, call).await
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_name_that_is_not_plain_needs_a_feature() {
+        for (name, feature) in [("a.b", None), ("a@b", Some(Feature::UnicodeAccountNames))] {
+            let call = json!({ "group_create": { "request": { "name": name } } });
+            assert_eq!(feature_of_arguments(&serde_json::from_value(call).unwrap()), feature);
         }
-        _ => Ok(()),
     }
 }

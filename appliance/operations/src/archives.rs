@@ -35,41 +35,24 @@ fn snapshot(Summary { name, created, files, bytes, uploaded_bytes, .. }: Summary
 }
 
 fn report(filesystem: String, status: Status) -> ArchiveReport {
-    let Status {
-        locator,
-        retention,
-        snapshots,
-        damaged,
-        suspect,
-        unreadable,
-        requested,
-        restoring,
-        is_served: served,
-        missing_bytes,
-        activity,
-        error,
-        schedule_error,
-    } = status;
-    let (schedule, keep) = retention.map(|it| (it.schedule, it.keep)).unzip();
-    let activity =
-        activity.map(|Activity { snapshot, files, bytes }| ArchiveActivity { snapshot, files, bytes });
-    let (snapshots, restoring) = (snapshots.into_iter().map(snapshot).collect(), restoring.map(snapshot));
+    let (schedule, keep) = status.retention.map(|it| (it.schedule, it.keep)).unzip();
+    let activity = |Activity { snapshot, files, bytes }| ArchiveActivity { snapshot, files, bytes };
     ArchiveReport {
         filesystem,
-        locator,
+        locator: status.locator,
         schedule,
         keep,
-        snapshots,
-        damaged,
-        suspect,
-        unreadable,
-        requested,
-        restoring,
-        served,
-        missing_bytes,
-        activity,
-        error,
-        schedule_error,
+        snapshots: status.snapshots.into_iter().map(snapshot).collect(),
+        damaged: status.damaged,
+        suspect: status.suspect,
+        unreadable: status.unreadable,
+        requested: status.requested,
+        restoring: status.restoring.map(snapshot),
+        served: status.is_served,
+        missing_bytes: status.missing_bytes,
+        activity: status.activity.map(activity),
+        error: status.error,
+        schedule_error: status.schedule_error,
     }
 }
 
@@ -102,14 +85,10 @@ impl ArchiveAdmin {
 
     /// Creates the filesystem for a restore.
     async fn create(&self, name: &str, summary: &Summary) -> Result<FsId, ControlError> {
-        let conflict = |why: String| Err(ControlError::new(ErrorKind::Conflict, why));
-        if self.files.cluster_version() < namespace::VERSION_3 {
-            return conflict("archives need cluster version 3: run `plexus upgrade finish`".to_owned());
-        }
         if summary.is_encrypted {
-            return conflict(format!(
+            return Err(admin::errors::conflict(format!(
                 "the snapshot is of an encrypted filesystem: run `plexus filesystem create {name} --encrypted` first"
-            ));
+            )));
         }
         let name = crate::snapshots::name_in_tenant_of("", name)?;
         let made = self.files.make_filesystem_for(filesystem_owner(), &name, &env::SystemRandom).await;

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
+use types::Feature;
 
 /// The protocol servers of the tenant `default`; `None` until the cluster has had an owner.
 pub(crate) type StartedHeads = watch::Receiver<Option<Arc<Heads>>>;
@@ -66,14 +67,11 @@ impl Control for ClusterMember {
         if let Some(why) = needs_a_cluster(&call).filter(|_| is_standalone) {
             return Box::pin(async move { Err(ControlError::new(ErrorKind::Conflict, why)) });
         }
+        if let Some(list) = empty_list(&admin.parts.node, &call) {
+            return Box::pin(std::future::ready(Ok(serde_json::json!({ list: [] }))));
+        }
         match call.route() {
             Routed::Enrolment(call) if is_standalone => call.run(&*admin.parts.enrolment),
-            Routed::Replication(call) if admin.parts.node.cluster_version() < namespace::VERSION_10 => {
-                Box::pin(std::future::ready(crate::replication::before_upgrade(&ControlCall::from(call))))
-            }
-            Routed::Imports(call) if admin.parts.node.cluster_version() < namespace::VERSION_10 => {
-                Box::pin(std::future::ready(crate::imports::before_upgrade(&ControlCall::from(call))))
-            }
             Routed::Storage(call) => call.run(admin),
             Routed::Node(call) => call.run(admin),
             Routed::Enrolment(call) => call.run(admin),
@@ -94,6 +92,15 @@ impl Control for ClusterMember {
             // The layer in front has answered these.
             Routed::Management(call) => call.unsupported(),
         }
+    }
+}
+
+/// The name of the list that `call` asks for, if the cluster version allows no entry in it. That reply needs no owner.
+fn empty_list(node: &ClusterNode, call: &ControlCall) -> Option<&'static str> {
+    match call {
+        ControlCall::replications {} if !node.supports(Feature::Replication) => Some("replications"),
+        ControlCall::imports {} if !node.supports(Feature::Imports) => Some("imports"),
+        _ => None,
     }
 }
 
@@ -139,7 +146,6 @@ impl DriveChecks for NodeAdmin {
     }
 
     async fn check_add(&self) -> Result<(), ControlError> {
-        crate::layout::require_upgrade(self.parts.node.cluster_version())?;
         if self.parts.node.is_standalone() {
             return standalone_drives::run(&self.parts.node, |drives| async move { drives.check_add() })
                 .await;
@@ -322,7 +328,6 @@ pub(crate) fn on_wall_clock(deadline: i64) -> i64 {
 impl NodeHandler for NodeAdmin {
     async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
         let node = self.parts.node.clone();
-        crate::layout::require_upgrade(node.cluster_version())?;
         self.heads().await?;
         if node.is_standalone() {
             return standalone_drives::run(&node, move |drives| standalone_drives::add(drives, request))
@@ -343,7 +348,6 @@ impl NodeHandler for NodeAdmin {
         })
     }
 
-    /// Answered here, since the owner may run an older release.
     async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
         Ok(crate::owner::upgrade_status(&self.parts.node).await)
     }

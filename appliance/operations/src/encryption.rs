@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::task::JoinHandle;
-use types::{Cred, FsError, FsId};
+use types::{Cred, Feature, FsError, FsId};
 use unlock::Problems;
 
 /// What the administration shares with the task that unlocks filesystems.
@@ -80,19 +80,9 @@ fn masters(envelope: Option<&Envelope>) -> Vec<u64> {
 }
 
 impl Encodings {
-    fn require_format(&self) -> Result<(), ControlError> {
-        match self.files.cluster_version() >= namespace::VERSION_3 {
-            true => Ok(()),
-            false => Err(conflict(
-                "compression and encryption need cluster version 3: run `plexus upgrade finish` first",
-            )),
-        }
-    }
-
     /// The id of the current master key. This must be the last check of a request: on its refusal the command line
     /// enables encryption, which cannot be undone.
     async fn require_enabled(&self) -> Result<u64, ControlError> {
-        self.require_format()?;
         let (envelope, _) = node_keys()?.current().await?;
         masters(envelope.as_ref()).first().copied().ok_or_else(|| conflict(ENCRYPTION_IS_OFF))
     }
@@ -175,7 +165,7 @@ impl EncodingAdmin {
         if !is_encrypted && settings == Settings::default() {
             return files.make_filesystem_for(owner, name, random).await.map_err(|e| failed_on(name, e));
         }
-        self.state.require_format()?;
+        files.require(Feature::Encoding)?;
         let _one = changing.lock().await;
         if is_encrypted {
             let key = Key::generate();
@@ -241,7 +231,6 @@ impl EncryptionHandler for EncodingAdmin {
     ) -> Result<EncodingReport, ControlError> {
         let Encodings { files, changing, .. } = &*self.state;
         let SetEncoding { compression, encrypted, key_server } = request;
-        self.state.require_format()?;
         let _one = changing.lock().await;
         let known = files.filesystems().await.map_err(|e| failed_on("filesystems", e))?;
         let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}"));
@@ -300,7 +289,7 @@ impl EncryptionHandler for EncodingAdmin {
                 .blocking(|ring| Ok(ring.shares_disk_with_drive()))
                 .await
                 .map_err(failed)?,
-            key_files: keys.key_files(self.state.files.cluster_version() >= namespace::VERSION_7).await,
+            key_files: keys.key_files(self.state.files.supports(Feature::KeyFileReports)).await,
             recovery_key_ids: ids.into_iter().map(key_id).collect(),
             unencrypted_stores: drive::map::unencrypted_stores() as u64,
             key_servers: self.state.key_server_reports().await?,
@@ -308,7 +297,6 @@ impl EncryptionHandler for EncodingAdmin {
     }
 
     async fn encryption_enable(&self) -> Result<RecoveryKey, ControlError> {
-        self.state.require_format()?;
         let (keys, _one) = (node_keys()?, self.state.changing.lock().await);
         let current = keys.current().await?;
         if current.0.is_none() {

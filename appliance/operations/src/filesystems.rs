@@ -14,7 +14,7 @@ use frontend::{Frontend, RemoveError};
 use server::Coherent;
 use std::sync::Arc;
 use std::time::Instant;
-use types::{Cred, FileId, FsError, Name};
+use types::{Cred, Feature, FileId, FsError, Name};
 use vfs::{Ctx, Lookup, Vfs};
 
 /// A mount's process outlives `umount` by a moment.
@@ -132,8 +132,7 @@ impl CoreAdmin {
         let StorageStatus { parity, damage, metadata_failures_left: metadata, counters, .. } = storage;
         let lost = self.checker.lost(&self.files, damage > 0).await;
         // The scrubber's count stands until its next pass, so it is used only where the record cannot take its findings.
-        let is_recorded =
-            self.files.cluster_version() >= namespace::VERSION_6 && lost.len() < repair::LOST_MAX;
+        let is_recorded = self.files.supports(Feature::LostStripeRecord) && lost.len() < repair::LOST_MAX;
         let scrubbed = if is_recorded { 0 } else { background.scrubbed.lost };
         background.scrubbed.lost = scrubbed.max(lost.len() as u64);
         let lacks_data = self.replication.lacks_data() || !self.files.tier().tier_report().damaged.is_empty();

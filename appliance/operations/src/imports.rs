@@ -7,8 +7,8 @@ mod passes;
 
 use admin::errors::{conflict, invalid};
 use admin::{
-    ControlCall, ControlError, ErrorKind, ImportCounts, ImportDetails, ImportHandler, ImportPass,
-    ImportProblem, ImportReport, ImportState, Imports, StartImport, unix_now,
+    ControlError, ErrorKind, ImportCounts, ImportDetails, ImportHandler, ImportPass, ImportProblem,
+    ImportReport, ImportState, Imports, StartImport, unix_now,
 };
 use env::{Random, SystemRandom};
 use heads::TenantHeads;
@@ -20,7 +20,7 @@ use settings::table::{Table, TableError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
-use types::FileId;
+use types::{Feature, FileId};
 
 /// The table's name.
 pub const IMPORTS_TABLE: &str = "imports";
@@ -55,14 +55,6 @@ pub struct Importer {
     changed: Notify,
     /// Of the passes that have run here, by their nonces.
     progress: Mutex<BTreeMap<u64, Arc<Progress>>>,
-}
-
-/// The answer while the first owner may run a release without imports. Nothing is stored until then.
-pub(crate) fn before_upgrade(call: &ControlCall) -> Result<serde_json::Value, ControlError> {
-    match call {
-        ControlCall::imports {} => Ok(serde_json::json!({ "imports": [] })),
-        _ => Err(conflict("an import needs cluster version 10: run `plexus upgrade finish` first")),
-    }
 }
 
 fn counts_of(progress: &Progress) -> ImportCounts {
@@ -204,12 +196,8 @@ impl ImportHandler for Importer {
         if json_bytes(&request) > REQUEST_BYTES_MAX {
             return Err(invalid("the settings of an import have at most 16 KiB"));
         }
-        if (request.session_token.is_some() || request.virtual_hosted)
-            && self.node.cluster_version() < namespace::VERSION_13
-        {
-            return Err(conflict(
-                "a session token or a virtual host needs cluster version 13: run `plexus upgrade finish` first",
-            ));
+        if request.session_token.is_some() || request.virtual_hosted {
+            self.node.require(Feature::ImportAccessOptions)?;
         }
         request.target =
             request.target.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");

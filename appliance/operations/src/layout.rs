@@ -19,17 +19,6 @@ use types::DriveId;
 /// How long a change of the protection waits for `fsck`, or for a move of cells to switch.
 const STILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Refuses a change that older releases could not read, until they are ruled out.
-pub fn require_upgrade(version: u32) -> Result<(), ControlError> {
-    if version >= namespace::VERSION_2 {
-        return Ok(());
-    }
-    Err(ControlError::new(
-        ErrorKind::Conflict,
-        "this needs the new format; run `plexus upgrade finish` first",
-    ))
-}
-
 /// `nodes`: the id of each, whether it is up, and its release.
 pub(crate) fn upgrade_status(
     version: u32,
@@ -43,15 +32,14 @@ pub(crate) fn upgrade_status(
     };
     UpgradeStatus {
         version,
-        newest_version: namespace::NEWEST_VERSION,
+        newest_version: types::NEWEST_VERSION,
         nodes: nodes.into_iter().map(node).collect(),
     }
 }
 
 impl CoreAdmin {
-    /// Checks that drives can be drained, and returns the bytes that the others must hold.
+    /// The bytes that the remaining drives must hold after a drain.
     pub(crate) async fn prepare_drain(&self, map: &ClusterMap) -> Result<u64, ControlError> {
-        require_upgrade(self.files.cluster_version())?;
         bytes_needed(&self.files, map, map.scheme).await.map_err(|error| failed("accounts", error))
     }
 
@@ -63,7 +51,6 @@ impl CoreAdmin {
     ) -> Result<(Scheme, u64, MutexGuard<'_, ()>), ControlError> {
         let scheme = request.protection.trim().to_ascii_lowercase().parse::<Scheme>();
         let scheme = scheme.map_err(|error| ControlError::new(ErrorKind::Invalid, error.to_string()))?;
-        require_upgrade(self.files.cluster_version())?;
         let still = tokio::time::timeout(STILL_TIMEOUT, self.rebuilt.pause_moves()).await;
         let still = still
             .map_err(|_| ControlError::new(ErrorKind::Conflict, "fsck is running; try again after it"))?;

@@ -39,7 +39,6 @@ pub use filesystems::{CoreParts, filesystem_owner, follow};
 pub use forward::OwnerService;
 pub use fsck::answer_checks;
 pub use imports::{IMPORTS_TABLE, Importer};
-pub use layout::require_upgrade;
 pub use missing_paths::watch_paths;
 pub use mount_tokens::MountTokenStore;
 pub use owner::serve_as_owner;

@@ -49,7 +49,7 @@ enum Request {
     Adopt(String),
     /// Reply with the master keys that have these ids.
     Fetch(Vec<u64>),
-    /// Reply as [`describe`] does. From cluster version 7.
+    /// Reply as [`describe`] does. Needs `Feature::KeyFileReports`.
     Describe,
 }
 

@@ -41,7 +41,7 @@ struct Row {
     read_only: bool,
     users: Users,
     created: i64,
-    /// From cluster version 4.
+    /// Needs `Feature::DirectIo`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     direct_writes: bool,
 }
@@ -147,10 +147,6 @@ impl MountTokenStore {
         let CreateMountToken { name, filesystem, path, read_only, direct_writes, .. } = request;
         if direct_writes && read_only {
             return Err(ControlError::new(ErrorKind::Invalid, "a read-only token cannot have direct writes"));
-        }
-        if direct_writes && self.node.cluster_version() < namespace::VERSION_4 {
-            let message = "direct writes need cluster version 4: run `plexus upgrade finish` first";
-            return Err(ControlError::new(ErrorKind::Conflict, message));
         }
         check_name(vfs::tenant::local(&name))?;
         let (path, root) = resolve(files, &filesystem, path.as_deref().unwrap_or("/")).await?;

@@ -57,6 +57,10 @@ struct OwnerAdmin {
 
 impl Control for OwnerAdmin {
     fn call(&self, call: ControlCall) -> Answer<'_> {
+        // A node of release 0.12 forwards calls without checking their features.
+        if let Some(Err(refusal)) = call.operation().feature.map(|it| self.core.files.require(it)) {
+            return Box::pin(std::future::ready(Err(ControlError::from(refusal))));
+        }
         match call.route() {
             Routed::Storage(call) => call.run(self),
             Routed::Filesystems(call) => call.run(&self.core),
@@ -211,7 +215,6 @@ impl StorageHandler for OwnerAdmin {
         }
         node_conditions.extend(self.node_conditions());
         node_conditions.extend(self.network.conditions());
-        node_conditions.extend(groups::held_back_by(node, &self.core.shared.older_mounts()));
         node_conditions.sort_by_key(|condition| condition.node);
         let cluster = ClusterStatus {
             nodes: topology.members().count() as u32,
@@ -327,10 +330,6 @@ impl StorageHandler for OwnerAdmin {
     }
 
     async fn node_label(&self, id: u32, request: admin::LabelNode) -> Result<(), ControlError> {
-        if self.ownership.node().cluster_version() < namespace::VERSION_12 {
-            let why = "changing a label needs cluster version 12: run `plexus upgrade finish` first";
-            return Err(ControlError::new(admin::ErrorKind::Conflict, why));
-        }
         let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
         let labelled = self.ownership.change(|now, _| now.set_label(id, request.domain.as_deref(), stored));
         labelled.await.map_err(control_error)
@@ -385,10 +384,6 @@ impl StorageHandler for OwnerAdmin {
 
     async fn filesystem_fence(&self, name: String) -> Result<(), ControlError> {
         let node = self.ownership.node();
-        if node.cluster_version() < namespace::VERSION_12 {
-            let why = "a fence needs cluster version 12: run `plexus upgrade finish` first";
-            return Err(ControlError::new(ErrorKind::Conflict, why));
-        }
         let ctx = vfs::Ctx::new(types::Cred::root());
         let found = vfs::Vfs::filesystem(&*self.core.files, &ctx, vfs::Filesystem { name: name.clone() });
         let root = found.await.map_err(|error| admin::errors::failed(&name, error))?.root;

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use telemetry::alerts::{self, Severity};
 use telemetry::thresholds::QUOTA_PERCENT;
-use types::{FsError, FsId, InodeId};
+use types::{Feature, FsError, FsId, InodeId, NeedsUpgrade};
 
 const GRACE_SECONDS: u64 = 7 * 86_400;
 const GRACE_SECONDS_MAX: u64 = 10 * 365 * 86_400;
@@ -36,9 +36,7 @@ fn not_found(why: String) -> ControlError {
 fn refused(name: &str, error: FsError) -> ControlError {
     let conflict = |why: String| ControlError::new(ErrorKind::Conflict, why);
     match error {
-        FsError::NotSupported => {
-            conflict("quotas need cluster version 3: run `plexus upgrade finish`".into())
-        }
+        FsError::NotSupported => NeedsUpgrade(Feature::Quotas).into(),
         FsError::NotFound => not_found(format!("{name} has no such quota")),
         FsError::Stale => not_found(format!("{name} or the directory has been removed")),
         FsError::QuotaExceeded => conflict(format!("{name} has too many quotas: remove some")),
@@ -237,10 +235,7 @@ impl QuotaHandler for QuotaAdmin {
         let limits = checked(&request.limits)?;
         let (fs, target) = self.target(&name, request.directory, (request.uid, request.gid)).await?;
         if target == QuotaTarget::DEFAULT_USER {
-            if self.files.cluster_version() < namespace::VERSION_7 {
-                let why = "a default quota needs format 8: run `plexus upgrade finish` first";
-                return Err(ControlError::new(ErrorKind::Conflict, why.to_owned()));
-            }
+            self.files.require(Feature::DefaultQuotas)?;
             // A grace time is stored in the quota, which all these users share.
             if limits.both().iter().any(|limit| limit.soft.is_some()) {
                 return Err(invalid("a default quota has only hard limits"));

@@ -6,6 +6,7 @@ use admin::{ConfirmRecovery, ControlCall, ControlError, ErrorKind, FsckReport, R
 use node::cluster_node::{ClusterNode, RecoveryPlan};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use types::Feature;
 
 /// The name of a caller on the daemon's Unix socket.
 const LOCAL_CALLER: &str = "(socket)";
@@ -74,7 +75,7 @@ fn report(
             "{lost_groups} of {groups} stripe groups lack more chunks than their parity covers. Their data cannot be read."
         ));
     }
-    if node.cluster_version() < namespace::VERSION_6 {
+    if !node.supports(Feature::Recovery) {
         warnings.push("The upgrade is finished, so older releases cannot run afterwards.".to_owned());
     }
     admin::RecoveryPlan { node: id, lost_nodes, warnings }

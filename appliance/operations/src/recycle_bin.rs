@@ -198,13 +198,8 @@ impl RecycleBinHandler for RecycleBinAdmin {
                 "a recycle bin keeps its entries for at least a second, and at most 100 years",
             ));
         }
-        let stored = self.0.files.recycle_bins().set(fs, BinSettings { enabled, keep_seconds }).await;
-        stored.map_err(|error| match error {
-            FsError::NotSupported => {
-                conflict("a recycle bin needs cluster version 7: run `plexus upgrade finish` first")
-            }
-            error => unavailable(error),
-        })?;
+        let settings = BinSettings { enabled, keep_seconds };
+        self.0.files.recycle_bins().set(fs, settings).await.map_err(unavailable)?;
         if enabled && !old.enabled {
             // Mounts with write-behind delete by themselves in the trees that they hold.
             self.0.shared.recall_delegations(fs).await;

@@ -17,8 +17,8 @@ mod transport;
 pub use tables::ReplicationNode;
 
 use crate::quotas::QuotaAdmin;
-use admin::errors::{conflict, failed};
-use admin::{ControlCall, ControlError, ErrorKind};
+use admin::errors::failed;
+use admin::{ControlError, ErrorKind};
 use archive::Replicator;
 use env::{Clock, SpawnIn};
 use frontend::{Frontend, SnapshotInfo};
@@ -146,16 +146,6 @@ impl Site {
 
     async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
         self.find(name).await?.ok_or_else(|| not_found(format!("there is no filesystem {name}")))
-    }
-}
-
-/// The answer while the first owner may run a release without replication.
-pub(crate) fn before_upgrade(call: &ControlCall) -> Result<serde_json::Value, ControlError> {
-    match call {
-        ControlCall::replications {} => {
-            serde_json::to_value(admin::Replications::default()).map_err(internal)
-        }
-        _ => Err(conflict("replication needs cluster version 10: run `plexus upgrade finish` first")),
     }
 }
 

@@ -11,7 +11,7 @@ use settings::snapshots::{LOCK_SECONDS_MAX, NAME_RULE, check_schedule};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use telemetry::alerts::{Held, Severity};
-use types::{FileKind, FsError, FsId};
+use types::{Feature, FileKind, FsError, FsId, NeedsUpgrade};
 
 /// Approximate bytes in one reply to a diff. JSON may need six times as many.
 const DIFF_BYTES: usize = 2 << 20;
@@ -33,7 +33,7 @@ fn refused(fs: &str, snapshot: &str, error: FsError) -> ControlError {
         FsError::NotFound => {
             ControlError::new(ErrorKind::NotFound, format!("{fs} has no snapshot {snapshot}"))
         }
-        FsError::NotSupported => conflict("snapshots need cluster version 2: run `plexus upgrade finish`"),
+        FsError::NotSupported => NeedsUpgrade(Feature::Snapshots).into(),
         FsError::Busy | FsError::Delay => conflict(format!("{fs} is busy or being restored: try again")),
         error => failed(&format!("snapshot {snapshot} of {fs}"), error),
     }
@@ -273,7 +273,6 @@ impl SnapshotHandler for SnapshotAdmin {
                 conflict(format!("{name} is a clone at the greatest depth: copy it instead"))
             }
             FsError::QuotaExceeded => conflict(format!("{name} has too many clones: delete some")),
-            FsError::NotSupported => conflict("clones need cluster version 3: run `plexus upgrade finish`"),
             error => refused(&name, &snapshot, error),
         })?;
         Ok(admin::CloneReport { id: id.0, name: clone })

@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use telemetry::alerts::{Held, Severity};
 use telemetry::thresholds::TIER_PERCENT;
-use types::{Cred, FileId, FsError, FsId, Name};
+use types::{Cred, Feature, FileId, FsError, FsId, Name};
 use vfs::{Ctx, Lookup, Vfs};
 
 const FULL_PERCENT: u8 = 80;
@@ -179,11 +179,6 @@ impl TierAdmin {
         apply(&self.files, &self.table);
     }
 
-    fn require_version(&self) -> Result<(), ControlError> {
-        let refused = |_| conflict("object stores need cluster version 3: run `plexus upgrade finish`");
-        self.files.require_version(namespace::VERSION_3).map_err(refused)
-    }
-
     fn stores(&self, report: &frontend::TierReport) -> Vec<ObjectStoreReport> {
         let mut stores = self.table.list(self.files.tier().object_stores());
         for store in &mut stores {
@@ -220,9 +215,10 @@ impl TierHandler for TierAdmin {
     }
 
     async fn object_store_add(&self, request: AddObjectStore) -> Result<(), ControlError> {
-        self.require_version()?;
-        let has_version_6 = self.files.cluster_version() >= namespace::VERSION_6;
-        self.table.add(request, self.random.next(), has_version_6).await.map(|()| self.apply())
+        if request.session_token.is_some() || request.virtual_hosted || request.read_only {
+            self.files.require(Feature::StoreAccessOptions)?;
+        }
+        self.table.add(request, self.random.next()).await.map(|()| self.apply())
     }
 
     async fn object_store_set_credentials(
@@ -230,11 +226,10 @@ impl TierHandler for TierAdmin {
         name: String,
         request: SetStoreCredentials,
     ) -> Result<(), ControlError> {
-        let has_version_6 = self.files.cluster_version() >= namespace::VERSION_6;
-        self.table
-            .set_credentials(&name, request, self.random.next(), has_version_6)
-            .await
-            .map(|()| self.apply())
+        if request.session_token.is_some() || request.read_only == Some(true) {
+            self.files.require(Feature::StoreAccessOptions)?;
+        }
+        self.table.set_credentials(&name, request, self.random.next()).await.map(|()| self.apply())
     }
 
     async fn object_store_remove(&self, name: String) -> Result<(), ControlError> {
@@ -292,7 +287,6 @@ impl TierHandler for TierAdmin {
     }
 
     async fn tier_policy_set(&self, filesystem: String, request: SetTierPolicy) -> Result<(), ControlError> {
-        self.require_version()?;
         let SetTierPolicy { store, age_seconds, full_percent, capacity } = request;
         let (full_percent, capacity) = (full_percent.unwrap_or(FULL_PERCENT), capacity.unwrap_or(CAPACITY));
         for (is_valid, rule) in [

@@ -41,7 +41,7 @@ struct RoleRow {
     group: String,
     gid: u32,
     role: Role,
-    /// From cluster version 13. Without it the gid alone decides.
+    /// Needs `Feature::PinnedAccounts`. Without it the gid alone decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pin: Option<identity::Pin>,
 }

@@ -10,6 +10,7 @@ use kerberos::{Kerberos, Rule, ServiceKey};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
+use types::Feature;
 
 pub(crate) const NAME: &str = "kerberos";
 const KEYS_MAX: usize = 1000;
@@ -196,7 +197,7 @@ impl KerberosStore {
                 }
             }
         }
-        let pin = match user.as_deref().filter(|_| cluster_version >= namespace::VERSION_13) {
+        let pin = match user.as_deref().filter(|_| Feature::PinnedAccounts.is_in(cluster_version)) {
             Some(user) => users.pin(user, false).await.map_err(crate::directories::unavailable)?,
             None => None,
         };
@@ -204,7 +205,7 @@ impl KerberosStore {
         self.replace(move |row| row.is_rule_for(&principal), vec![row]).await
     }
 
-    /// Pins the directory's users in the rules from before cluster version 13.
+    /// Pins the directory's users in the rules from before [`Feature::PinnedAccounts`].
     #[env::boxed]
     pub async fn pin_accounts(&self) -> Result<(), ControlError> {
         for old in self.rows.rows() {

@@ -15,7 +15,6 @@ pub mod options;
 pub mod s3_keys;
 mod share_options;
 pub mod shares;
-pub mod sign_on;
 pub mod snapshots;
 pub mod store_marks;
 pub mod table;

@@ -63,14 +63,8 @@ impl Row {
         .open()
     }
 
-    /// Checks that every node can read the row, and that the store works with it.
-    async fn check(&self, nonce: u64, has_version_6: bool) -> Result<(), ControlError> {
-        if !has_version_6 && (self.session_token.is_some() || self.virtual_hosted || self.read_only) {
-            return Err(conflict(
-                "read-only stores, session tokens and virtual-hosted requests need cluster version 6: \
-                 run `plexus upgrade finish`",
-            ));
-        }
+    /// Checks that the store works with this row.
+    async fn check(&self, nonce: u64) -> Result<(), ControlError> {
         let store = self.open().map_err(|error| ControlError::new(ErrorKind::Invalid, error.to_string()))?;
         let why = match tokio::time::timeout(PROBE_TIMEOUT, store.probe(nonce)).await {
             Ok(Ok(())) => return Ok(()),
@@ -163,42 +157,23 @@ impl ObjectStoreTable {
     }
 
     /// Adds a store after probing it with an object that is named after `nonce`.
-    pub async fn add(
-        &self,
-        request: AddObjectStore,
-        nonce: u64,
-        has_version_6: bool,
-    ) -> Result<(), ControlError> {
-        let AddObjectStore {
-            name,
-            provider,
-            endpoint,
-            region,
-            bucket,
-            prefix,
-            access_key,
-            secret,
-            ca_certificate,
-            session_token,
-            virtual_hosted,
-            read_only,
-        } = request;
-        crate::names::check_name(&name)?;
+    pub async fn add(&self, request: AddObjectStore, nonce: u64) -> Result<(), ControlError> {
+        crate::names::check_name(&request.name)?;
         let row = Row {
-            name,
-            provider,
-            endpoint,
-            region,
-            bucket,
-            prefix,
-            access_key,
-            secret: secret.0,
-            ca_certificate,
-            session_token: session_token.map(|token| token.0),
-            virtual_hosted,
-            read_only,
+            name: request.name,
+            provider: request.provider,
+            endpoint: request.endpoint,
+            region: request.region,
+            bucket: request.bucket,
+            prefix: request.prefix,
+            access_key: request.access_key,
+            secret: request.secret.0,
+            ca_certificate: request.ca_certificate,
+            session_token: request.session_token.map(|token| token.0),
+            virtual_hosted: request.virtual_hosted,
+            read_only: request.read_only,
         };
-        row.check(nonce, has_version_6).await?;
+        row.check(nonce).await?;
         let add = move |rows: &mut Vec<Row>| {
             if rows.iter().any(|other| other.name == row.name) {
                 return Err(conflict(format!("the object store {} already exists", row.name)));
@@ -218,7 +193,6 @@ impl ObjectStoreTable {
         name: &str,
         request: SetStoreCredentials,
         nonce: u64,
-        has_version_6: bool,
     ) -> Result<(), ControlError> {
         let old =
             self.0.rows().into_iter().find(|row| row.name == name).ok_or_else(|| no_such_store(name))?;
@@ -235,7 +209,7 @@ impl ObjectStoreTable {
             read_only: request.read_only.unwrap_or(old.read_only),
             ..old.clone()
         };
-        new.check(nonce, has_version_6).await?;
+        new.check(nonce).await?;
         let set = move |rows: &mut Vec<Row>| {
             *rows.iter_mut().find(|row| **row == old).ok_or_else(|| no_such_store(&old.name))? = new.clone();
             Ok(())

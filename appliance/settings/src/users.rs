@@ -10,7 +10,7 @@ mod sites;
 pub use carried::CarriedUser;
 pub(crate) use free_id::names_and_uids;
 pub use free_id::{dropped_uids, restored_groups, revived_users};
-pub use names::check_name_version;
+pub use names::is_plain_name;
 pub use sites::{SiteAccounts, SiteComparison};
 
 use crate::directories::DirectoryStore;
@@ -22,7 +22,7 @@ use control::documents::Documents;
 use free_id::{free_id, private_gid};
 use groups::GroupRow;
 use identity::{LocalUser, LocalUsers, same_name};
-use names::{check_name, is_plain_name};
+use names::check_name;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -301,17 +301,6 @@ mod tests {
         store.delete("ann".into(), 8).await.unwrap();
         store.create(request("ann", "x")).await.unwrap();
         assert!(!store.table.is_administrator(&ann).await);
-    }
-
-    #[test]
-    fn new_names_and_administrators_wait_for_the_upgrade() {
-        let data = tempfile::tempdir().unwrap();
-        let store = UserStore::open(data.path()).unwrap();
-        assert!(check_name_version("a.b", 6).is_ok() && store.check_group_version("staff", 6).is_ok());
-        for (version, is_allowed) in [(6, false), (7, true)] {
-            assert_eq!(check_name_version("a@b", version).is_ok(), is_allowed);
-            assert_eq!(store.check_group_version("administrators", version).is_ok(), is_allowed);
-        }
     }
 
     #[tokio::test]

@@ -17,6 +17,7 @@ use std::time::Duration;
 use telemetry::alerts::{Held, Severity};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use types::Feature;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A condition lasts so long after it was last found, because a node that loses packets misses some calls.
@@ -80,7 +81,7 @@ async fn collect(
     links: &mut BTreeMap<u32, Arc<Link<Request, Report>>>,
     former: &Reports,
 ) -> Reports {
-    let asks_others = own.cluster_version() >= namespace::VERSION_13;
+    let asks_others = own.supports(Feature::PortSurvey);
     let mut nodes: BTreeSet<u32> = own.topology().members().map(|member| member.id).collect();
     nodes.retain(|id| *id == own.id() || (asks_others && own.is_up(*id)));
     links.retain(|id, _| nodes.contains(id));

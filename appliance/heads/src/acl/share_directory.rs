@@ -6,7 +6,7 @@ use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, MODIFY_MASK, READ_MASK, SetShare, ShareDirectory, ShareReport};
 use settings::shares::ShareStore;
 use std::sync::Arc;
-use types::{Ace, Acl, AclChange, FileKind, FsError, Mode, SetAttr, Who, right};
+use types::{Ace, Acl, AclChange, Feature, FileKind, FsError, Mode, SetAttr, Who, right};
 use vfs::{Lookup, Mkdir, RemoveIf};
 
 const MODE: Mode = Mode(0o755);
@@ -87,7 +87,7 @@ impl Acls<'_> {
         if entries.is_empty() {
             return Ok(None);
         }
-        self.check_version()?;
+        Feature::AclCommand.require(self.cluster_version)?;
         entries.push(inheritable(Who::Group(smb::ADMINISTRATORS_GID), right::ALL));
         let acl = Acl { entries, control: Acl::AUTO_INHERIT | Acl::PROTECTED, ..Acl::default() };
         if !acl.fits() {

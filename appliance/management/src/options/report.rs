@@ -9,6 +9,7 @@ use admin::{
 use serde::{Deserialize, Serialize};
 use settings::options::certificate_file;
 use std::collections::BTreeMap;
+use types::Feature;
 
 const SERVICES: [(TlsService, &str); 2] =
     [(TlsService::Admin, "the console's certificate"), (TlsService::S3, "the S3 certificate")];
@@ -32,8 +33,7 @@ pub(crate) fn own(state: &State) -> NodeState {
 /// Makes all nodes apply the settings, and reports the outcome.
 pub(crate) async fn fresh(state: &State) -> SettingsReport {
     state.options.apply().await;
-    // A node of an earlier release cannot decode the question.
-    if state.node().is_none_or(|node| node.cluster_version() < namespace::VERSION_8) {
+    if state.node().is_none_or(|node| !node.supports(Feature::Settings)) {
         return cached(state);
     }
     let (mut others, unreachable) = state.ask_others::<NodeState>(Question::Settings).await;

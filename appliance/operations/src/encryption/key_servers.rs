@@ -135,7 +135,6 @@ impl Encodings {
         &self,
         request: SetKeyServer,
     ) -> Result<KeyServerReport, ControlError> {
-        self.require_format()?;
         let _one = self.changing.lock().await;
         let mut servers = self.key_servers().await?;
         let old = servers.iter().position(|server| server.name == request.name).map(|at| servers.remove(at));

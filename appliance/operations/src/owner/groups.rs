@@ -61,13 +61,3 @@ pub(super) async fn waiting_clients(own: &ClusterNode, files: &Arc<Frontend>) ->
     }
     conditions
 }
-
-/// Names the `mounts` for which the cluster has one owner although more are wanted.
-pub(super) fn held_back_by(own: &ClusterNode, mounts: &[String]) -> Option<NodeCondition> {
-    let wants_more = own.cluster_version() >= namespace::VERSION_9 && own.owner_count().limit() > 1;
-    (wants_more && !mounts.is_empty()).then(|| NodeCondition {
-        node: own.id(),
-        kind: "older_mounts".to_owned(),
-        message: format!("is the only owner until these mounts run this release: {}", mounts.join(", ")),
-    })
-}

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use settings::table_file;
 use settings::users::{CarriedUser, SiteAccounts, SiteComparison};
 use std::collections::{BTreeMap, BTreeSet};
-use types::FsId;
+use types::{Feature, FsId};
 
 const FORMAT: &str = "replica-settings";
 const CLASH_NOTE: &str = "its ids may be those of another or a deleted account of the source";
@@ -41,7 +41,7 @@ pub(super) enum Setting {
 /// Sends the settings of a source, and returns the reason for a failure.
 pub(super) async fn send(site: &Site, row: &SourceRow, link: &Uplink) -> Option<String> {
     let mut failure = None;
-    // A receiver below cluster version 13 refuses version 2.
+    // A receiver without `Feature::ReplicatedAccounts` refuses version 2.
     for version in [2, 1] {
         failure = Some(match collect(site, row, version).await {
             Ok(settings) => link.request(Request::Settings, settings).await.err()?,
@@ -53,9 +53,8 @@ pub(super) async fn send(site: &Site, row: &SourceRow, link: &Uplink) -> Option<
 
 /// Refuses settings that a node of this cluster could not read.
 pub(super) fn check(site: &Site, sent: &[u8]) -> Result<(), ControlError> {
-    let is_new = decode(sent)?.iter().any(|setting| matches!(setting, Setting::Accounts(_)));
-    if is_new && site.local.node.cluster_version() < namespace::VERSION_13 {
-        return Err(conflict("these settings need cluster version 13"));
+    if decode(sent)?.iter().any(|setting| matches!(setting, Setting::Accounts(_))) {
+        site.local.node.require(Feature::ReplicatedAccounts)?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use types::{Cookie, Cred};
+use types::{Cookie, Cred, Feature};
 use vfs::{Ctx, ReadDir, Vfs};
 
 const DEFAULT_NODES: u16 = 3;
@@ -122,7 +122,7 @@ impl Enroller<'_> {
         let (shape, tables) = ((request.nodes.unwrap_or(DEFAULT_NODES), scheme), self.settings()?);
         // Tokens name the authority and the filesystems, which formatting would replace.
         if self.check_empty().await.is_err() || self.has_resized() || self.0.has_tokens() {
-            operations::require_upgrade(self.0.node.cluster_version())?;
+            self.0.node.require(Feature::FoundingInPlace)?;
             let (files, documents) = (self.table_names(), owners.into_iter().collect());
             let founding = Founding { applicant: applicant.clone(), shape, files, documents };
             return Ok((applicant, self.found(standalone, founding, owner).await?));

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use types::Feature;
 
 /// The interval at which the endpoint file follows a renewal of this node's certificate.
 const ENDPOINT_REFRESH: Duration = Duration::from_secs(3600);
@@ -86,7 +87,7 @@ fn write_endpoint(data: &Path, node: &ClusterNode) -> io::Result<()> {
 fn mount_credentials(data: &Path, node: &ClusterNode) -> io::Result<Credentials> {
     let own = node.credentials();
     // Nodes of earlier releases know no endorsements.
-    if node.cluster_version() < namespace::VERSION_7 {
+    if !node.supports(Feature::MountKeys) {
         return Ok(own);
     }
     if let Ok(Some(stored)) = ClusterEndpoint::read(data)

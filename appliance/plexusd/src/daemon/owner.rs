@@ -24,13 +24,12 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use vfs::OwnerId;
 
-/// The document that lists the mounts and head sessions before cluster version 9.
+/// The document that lists the mounts and head sessions without `Feature::StoredSessions`.
 const MOUNTS_DOCUMENT: &str = "mounts";
 /// How long reads and writes wait while more nodes are out of reach than the parity covers.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// The pause after a tenure that could not start.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const OLDER_MOUNTS_INTERVAL: Duration = Duration::from_secs(1);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -182,9 +181,6 @@ async fn serve(
     if owners.is_first() {
         context.handover.send_replace(shared.hand_over(false).await);
     }
-    if owners.is_alone() && standalone.is_none() {
-        env::spawn(watch_older_mounts(ownership.clone(), shared.clone()));
-    }
     if let Some(standalone) = standalone {
         standalone.mark_complete()?;
     }
@@ -268,20 +264,6 @@ async fn serve(
     // The next tenure completes whatever is left.
     let _ = timeout(STOP_TIMEOUT * 3 / 2, ownership.wind_down(Box::pin(flush))).await;
     Ok(())
-}
-
-/// Keeps the shards in one group while there are mounts that could not use several.
-async fn watch_older_mounts(ownership: Arc<Ownership>, shared: Arc<Coherent>) {
-    loop {
-        let mounts = shared.older_mounts();
-        if !ownership.keep_undivided(!mounts.is_empty()) && !mounts.is_empty() {
-            tracing::info!(
-                ?mounts,
-                "the cluster keeps one owner while these mounts may run an older release"
-            );
-        }
-        sleep(OLDER_MOUNTS_INTERVAL).await;
-    }
 }
 
 /// Starts what only the first owner does. Administration and S3 jobs stop when the result is dropped.

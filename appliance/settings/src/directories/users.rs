@@ -3,6 +3,7 @@
 use super::{DirectoryStore, RoleRow, Row, invalid, not_joined, unavailable};
 use admin::{ControlError, ErrorKind, GroupRole, Login, UserExplanation, UserGroup, UserSource};
 use identity::{DirectoryUser, LogonError};
+use types::Feature;
 
 const ROLES_MAX: usize = 256;
 
@@ -60,7 +61,8 @@ impl DirectoryStore {
             ControlError::new(ErrorKind::NotFound, format!("the directory has no group {group:?} with a gid"))
         };
         let found = self.directory.group(&group).await.map_err(unavailable)?.ok_or_else(missing)?;
-        let pin = (cluster_version >= namespace::VERSION_13)
+        let pin = Feature::PinnedAccounts
+            .is_in(cluster_version)
             .then(|| (found.gid, found.sid.as_ref().map(ToString::to_string)));
         let new = RoleRow { group: self.qualify(&found.name)?, gid: found.gid, role, pin };
         let set = move |rows: &mut Vec<Row>| {

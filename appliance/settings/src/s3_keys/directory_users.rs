@@ -6,7 +6,7 @@ use identity::{Directory, DirectoryUser, Lookup};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use types::{Cred, Sid};
+use types::{Cred, Feature, Sid};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -27,8 +27,7 @@ pub(super) struct Holder {
 
 impl Holder {
     pub(super) fn new(name: String, user: &DirectoryUser, resolver: &Resolver) -> Holder {
-        let may_store =
-            resolver.cluster_version.get().is_some_and(|version| version() >= namespace::VERSION_7);
+        let may_store = resolver.supports(Feature::DirectoryEntryIds);
         Holder { name, subject: subject(user), entry: user.unique_id.clone().filter(|_| may_store) }
     }
 

@@ -8,6 +8,7 @@ use crate::users::{SYSTEM_UIDS, dropped_uids, names_and_uids};
 use admin::ControlError;
 use admin::errors::{conflict, invalid};
 use std::collections::BTreeSet;
+use types::Feature;
 
 /// The user was gone before its uid could be recorded.
 const UNKNOWN_UID: u32 = u32::MAX;
@@ -20,7 +21,7 @@ impl Key {
 }
 
 /// The keys of a backup, with a record of each user's account that only the present table has. Each argument has the
-/// texts of the users and the keys. It needs cluster version 13.
+/// texts of the users and the keys. It needs [`Feature::PinnedAccounts`].
 pub fn restored_keys(present: [&str; 2], backup: [&str; 2]) -> Result<String, ControlError> {
     let (users, dropped) = (names_and_uids(present[0])?, dropped_uids(present[0], backup[0])?);
     let mut rows = decode(FILE, backup[1]).map_err(invalid)?;
@@ -42,13 +43,13 @@ pub fn restored_keys(present: [&str; 2], backup: [&str; 2]) -> Result<String, Co
 }
 
 impl Resolver {
-    fn has_version(&self, wanted: u32) -> bool {
-        self.cluster_version.get().is_some_and(|version| version() >= wanted)
+    pub(super) fn supports(&self, feature: Feature) -> bool {
+        self.cluster_version.get().is_some_and(|version| feature.is_in(version()))
     }
 
     /// Records the accounts of the keys that are about to end.
     pub(super) fn record_accounts(&self, rows: &mut Vec<Key>, ends: impl Fn(&Key) -> bool) {
-        if !self.has_version(namespace::VERSION_13) {
+        if !self.supports(Feature::PinnedAccounts) {
             return;
         }
         let has_user = |key: &Key| key.plexus_user || key.directory_user.is_some();
@@ -91,7 +92,7 @@ impl S3Keys {
     /// Precedes the deletion of a local user. The keys that name it by `uid` end with it too.
     pub async fn retire_user(&self, name: String, uid: Option<u32>) -> Result<(), ControlError> {
         let resolver = self.resolver.clone();
-        let uid = uid.filter(|uid| !SYSTEM_UIDS.contains(uid) && resolver.has_version(namespace::VERSION_2));
+        let uid = uid.filter(|uid| !SYSTEM_UIDS.contains(uid) && resolver.supports(Feature::RetiredUids));
         let retire = move |rows: &mut Vec<Key>| {
             for key in rows
                 .iter_mut()

@@ -57,14 +57,6 @@ impl UserStore {
         local.chain(self.table.administrators().directory.into_iter().map(|member| member.name)).collect()
     }
 
-    /// Refuses new members of the built-in group while a node may run a release that lacks it.
-    pub fn check_group_version(&self, group: &str, cluster_version: u32) -> Result<(), ControlError> {
-        if cluster_version < namespace::VERSION_7 && self.is_builtin(group) {
-            return Err(conflict("administrators need cluster version 7: run `plexus upgrade finish` first"));
-        }
-        Ok(())
-    }
-
     /// Adds or removes a local user, or a user or group of the directory.
     pub(super) async fn set_administrator(&self, name: String, is_member: bool) -> Result<(), ControlError> {
         if !is_member && let Some(listed) = self.listed_name(&name) {

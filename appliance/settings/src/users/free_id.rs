@@ -5,6 +5,7 @@ use admin::ControlError;
 use admin::errors::{conflict, invalid};
 use std::collections::BTreeSet;
 use std::ops::Range;
+use types::Feature;
 
 /// As `useradd` has it. Higher ids belong to `nobody` and to directories.
 pub(super) const IDS: Range<u32> = 1000..60_000;
@@ -14,7 +15,7 @@ impl UserStore {
     pub async fn retire_ids(&self, ids: Vec<u32>, cluster_version: u32) -> Result<(), ControlError> {
         let highest = ids.into_iter().filter(|id| IDS.contains(id)).max();
         // An older release cannot read the row.
-        let Some(gid) = highest.filter(|_| cluster_version >= namespace::VERSION_8) else { return Ok(()) };
+        let Some(gid) = highest.filter(|_| Feature::RetiredIds.is_in(cluster_version)) else { return Ok(()) };
         let raise = move |rows: &mut Vec<GroupRow>| {
             retire(rows, gid);
             Ok(())
@@ -45,7 +46,7 @@ fn decode<R>(format: &crate::table::Format<R>, text: &str) -> Result<Vec<R>, Con
 }
 
 /// The groups of a backup, with the ids retired that have been given out since. Each argument has the texts of the
-/// users and the groups. It needs cluster version 8.
+/// users and the groups. It needs [`Feature::RetiredIds`].
 pub fn restored_groups(present: [&str; 2], backup: [&str; 2]) -> Result<String, ControlError> {
     let (users, groups) = (super::format(), super::groups::format());
     let mut rows = decode(&groups, backup[1])?;

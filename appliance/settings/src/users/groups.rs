@@ -151,7 +151,7 @@ impl UserStore {
     }
 
     /// Whether a name means the built-in group `administrators`.
-    pub(super) fn is_builtin(&self, name: &str) -> bool {
+    pub fn is_builtin(&self, name: &str) -> bool {
         self.refresh();
         self.table.names_administrators(name)
     }

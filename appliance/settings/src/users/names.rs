@@ -19,19 +19,8 @@ fn is_invisible(c: char) -> bool {
 }
 
 /// Whether releases before format 8 accept a name. They take one with `@` for a directory user's.
-pub(super) fn is_plain_name(name: &str) -> bool {
+pub fn is_plain_name(name: &str) -> bool {
     name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-}
-
-/// Refuses a name that a node with an older release would misread.
-pub fn check_name_version(name: &str, cluster_version: u32) -> Result<(), ControlError> {
-    if cluster_version < namespace::VERSION_7 && !is_plain_name(name) {
-        return Err(conflict(
-            "a name with other characters than ASCII letters, digits and \"._-\" needs cluster version 7: \
-             run `plexus upgrade finish` first",
-        ));
-    }
-    Ok(())
 }
 
 pub(super) fn check_name(what: &str, name: &str, directory: &Directory) -> Result<(), ControlError> {
