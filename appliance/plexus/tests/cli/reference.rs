@@ -17,7 +17,8 @@ fn describe(page: &mut String, command: &[&str]) {
         help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
     let subcommands: Vec<&str> =
         listed.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help").collect();
-    if command.is_empty() || subcommands.is_empty() {
+    // A command with subcommands can also have arguments of its own, as `plexus import SOURCE FS` has.
+    if command.is_empty() || subcommands.is_empty() || help.lines().any(|line| line == "Arguments:") {
         let is_global =
             |line: &&str| ["--data ", "--json ", "-h, "].iter().any(|it| line.trim_start().starts_with(it));
         let lines: Vec<&str> = help.lines().filter(|line| command.is_empty() || !is_global(line)).collect();
@@ -34,7 +35,7 @@ fn describe(page: &mut String, command: &[&str]) {
 fn the_page_is_current() {
     let mut page = INTRODUCTION.to_owned();
     describe(&mut page, &[]);
-    assert!(page.contains("## plexus s3 key create"));
+    assert!(page.contains("## plexus s3 key create") && page.contains("## plexus import\n"));
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli.md");
     if std::env::var_os("PLEXUS_WRITE_REFERENCE").is_some() {
         std::fs::write(&path, &page).unwrap();
