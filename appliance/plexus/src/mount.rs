@@ -78,8 +78,8 @@ async fn connect(request: &Request) -> Result<(Arc<VfsClient>, Mount), Failure> 
         return Err(Failure::Mount(why.to_owned()));
     }
     if request.options.write_behind && vfs.buffer_metadata().await.is_err() {
-        let why = "the option 'write_behind' needs cluster version 5: upgrade the daemons, and run `plexus upgrade finish`";
-        return Err(Failure::Mount(why.to_owned()));
+        let why = types::NeedsUpgrade(types::Feature::WriteBehind);
+        return Err(Failure::Mount(format!("the option 'write_behind': {why}")));
     }
     let options = MountOptions {
         source: format!("plexus:{filesystem}"),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serve::{Share, Shares};
 use std::path::Path;
 use std::sync::Arc;
-use types::{Cred, FileId, FileKind, FsError, Name};
+use types::{Cred, Feature, FileId, FileKind, FsError, Name};
 use vfs::{Ctx, Lookup, Vfs};
 
 const NAME: &str = "shares";
@@ -118,15 +118,14 @@ impl ShareStore {
         request: SetShare,
     ) -> Result<ShareReport, ControlError> {
         check_name(&request.name)?;
-        if StoredOptions::default().changed_by(&request)?.table_version() == 3
-            && cluster_version < namespace::VERSION_7
-        {
-            let message = "these share options need format 8: run `plexus upgrade finish` first";
-            return Err(ControlError::new(ErrorKind::Conflict, message.to_owned()));
+        match StoredOptions::default().changed_by(&request)?.table_version() {
+            1 => {}
+            2 => Feature::BasicShareOptions.require(cluster_version)?,
+            _ => Feature::ShareOptions.require(cluster_version)?,
         }
         let pins = self.table.get(&request.name).map(|old| old.options.pins).unwrap_or_default();
         check_accounts(users, &request, &pins).await?;
-        let pin_with = (cluster_version >= namespace::VERSION_13).then_some(users);
+        let pin_with = Feature::PinnedAccounts.is_in(cluster_version).then_some(users);
         loop {
             if let Some(report) = self.try_set(files, pin_with, request.clone()).await? {
                 return Ok(report);
@@ -145,9 +144,6 @@ impl ShareStore {
         let old = before.as_ref();
         let options = pinned(old.map(|old| old.options.clone()).unwrap_or_default(), pin_with).await;
         let options = pinned(options.changed_by(&request)?, pin_with).await;
-        if !options.is_default() {
-            require_format_3(files, "share options").await?;
-        }
         let SetShare { name, filesystem, path, read_only, .. } = request;
         let Some(filesystem) = filesystem.or(old.map(|old| old.filesystem.clone())) else {
             return Err(invalid(format!("share {name} does not exist yet: give --filesystem")));
@@ -175,7 +171,7 @@ impl ShareStore {
         self.rows.update(store).await
     }
 
-    /// Pins the directory's accounts in all shares. It needs cluster version 13.
+    /// Pins the directory's accounts in all shares. It needs [`Feature::PinnedAccounts`].
     #[env::boxed]
     pub async fn pin_accounts(&self, users: &LocalUsers) -> Result<(), ControlError> {
         for old in self.rows.rows() {
@@ -257,22 +253,6 @@ fn check_name(name: &str) -> Result<(), ControlError> {
         )));
     }
     Ok(())
-}
-
-/// Fails before cluster version 2, when a node may run a release that would ignore a setting. The owner offers named
-/// streams exactly from that version on.
-pub async fn require_format_3(files: &dyn Vfs, what: &str) -> Result<(), ControlError> {
-    let file = resolve(files, DEFAULT_FILESYSTEM, "/").await?.1;
-    match files.list_streams(&Ctx::new(Cred::root()), vfs::ListStreams { file, only: None }).await {
-        Ok(_) => Ok(()),
-        Err(FsError::NotSupported) => Err(ControlError::new(
-            ErrorKind::Conflict,
-            format!("{what} need format 3: run `plexus upgrade finish` first"),
-        )),
-        Err(error) => {
-            Err(ControlError::new(ErrorKind::Failed, format!("cannot read the cluster's version: {error}")))
-        }
-    }
 }
 
 /// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form,
