@@ -4,12 +4,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// A floating address to add.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct AddAddress {
-    /// The address and the prefix length of its subnet, as in `192.0.2.10/24`.
+    /// An unused address and the prefix length of its subnet, as in `192.0.2.10/24`.
+    #[arg(value_name = "IP/PREFIX")]
     pub address: String,
     /// The interface, which has this name on all nodes; by default each node uses the one in the subnet.
+    #[arg(long, value_name = "NAME")]
     pub interface: Option<String>,
 }
 

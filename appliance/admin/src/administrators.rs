@@ -19,10 +19,13 @@ pub enum Access {
 }
 
 /// What an administrator or API token may do. Each role includes those before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ToSchema, clap::ValueEnum,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// See state and settings, but no file contents, secrets or backups.
+    #[value(alias = "read_only")]
     ReadOnly,
     /// Also do routine work that shows no files, gives nobody access and destroys no data.
     Operator,
@@ -112,14 +115,16 @@ pub struct ChangePassword {
 }
 
 /// An administrator to create.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct CreateAdministrator {
-    /// 1 to 64 letters, digits, ".", "_", "-" or "@".
+    /// 1 to 64 letters, digits, ".", "_", "-" or "@"; case is ignored at login.
     pub name: String,
-    /// The role.
+    /// What the administrator may do.
+    #[arg(long, default_value = "admin")]
     pub role: Role,
     /// 8 to 256 characters; only a hash is stored.
+    #[arg(skip)]
     pub password: Password,
 }
 
@@ -157,14 +162,16 @@ pub struct Administrators {
 }
 
 /// An API token to create.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct CreateApiToken {
     /// The name under which it is listed, logged and revoked.
     pub name: String,
-    /// The role.
+    /// What its holder may do.
+    #[arg(long)]
     pub role: Role,
     /// The number of days until it expires; it does not if omitted.
+    #[arg(long, value_name = "N")]
     pub days: Option<u16>,
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Keeps alerts from being sent for a time. It replaces the silence of the same kind and subject.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct SilenceAlert {
     /// The kind of the alerts, such as `node_down`.
@@ -12,11 +12,14 @@ pub struct SilenceAlert {
     /// Their subject, such as `node 2`; all subjects if omitted.
     pub subject: Option<String>,
     /// For how long: at most a year.
+    #[arg(skip)]
     pub seconds: u64,
-    /// Critical alerts are still sent.
+    /// An alert that is or becomes critical is still sent.
     #[serde(default)]
+    #[arg(long)]
     pub warnings_only: bool,
     /// The reason, for other administrators.
+    #[arg(long, value_name = "TEXT")]
     pub comment: Option<String>,
 }
 

@@ -5,17 +5,21 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// A filesystem's archive to create or change. An omitted field keeps its value.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct SetArchive {
     /// The object store; required for a new archive.
+    #[arg(long)]
     pub store: Option<String>,
-    /// The snapshot schedule whose snapshots are uploaded; empty for none.
+    /// The snapshot schedule whose snapshots are uploaded; "" for none.
+    #[arg(long)]
     pub schedule: Option<String>,
     /// How many of that schedule's snapshots the archive keeps; required with a schedule.
+    #[arg(long, value_name = "N", requires = "schedule")]
     pub keep: Option<u32>,
     /// Take the archive back from another copy of this cluster, which can then no longer change it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, conflicts_with_all = ["store", "schedule"])]
     pub take_over: bool,
 }
 

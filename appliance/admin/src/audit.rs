@@ -4,14 +4,18 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Where a filesystem's audit records go. Exactly one field is set.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
+#[group(required = true, multiple = false)]
 pub struct SetAudit {
-    /// An absolute path on the server.
+    /// The file to which the records are appended: an absolute path on the server.
+    #[arg(long, value_name = "PATH")]
     pub file: Option<String>,
     /// `udp://HOST:PORT`, `tcp://HOST:PORT`, or the path of a datagram socket such as `/dev/log`.
+    #[arg(long, value_name = "ADDRESS")]
     pub syslog: Option<String>,
-    /// An http or https URL.
+    /// An http or https URL to which the records are posted.
+    #[arg(long = "webhook", value_name = "URL")]
     pub webhook_url: Option<String>,
 }
 

@@ -3,19 +3,23 @@
 use serde::{Deserialize, Serialize};
 
 /// A directory to publish as a bucket, or a published one to change. An omitted field keeps its value.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, utoipa::ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct SetBucket {
     /// The bucket's name.
     pub name: String,
     /// The filesystem; required for a new bucket.
+    #[arg(long, value_name = "FS")]
     pub filesystem: Option<String>,
     /// An existing directory of the filesystem; `/` for a new bucket.
+    #[arg(long, value_name = "DIR")]
     pub path: Option<String>,
-    /// Serve the directory as it was in this snapshot, read-only and to the owner alone. Empty: the live directory.
+    /// Serve the directory as it was in this snapshot, read-only and to the owner alone; "" for the live directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long)]
     pub snapshot: Option<String>,
     /// The S3 account that owns the bucket. For a new bucket: the one whose user owns the directory, or the only one.
+    #[arg(long, value_name = "ACCOUNT")]
     pub owner: Option<String>,
 }
 

@@ -5,19 +5,26 @@ use std::fmt;
 use utoipa::ToSchema;
 
 /// A cluster to create, with this daemon as its first node.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct CreateCluster {
-    /// The number of nodes that must have joined before the cluster serves; 3 if omitted.
+    /// The cluster serves, or spreads this node's files, once this many nodes have joined, this one included; 3 if
+    /// omitted.
+    #[arg(long, value_name = "N")]
     pub nodes: Option<u16>,
-    /// `D+P`; if omitted 2+1, or 4+2 from six nodes.
+    /// Data and parity chunks per stripe, as `D+P`; any P failure domains may fail. If omitted 2+1, or 4+2 from six
+    /// nodes.
+    #[arg(long, value_name = "D+P")]
     pub protection: Option<String>,
-    /// `IP` or `IP:PORT` of this node's cluster port; if omitted, that of the configuration.
+    /// `IP` or `IP:PORT` at which the other nodes reach this node's cluster port; `cluster.listen` if omitted.
+    #[arg(long, value_name = "IP[:PORT]")]
     pub address: Option<String>,
-    /// This node's failure domain; if omitted, the node is a domain of its own.
+    /// This node's failure domains: `RACK`, `ZONE/RACK` or `ZONE/`; if omitted, the node is a domain of its own.
+    #[arg(long, value_name = "LABEL")]
     pub domain: Option<String>,
-    /// As [`SetOwners::owners`]; `all` if omitted.
+    /// How many nodes share the metadata work: `all` (the default), or 1 to 128; see `plexus cluster owners`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "all|N")]
     pub owners: Option<String>,
 }
 
@@ -63,14 +70,17 @@ impl fmt::Debug for JoinTokenReport {
 }
 
 /// A request that this daemon join a cluster. `Debug` does not print the token.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct JoinCluster {
     /// A token from a node of the cluster.
+    #[arg(skip)]
     pub token: String,
-    /// As [`CreateCluster::address`].
+    /// `IP` or `IP:PORT` at which the other nodes reach this node's cluster port; `cluster.listen` if omitted.
+    #[arg(long, value_name = "IP[:PORT]")]
     pub address: Option<String>,
-    /// As [`CreateCluster::domain`].
+    /// This node's failure domains: `RACK`, `ZONE/RACK` or `ZONE/`; if omitted, the node is a domain of its own.
+    #[arg(long, value_name = "LABEL")]
     pub domain: Option<String>,
 }
 

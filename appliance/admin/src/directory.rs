@@ -16,7 +16,7 @@ pub enum DirectoryKind {
 }
 
 /// What protects the connections to a directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum DirectoryTransport {
     /// TLS, for which the servers need certificates.
@@ -27,61 +27,78 @@ pub enum DirectoryTransport {
 }
 
 /// A directory to join. Joining the same domain again replaces the settings, and keeps the roles.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct JoinDirectory {
     /// The DNS name of the domain.
     pub domain: String,
     /// Active Directory by default.
     #[serde(default)]
+    #[arg(skip)]
     pub kind: DirectoryKind,
     /// Active Directory: a user who may create computers; it is not stored. LDAP: the distinguished name with which
     /// the directory is read; without one it is read anonymously.
+    #[arg(long, value_name = "NAME", requires = "password_stdin", required_unless_present = "ldap")]
     pub user: Option<String>,
     /// That user's password.
+    #[arg(skip)]
     pub password: Option<Password>,
     /// `HOST`, `ldap://HOST[:PORT]` or `ldaps://HOST[:PORT]`. By default they are found in DNS.
     #[serde(default)]
+    #[arg(long = "server", value_name = "URL")]
     pub servers: Vec<String>,
     /// The IP addresses of DNS servers to use instead of the node's.
     #[serde(default)]
+    #[arg(long = "dns-server", value_name = "IP")]
     pub dns_servers: Vec<String>,
     /// Certificates of authorities or of the servers to trust instead of the node's: PEM, or DER or PKCS #7 in Base64.
+    #[arg(skip)]
     pub ca_content: Option<String>,
     /// The entry below which users and groups are searched; by default that of the domain.
+    #[arg(long, value_name = "DN")]
     pub base: Option<String>,
-    /// `sssd` (the default with Active Directory), `rid:FIRST-LAST` or `rfc2307`.
+    /// How uids and gids are found: `sssd` (the default), `rid:FIRST-LAST` or `rfc2307` (the default with LDAP).
+    #[arg(long, value_name = "MAPPING")]
     pub id_mapping: Option<String>,
     /// How long an answer of the directory is used: 1 to 3600, 60 by default.
+    #[arg(long, value_name = "N")]
     pub cache_seconds: Option<u32>,
     /// The name of the computer account; `PLEXUS` by default.
+    #[arg(long)]
     pub name: Option<String>,
     /// Further DNS names under which clients reach the server.
     #[serde(default)]
+    #[arg(long = "alias", value_name = "HOST")]
     pub aliases: Vec<String>,
-    /// The distinguished name of the container for the computer account.
+    /// The distinguished name of the container or organizational unit for the computer account.
+    #[arg(long, value_name = "DN")]
     pub container: Option<String>,
     /// Take over an existing computer account of this name.
     #[serde(default)]
+    #[arg(long)]
     pub reuse_account: bool,
-    /// By default TLS for an LDAP directory, with `ca_content` or an `ldaps` server, and if the domain is joined with
-    /// TLS; otherwise Kerberos.
+    /// What protects LDAP. By default TLS for an LDAP directory, with certificates to trust or an `ldaps` server, and
+    /// if the domain is joined with TLS; otherwise Kerberos.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long)]
     pub transport: Option<DirectoryTransport>,
     /// Follow an LDAP directory's referrals to the configured servers and to hosts inside the domain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, requires = "ldap")]
     pub follow_referrals: bool,
     /// The IP addresses for the computer's name in DNS, if it has none yet. By default the tenant's or the floating
     /// addresses, or else the node's. An empty list registers nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long = "address", value_name = "IP")]
     pub addresses: Option<Vec<String>>,
 }
 
 /// The addresses of the computer's name in the domain's DNS.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct DnsRegistration {
     /// IP addresses. By default the tenant's or the floating addresses, or else the node's.
+    #[arg(long = "address", value_name = "IP")]
     pub addresses: Option<Vec<String>>,
 }
 
@@ -141,12 +158,13 @@ pub struct DirectoryReport {
 }
 
 /// The role of a directory group's members.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct GroupRole {
     /// The group's name.
     pub group: String,
-    /// The role.
+    /// What its members may do.
+    #[arg(long)]
     pub role: Role,
 }
 

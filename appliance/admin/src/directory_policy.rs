@@ -40,11 +40,12 @@ pub struct SetDirectoryPolicy {
 }
 
 /// A trusted or child domain whose users and groups are to be accepted.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct AddTrust {
-    /// Its DNS name.
+    /// The DNS name of the domain.
     pub domain: String,
-    /// `sssd` (the default) or `rid:FIRST-LAST`. It cannot be changed later.
+    /// How its uids and gids are computed: `sssd` (the default) or `rid:FIRST-LAST`. It cannot be changed later.
+    #[arg(long, value_name = "MAPPING")]
     pub id_mapping: Option<String>,
 }

@@ -66,24 +66,26 @@ pub struct Disks {
 }
 
 /// A disk to format and add as a drive.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct AddDisk {
     /// Its serial number or path.
     pub disk: String,
-    /// The same disk again, if it is not empty.
+    /// The same disk again, to destroy what is on it if it is not empty.
+    #[arg(long, value_name = "DISK")]
     pub erase: Option<String>,
 }
 
 /// A disk to format and put in the place of a failed drive.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceDisk {
-    /// The failed drive.
+    /// The failed drive's id.
     pub drive: u32,
     /// The new disk's serial number or path.
     pub disk: String,
-    /// The same disk again, if it is not empty.
+    /// The same disk again, to destroy what is on it if it is not empty.
+    #[arg(long, value_name = "DISK")]
     pub erase: Option<String>,
 }
 
@@ -98,23 +100,29 @@ pub struct SetupState {
 }
 
 /// The drives of a new node. Give one of `disks`, `size` and `recover`.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct Setup {
-    /// The disks to format, by serial number or path.
+    /// The whole disks to format, by serial number or path.
     #[serde(default)]
+    #[arg(value_name = "DISK")]
     pub disks: Vec<String>,
-    /// Those among them that may be erased although they are not empty.
+    /// Those of the disks that may be erased although they are not empty.
     #[serde(default)]
+    #[arg(long, value_name = "DISK")]
     pub erase: Vec<String>,
-    /// `none` or D+P; if omitted, it follows from the number of disks.
+    /// `none` or D+P; by default 1+1 with 2 disks, 2+1 from 3, 4+2 from 6 and 8+2 from 10.
+    #[arg(long, value_name = "D+P")]
     pub protection: Option<String>,
-    /// The size of one unprotected drive in the data directory, such as `8G`.
+    /// Use no disk, but one unprotected drive of this size in the data directory, such as `8G`.
+    #[arg(long)]
     pub size: Option<String>,
-    /// The set of an earlier installation's drives, which are used again with their data.
+    /// The set of an earlier installation's drives, which are used again with their data; `plexus disk list` shows it.
+    #[arg(long, value_name = "SET")]
     pub recover: Option<String>,
     /// The recovery key, if that set is encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
     pub recovery_secret: Option<crate::Password>,
 }
 

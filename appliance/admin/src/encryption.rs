@@ -11,7 +11,7 @@ pub const ENCRYPTION_IS_OFF: &str =
 pub const KEY_FILE: &str = "key-file";
 
 /// How a filesystem's new data are compressed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Compression {
     /// Not at all.

@@ -5,48 +5,62 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// A tree to copy from another server.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct StartImport {
     /// `nfs://HOST[:PORT]/PATH`, `smb://HOST[:PORT]/SHARE[/DIR]` or `s3://BUCKET[/PREFIX]`.
+    #[arg(skip)]
     pub url: String,
     /// `[TENANT:]FILESYSTEM[/DIR]`. The directory is created.
+    #[arg(skip)]
     pub target: String,
     /// The SMB user as `NAME` or `DOMAIN\NAME`, or the S3 access key.
+    #[arg(long, visible_alias = "access-key", value_name = "NAME", requires = "password_stdin")]
     pub user: Option<String>,
     /// Its password or secret key. It is stored until the import is removed.
+    #[arg(skip)]
     pub password: Option<Password>,
     /// The S3 server's URL; by default Amazon's.
+    #[arg(long, value_name = "URL", requires = "user")]
     pub endpoint: Option<String>,
     /// The S3 region.
+    #[arg(long, requires = "user")]
     pub region: Option<String>,
     /// Certificates in PEM form to trust for S3, instead of the system's.
+    #[arg(skip)]
     pub ca_certificate: Option<String>,
     /// The session token of temporary S3 credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
     pub session_token: Option<Password>,
-    /// Whether S3 requests name the bucket in the host instead of the path.
+    /// Whether S3 requests name the bucket in the host (`BUCKET.HOST`) instead of the path.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, requires = "user")]
     pub virtual_hosted: bool,
     /// 3 or 4; by default the newest that serves the path.
+    #[arg(long, value_name = "N")]
     pub nfs_version: Option<u8>,
-    /// Names that are neither copied nor deleted, in any directory.
+    /// Names that are neither copied nor deleted, in any directory. `--exclude` may be repeated.
     #[serde(default)]
+    #[arg(long, value_name = "NAME")]
     pub exclude: Vec<String>,
     /// The options of the first pass.
     #[serde(default)]
+    #[command(flatten)]
     pub pass: ImportPass,
 }
 
 /// The options of one pass.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct ImportPass {
     /// Delete what this import has brought and the source no longer has.
     #[serde(default)]
+    #[arg(long)]
     pub delete: bool,
     /// Compare the content of all files, and copy those again that differ.
     #[serde(default)]
+    #[arg(long)]
     pub verify: bool,
 }
 

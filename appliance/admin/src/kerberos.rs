@@ -13,7 +13,7 @@ pub struct ImportKeytab {
 }
 
 /// A rule that maps principals to users.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct KerberosRule {
     /// A principal such as `ann@EXAMPLE.COM`, or `*@EXAMPLE.COM` for the user principals of a realm.
@@ -25,11 +25,12 @@ pub struct KerberosRule {
 }
 
 /// The options of Kerberos.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct SetKerberos {
     /// The domain in NFSv4 owner names; `none` for numeric owners; `auto` for the directory's domain, or else the
     /// realm of the keys.
+    #[arg(long, value_name = "DOMAIN")]
     pub nfs_domain: String,
 }
 

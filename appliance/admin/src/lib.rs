@@ -4,6 +4,10 @@
 //! directory, which needs no login, and over HTTP and HTTPS, which need a token or a session. The daemon
 //! implements one handler trait for each group of operations, and a [`Control`] that passes each call to its
 //! handler.
+//!
+//! A request that derives `clap::Args` is also the arguments of its `plexus` command, so the comment of a field is both
+//! its help and its description in the API. The command fills in the skipped fields, and declares the flags that only it
+//! has, such as `password_stdin`, to which a field may refer.
 
 #![forbid(unsafe_code)]
 

@@ -73,7 +73,7 @@ pub struct Alerts {
 }
 
 /// How the connection to a mail server is protected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum MailSecurity {
     /// STARTTLS is required; port 587 by default.
@@ -144,25 +144,33 @@ pub struct ChangeAlertSink {
 }
 
 /// Changes to a mail sink. A new one needs `server`, `from` and `to`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeMailSink {
     /// The SMTP server's name or address. Another server needs the password again.
+    #[arg(long = "smtp", value_name = "HOST")]
     pub server: Option<String>,
-    /// Its port.
+    /// Its port; by default 587, with `tls` 465, with `none` 25.
+    #[arg(long, value_name = "N")]
     pub port: Option<u16>,
-    /// How the connection is protected.
+    /// How the connection is protected; `starttls` by default.
+    #[arg(long)]
     pub security: Option<MailSecurity>,
-    /// The login.
+    /// The login at the SMTP server.
+    #[arg(long, value_name = "NAME", requires = "password_stdin")]
     pub user: Option<String>,
     /// Its password.
+    #[arg(skip)]
     pub password: Option<Password>,
     /// Removes the stored login.
     #[serde(default)]
+    #[arg(long, conflicts_with = "user")]
     pub no_login: bool,
     /// The sender's address.
+    #[arg(long, value_name = "ADDRESS")]
     pub from: Option<String>,
     /// The addresses of all recipients.
+    #[arg(long, value_name = "ADDRESS")]
     pub to: Option<Vec<String>>,
 }
 

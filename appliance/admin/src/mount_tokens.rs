@@ -4,28 +4,35 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// A mount token to create.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct CreateMountToken {
     /// The name under which it is listed and revoked.
     pub name: String,
     /// The only filesystem that it opens.
+    #[arg(long, value_name = "FS")]
     pub filesystem: String,
-    /// The directory that mounts see as their root; `/` if omitted.
+    /// An existing directory of the filesystem that mounts see as their root; `/` if omitted.
+    #[arg(long, value_name = "DIR")]
     pub path: Option<String>,
     /// Whether changes are refused.
     #[serde(default)]
+    #[arg(long)]
     pub read_only: bool,
     /// The user that all requests run as. Requires `gid`.
+    #[arg(long, value_name = "N", requires = "gid")]
     pub uid: Option<u32>,
     /// The group that all requests run as. Requires `uid`.
+    #[arg(long, value_name = "N", requires = "uid")]
     pub gid: Option<u32>,
-    /// Whether root on the mounting machine acts as root. Excludes `uid` and `gid`.
+    /// Whether root on the mounting machine acts as root, instead of as 65534. Excludes `uid` and `gid`.
     #[serde(default)]
+    #[arg(long, conflicts_with_all = ["uid", "gid"])]
     pub no_root_squash: bool,
     /// Whether mounts write large runs straight to the drives. They are then trusted to compute correct parity.
     /// Only a cluster administrator sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, conflicts_with = "read_only")]
     pub direct_writes: bool,
 }
 

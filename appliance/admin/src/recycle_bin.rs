@@ -59,14 +59,16 @@ pub struct DeletedEntries {
 }
 
 /// An entry to take out of the recycle bin.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreDeleted {
-    /// Its path as it is listed.
+    /// The entry's path, as it is listed.
     pub path: String,
     /// Its id as it is listed; by default the latest entry with that path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long)]
     pub id: Option<String>,
-    /// Its new path, which must be free; the old one by default.
+    /// Its new path in the filesystem, which must be free; the old one by default.
+    #[arg(long, value_name = "PATH")]
     pub to: Option<String>,
 }

@@ -39,20 +39,24 @@ pub struct ReplicaPolicy {
 }
 
 /// A filesystem to receive snapshots.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct AcceptReplica {
     /// Whether it may be writable, or have newer files than its source. Its present state is kept in a snapshot.
     #[serde(default)]
+    #[arg(long)]
     pub replace: bool,
-    /// Whether `replace` may also replace objects under S3 object lock.
+    /// Whether `replace` may also replace objects under retention or legal hold (S3 object lock).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, requires = "replace")]
     pub retained: bool,
-    /// Whether a new filesystem is encrypted.
+    /// Whether a new filesystem is encrypted; an encrypted source needs that.
     #[serde(default)]
+    #[arg(long)]
     pub encrypted: bool,
     /// Its retention and alert.
     #[serde(default)]
+    #[arg(skip)]
     pub policy: ReplicaPolicy,
 }
 

@@ -335,14 +335,16 @@ pub struct CreateFilesystem {
 }
 
 /// A filesystem to remove.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteFilesystem {
     /// Its name.
     pub name: String,
-    /// Remove it even if it is exported or mounted, or has open files.
+    /// Remove it even if it is exported or mounted, or has open files; its clients get errors.
+    #[arg(long)]
     pub force: bool,
-    /// Remove objects under S3 object lock too.
+    /// Also remove objects under retention or legal hold (S3 object lock).
+    #[arg(long)]
     pub retained: bool,
 }
 
@@ -406,40 +408,50 @@ pub struct Filesystems {
 
 /// An export to add or change, with the options of the configuration file. An omitted option keeps its value, or
 /// has its default in a new export.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields, default)]
 pub struct SetExport {
     /// The path that clients mount.
     pub path: String,
-    /// The exported filesystem; required for a new export.
+    /// The exported filesystem, or `FS/PATH` for one directory of it; required for a new export.
+    #[arg(long, value_name = "FS")]
     pub filesystem: Option<String>,
-    /// The clients that may mount; an empty list admits none.
+    /// The clients that may mount, each an address, a network or `*`; by default this machine. An empty list admits
+    /// none.
+    #[arg(long = "client", value_name = "RULE")]
     pub clients: Option<Vec<String>>,
-    /// `none`, `root` or `all`.
+    /// Which users are mapped to the anonymous user: `none`, `root` (the default) or `all`.
+    #[arg(long, ignore_case = true, value_parser = ["none", "root", "all"])]
     pub squash: Option<String>,
-    /// The `UID:GID` of squashed users.
+    /// The `UID:GID` of the anonymous user; 65534:65534 by default.
+    #[arg(long, value_name = "UID:GID")]
     pub anonymous: Option<String>,
-    /// `rw` or `ro`.
+    /// Whether clients may write: `rw` (the default) or `ro`.
+    #[arg(long, ignore_case = true, value_parser = ["rw", "ro"])]
     pub access: Option<String>,
-    /// `any` or `privileged`.
+    /// The allowed source ports of clients: `any` (the default), `privileged` or `local-privileged`.
+    #[arg(long, ignore_case = true, value_parser = ["any", "privileged", "local-privileged"])]
     pub ports: Option<String>,
-    /// The accepted flavors, the preferred one first: `sys`, `krb5`, `krb5i` and `krb5p`.
+    /// The accepted security flavors, the preferred one first: `sys` (the default), `krb5`, `krb5i` and `krb5p`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, visible_alias = "sec", value_delimiter = ',', value_parser = ["sys", "krb5", "krb5i", "krb5p"])]
     pub security: Option<Vec<String>>,
 }
 
 /// An S3 access key to create.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct CreateS3Key {
-    /// Its account, which is created with its first key.
+    /// The account that owns the key; it is created with its first key.
     pub name: String,
-    /// The user that the account accesses files as, by name or id. The default is the user of the account's first
-    /// key, or `nobody`.
+    /// The user that the account accesses files as: one of `plexus user list`, else one of the daemon's machine by name
+    /// or id. The default is the user of the account's first key, or `nobody`.
     #[serde(default)]
+    #[arg(long, value_name = "USER")]
     pub user: Option<String>,
     /// An email address by which ACL grants may name the account.
     #[serde(default)]
+    #[arg(long, value_name = "ADDRESS")]
     pub email: Option<String>,
 }
 

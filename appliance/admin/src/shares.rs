@@ -1,151 +1,121 @@
 //! Requests and reports about SMB shares.
 
 use crate::ShareDirectory;
+use clap::Arg;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A share to add or change. An omitted field keeps its value.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SetShare {
-    /// The name that clients connect to.
-    pub name: String,
-    /// The filesystem; required for a new share.
-    pub filesystem: Option<String>,
-    /// The share's root directory in the filesystem; `/` for a new share.
-    pub path: Option<String>,
-    /// Creates the directory `path`, which must not exist yet.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub create_directory: Option<ShareDirectory>,
-    /// Whether changes are refused; false for a new share.
-    pub read_only: Option<bool>,
-    /// The users that may connect; with no users and no groups, every user may.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub users: Option<Vec<String>>,
-    /// The groups whose members may connect, by name or id.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub groups: Option<Vec<String>>,
-    /// The addresses and networks that clients may connect from; with none, any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub clients: Option<Vec<String>>,
-    /// Whether the share is left out of the list that clients browse.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub hidden: Option<bool>,
-    /// Whether requests must be encrypted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub require_encryption: Option<bool>,
-    /// Whether listings leave out what the user may not read.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub access_based_enumeration: Option<bool>,
-    /// Whether the user `guest` may connect, with an empty password.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub guest: Option<bool>,
-    /// Whether macOS may use the share for Time Machine backups.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub time_machine: Option<bool>,
-    /// Whether clients get persistent handles, which survive the loss of their server.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub continuously_available: Option<bool>,
-    /// The description that clients show beside the name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub comment: Option<String>,
-    /// The users and `@groups` that may only read.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub read_list: Option<Vec<String>>,
-    /// The users and `@groups` that may write despite `read_only` and `read_list`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub write_list: Option<Vec<String>>,
-    /// The primary group of all users in this share, by name or id; empty for their own.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub force_group: Option<String>,
-    /// The permission bits that new files get of 0666, in octal; empty for the default.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub create_mask: Option<String>,
-    /// The permission bits of new directories, in octal; empty for the default.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub directory_mask: Option<String>,
-    /// Patterns of names that are neither listed, opened nor created.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub veto: Option<Vec<String>>,
-    /// Whether each user gets a directory of their own below the path.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub homes: Option<bool>,
-    /// Whether the server follows symbolic links that stay inside the share.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub follow_links: Option<bool>,
-    /// Whether users may pass through directories with a Windows ACL without the right to traverse them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bypass_traverse: Option<bool>,
+/// The forms that the options have on the command line.
+trait OptionArg {
+    /// `--flag`, `--flag=true` or `--flag=false`.
+    fn switch(self) -> Arg;
+    /// Entries that are separated by commas.
+    fn list(self, value_name: &'static str) -> Arg;
 }
 
-/// One share. Optional fields may be left out while they are empty or false.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ShareReport {
-    /// The name that clients connect to.
-    pub name: String,
-    /// The filesystem.
-    pub filesystem: String,
-    /// The share's root directory in the filesystem.
-    pub path: String,
-    /// Whether changes are refused.
-    pub read_only: bool,
-    /// The users that may connect; with no users and no groups, every user may.
-    #[serde(default)]
-    pub users: Vec<String>,
+impl OptionArg for Arg {
+    fn switch(self) -> Arg {
+        self.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true")
+    }
+
+    fn list(self, value_name: &'static str) -> Arg {
+        self.value_name(value_name).value_delimiter(',')
+    }
+}
+
+/// Declares each option for the request, the command line and the report. A row has the option's type, its form on the
+/// command line, and when a report omits it.
+macro_rules! share_options {
+    ($(
+        $(#[doc = $doc:tt])*
+        $option:ident: $type:ident $(<$entry:ident>)? = $form:ident $form_arguments:tt $(, omit $is_empty:tt)?;
+    )*) => {
+        /// A share to add or change. An omitted field keeps its value.
+        #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema, clap::Args)]
+        #[serde(deny_unknown_fields)]
+        pub struct SetShare {
+            /// The name that clients connect to; case is ignored.
+            pub name: String,
+            /// The filesystem; required for a new share.
+            #[arg(long, value_name = "FS")]
+            pub filesystem: Option<String>,
+            /// The share's root directory in the filesystem; `/` for a new share.
+            #[arg(long, value_name = "DIR")]
+            pub path: Option<String>,
+            /// Creates the directory `path`, which must not exist yet.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            #[arg(skip)]
+            pub create_directory: Option<ShareDirectory>,
+            /// Whether all changes through this share are refused; false for a new share.
+            #[arg(long, switch())]
+            pub read_only: Option<bool>,
+            $(
+                $(#[doc = $doc])*
+                #[serde(skip_serializing_if = "Option::is_none")]
+                #[arg(long, $form $form_arguments)]
+                pub $option: Option<$type $(<$entry>)?>,
+            )*
+        }
+
+        /// One share. Optional fields may be left out while they are empty or false.
+        #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+        pub struct ShareReport {
+            /// The name that clients connect to.
+            pub name: String,
+            /// The filesystem.
+            pub filesystem: String,
+            /// The share's root directory in the filesystem.
+            pub path: String,
+            /// Whether changes are refused.
+            pub read_only: bool,
+            $(
+                $(#[doc = $doc])*
+                #[serde(default $(, skip_serializing_if = $is_empty)?)]
+                pub $option: $type $(<$entry>)?,
+            )*
+        }
+    };
+}
+
+share_options! {
+    /// The users that may connect, besides the members of the groups; with no users and no groups, every user may.
+    users: Vec<String> = list("USER,...");
     /// The groups whose members may connect, by name or id.
-    #[serde(default)]
-    pub groups: Vec<String>,
+    groups: Vec<String> = list("GROUP,...");
     /// The addresses and networks that clients may connect from; with none, any.
-    #[serde(default)]
-    pub clients: Vec<String>,
+    clients: Vec<String> = list("NETWORK,...");
     /// Whether the share is left out of the list that clients browse.
-    #[serde(default)]
-    pub hidden: bool,
+    hidden: bool = switch();
     /// Whether requests must be encrypted.
-    #[serde(default)]
-    pub require_encryption: bool,
+    require_encryption: bool = switch();
     /// Whether listings leave out what the user may not read.
-    #[serde(default)]
-    pub access_based_enumeration: bool,
-    /// Whether the user `guest` may connect, with an empty password.
-    #[serde(default)]
-    pub guest: bool,
+    access_based_enumeration: bool = switch();
+    /// Whether the user `guest` may connect, with an empty password, as nobody (65534).
+    guest: bool = switch();
     /// Whether macOS may use the share for Time Machine backups.
-    #[serde(default)]
-    pub time_machine: bool,
+    time_machine: bool = switch();
     /// Whether clients get persistent handles, which survive the loss of their server.
-    #[serde(default)]
-    pub continuously_available: bool,
+    continuously_available: bool = switch();
     /// The description that clients show beside the name.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub comment: String,
+    comment: String = value_name("TEXT"), omit "String::is_empty";
     /// The users and `@groups` that may only read.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub read_list: Vec<String>,
-    /// The users and `@groups` that may write despite `read_only` and `read_list`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub write_list: Vec<String>,
-    /// The primary group of all users in this share, by name or id; empty for their own.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub force_group: String,
-    /// The permission bits that new files get of 0666, in octal; empty for the default.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub create_mask: String,
-    /// The permission bits of new directories, in octal; empty for the default.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub directory_mask: String,
-    /// Patterns of names that are neither listed, opened nor created.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub veto: Vec<String>,
-    /// Whether each user gets a directory of their own below the path.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub homes: bool,
+    read_list: Vec<String> = list("USER,@GROUP,..."), omit "Vec::is_empty";
+    /// The users and `@groups` that may write although the share is read-only or they are in the read list.
+    write_list: Vec<String> = list("USER,@GROUP,..."), omit "Vec::is_empty";
+    /// The primary group of all users in this share, by name or id; "" for their own.
+    force_group: String = value_name("GROUP"), omit "String::is_empty";
+    /// The permission bits that new files get of 0666, in octal; "" for the default, 0644.
+    create_mask: String = value_name("OCTAL"), omit "String::is_empty";
+    /// The permission bits of new directories, in octal; "" for the default, 0755.
+    directory_mask: String = value_name("OCTAL"), omit "String::is_empty";
+    /// Patterns, with `*` and `?`, of names that are neither listed, opened nor created.
+    veto: Vec<String> = list("PATTERN,..."), omit "Vec::is_empty";
+    /// Whether each user gets a private directory below the path, as a share with the name of the user.
+    homes: bool = switch(), omit "std::ops::Not::not";
     /// Whether the server follows symbolic links that stay inside the share.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub follow_links: bool,
+    follow_links: bool = switch(), omit "std::ops::Not::not";
     /// Whether users may pass through directories with a Windows ACL without the right to traverse them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub bypass_traverse: bool,
+    bypass_traverse: bool = switch(), omit "std::ops::Not::not";
 }
 
 /// `plexus share list`.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The protocol of an object store.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum StoreProvider {
     /// Amazon S3, or a compatible server.
@@ -18,38 +18,49 @@ pub enum StoreProvider {
 }
 
 /// An object store to add.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct AddObjectStore {
     /// The name by which policies refer to it.
     pub name: String,
     /// Its protocol; S3 if absent.
     #[serde(default)]
+    #[arg(long, default_value = "s3")]
     pub provider: StoreProvider,
     /// The server's URL; the provider's public service if absent.
+    #[arg(long, value_name = "URL")]
     pub endpoint: Option<String>,
-    /// The region, for S3.
+    /// The region, for S3; `us-east-1` if absent.
+    #[arg(long)]
     pub region: Option<String>,
     /// The bucket or container, which must exist.
+    #[arg(long)]
     pub bucket: String,
     /// A directory in the bucket that holds all objects.
     #[serde(default)]
+    #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: String,
     /// The access key for S3, the storage account for Azure; empty for GCS.
     #[serde(default)]
+    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub access_key: String,
     /// The secret key for S3, the account key for Azure, the service account's JSON key for GCS.
+    #[arg(skip)]
     pub secret: Password,
     /// Certificates in PEM form to trust instead of the system's.
+    #[arg(skip)]
     pub ca_certificate: Option<String>,
     /// The session token of temporary credentials, for S3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
     pub session_token: Option<Password>,
-    /// Whether requests name the bucket in the host instead of the path, for S3.
+    /// Whether requests name the bucket in the host (`BUCKET.HOST`) instead of the path, for S3.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
     pub virtual_hosted: bool,
-    /// Whether Plexus must neither write nor delete there.
+    /// Whether Plexus must neither write nor delete there; that is enough to restore and verify archives.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
     pub read_only: bool,
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use utoipa::ToSchema;
 
 /// A password in clear text. `Debug` does not print it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
 pub struct Password(pub String);
 
@@ -16,21 +16,25 @@ impl fmt::Debug for Password {
 }
 
 /// A user to create.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
 pub struct CreateUser {
-    /// The logon name.
+    /// The logon name, which may have spaces, "@" and any letters; case is ignored at logon.
     pub name: String,
     /// The user id for file access; by default the number after all local user and group ids.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "N")]
     pub uid: Option<u32>,
     /// The primary group id; by default the user id, or a free one if a group has that.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "N")]
     pub gid: Option<u32>,
     /// Supplementary group ids.
     #[serde(default)]
+    #[arg(long = "group", value_name = "N")]
     pub groups: Vec<u32>,
     /// The password; only its hash is stored.
+    #[arg(skip)]
     pub password: Password,
 }
 

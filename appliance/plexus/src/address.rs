@@ -10,14 +10,7 @@ use clap::Subcommand;
 #[derive(Subcommand, Debug)]
 pub(crate) enum AddressCommand {
     /// Add an address that moves to another node when its node fails
-    Add {
-        /// An unused address and the prefix length of its subnet, such as 192.0.2.10/24
-        #[arg(value_name = "IP/PREFIX")]
-        address: String,
-        /// The interface on all nodes [default: on each node, the one in that subnet]
-        #[arg(long, value_name = "NAME")]
-        interface: Option<String>,
-    },
+    Add(AddAddress),
     /// List the floating addresses and their nodes
     List,
     /// Remove an address; its NFS clients lose their opens and locks
@@ -29,8 +22,8 @@ pub(crate) enum AddressCommand {
 
 pub(crate) async fn run(command: AddressCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        AddressCommand::Add { address, interface } => {
-            let added = client.address_add(&AddAddress { address, interface }).await?;
+        AddressCommand::Add(request) => {
+            let added = client.address_add(&request).await?;
             out.report(&added, |added| {
                 let place = match added.node.filter(|_| added.state == AddressState::Serving) {
                     Some(id) => format!("is served by node {id}"),

@@ -6,18 +6,15 @@ use crate::output::Output;
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{Administrator, ApiToken, Client, CreateAdministrator, CreateApiToken, Role, SetAdministrator};
-use clap::{Subcommand, ValueEnum};
+use clap::Subcommand;
 use std::io;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AdminCommand {
     /// Create an administrator, who logs in to the console
     Create {
-        /// Letters, digits, ".", "_", "-" and "@"; case is ignored at login
-        name: String,
-        /// What the administrator may do
-        #[arg(long, default_value = "admin")]
-        role: RoleName,
+        #[command(flatten)]
+        request: CreateAdministrator,
         /// Read the password, of at least 8 characters, from the first line of standard input
         #[arg(long, required = true)]
         password_stdin: bool,
@@ -30,7 +27,7 @@ pub(crate) enum AdminCommand {
         name: String,
         /// The new role
         #[arg(long)]
-        role: Option<RoleName>,
+        role: Option<Role>,
         /// Read a new password from the first line of standard input
         #[arg(long)]
         password_stdin: bool,
@@ -54,16 +51,7 @@ pub(crate) enum AdminCommand {
 #[derive(Subcommand, Debug)]
 pub(crate) enum TokenCommand {
     /// Create an API token and print it; it is shown only once
-    Create {
-        /// The name under which it is listed and logged
-        name: String,
-        /// What its holder may do
-        #[arg(long)]
-        role: RoleName,
-        /// Let it expire after this many days
-        #[arg(long, value_name = "N")]
-        days: Option<u16>,
-    },
+    Create(CreateApiToken),
     /// List the API tokens
     List,
     /// Revoke an API token
@@ -73,29 +61,10 @@ pub(crate) enum TokenCommand {
     },
 }
 
-#[derive(ValueEnum, Clone, Copy, Debug)]
-pub(crate) enum RoleName {
-    Admin,
-    Operator,
-    #[value(alias = "read_only")]
-    ReadOnly,
-}
-
-impl From<RoleName> for Role {
-    fn from(name: RoleName) -> Role {
-        match name {
-            RoleName::Admin => Role::Admin,
-            RoleName::Operator => Role::Operator,
-            RoleName::ReadOnly => Role::ReadOnly,
-        }
-    }
-}
-
 pub(crate) async fn run(command: AdminCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        AdminCommand::Create { name, role, password_stdin: _ } => {
-            let request =
-                CreateAdministrator { name, role: role.into(), password: read_password(io::stdin().lock())? };
+        AdminCommand::Create { mut request, password_stdin: _ } => {
+            request.password = read_password(io::stdin().lock())?;
             out.report(&client.administrator_create(&request).await?, |it| {
                 format!("created administrator {}\n", it.name)
             })?;
@@ -117,9 +86,7 @@ pub(crate) async fn run(command: AdminCommand, client: &Client, out: &Output) ->
         })?,
         AdminCommand::Set { name, role, password_stdin } => {
             let password = password_stdin.then(|| read_password(io::stdin().lock())).transpose()?;
-            client
-                .administrator_set(&name, &SetAdministrator { role: role.map(Role::from), password })
-                .await?;
+            client.administrator_set(&name, &SetAdministrator { role, password }).await?;
             out.done(&format!("changed administrator {name}"))?;
         }
         AdminCommand::Delete { name } => {
@@ -128,8 +95,8 @@ pub(crate) async fn run(command: AdminCommand, client: &Client, out: &Output) ->
         }
         AdminCommand::Totp(command) => crate::sign_on::totp(command, client, out).await?,
         AdminCommand::Oidc(command) => crate::sign_on::oidc(command, client, out).await?,
-        AdminCommand::Token(TokenCommand::Create { name, role, days }) => {
-            let created = client.api_token_create(&CreateApiToken { name, role: role.into(), days }).await?;
+        AdminCommand::Token(TokenCommand::Create(request)) => {
+            let created = client.api_token_create(&request).await?;
             out.report(&created, |it| {
                 it.token.as_ref().map(|token| format!("{}\n", token.0)).unwrap_or_default()
             })?;

@@ -8,10 +8,9 @@ use crate::printable::printable;
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{
-    Alert, AlertSink, ChangeAlertSink, ChangeMailSink, ChangeWebhookSink, Client, MailSecurity, Password,
-    Severity,
+    Alert, AlertSink, ChangeAlertSink, ChangeMailSink, ChangeWebhookSink, Client, Password, Severity,
 };
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -29,34 +28,15 @@ pub(crate) enum AlertCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SinkCommand {
-    /// Send alerts by mail; omitted options of an existing sink keep their values
+    /// Send alerts by mail; omitted options of an existing sink keep their values, and --to may be repeated
     Mail {
         #[command(flatten)]
         sink: Sink,
-        /// The SMTP server
-        #[arg(long, value_name = "HOST")]
-        smtp: Option<String>,
-        /// Its port [default: 587, with tls 465, with none 25]
-        #[arg(long, value_name = "N")]
-        port: Option<u16>,
-        /// How the connection is protected [default: starttls]
-        #[arg(long)]
-        security: Option<Security>,
-        /// The sender
-        #[arg(long, value_name = "ADDRESS")]
-        from: Option<String>,
-        /// A recipient; may be repeated
-        #[arg(long, value_name = "ADDRESS")]
-        to: Vec<String>,
-        /// The login at the SMTP server
-        #[arg(long, value_name = "NAME", requires = "password_stdin")]
-        user: Option<String>,
-        /// Read its password from the first line of standard input
+        #[command(flatten)]
+        mail: ChangeMailSink,
+        /// Read the login's password from the first line of standard input
         #[arg(long, requires = "user")]
         password_stdin: bool,
-        /// Remove the login
-        #[arg(long, conflicts_with = "user")]
-        no_login: bool,
     },
     /// Post alerts as JSON to a URL; omitted options of an existing sink keep their values
     Webhook {
@@ -98,13 +78,6 @@ pub(crate) struct Sink {
     all_alerts: bool,
 }
 
-#[derive(ValueEnum, Clone, Copy, Debug)]
-pub(crate) enum Security {
-    Starttls,
-    Tls,
-    None,
-}
-
 /// The alert's message, with the end of its silence.
 pub(crate) fn message(alert: &Alert) -> String {
     let silence = alert.silence.as_ref().map(|it| format!(" (silenced until {})", date(it.until)));
@@ -133,30 +106,9 @@ pub(crate) async fn run(command: AlertCommand, client: &Client, out: &Output) ->
             }
         })?,
         AlertCommand::Rule(command) => crate::alert_rules::run(command, client, out).await?,
-        AlertCommand::Sink(SinkCommand::Mail {
-            sink,
-            smtp,
-            port,
-            security,
-            from,
-            to,
-            user,
-            password_stdin,
-            no_login,
-        }) => {
-            let security = security.map(|security| match security {
-                Security::Starttls => MailSecurity::Starttls,
-                Security::Tls => MailSecurity::Tls,
-                Security::None => MailSecurity::None,
-            });
-            let to = (!to.is_empty()).then_some(to);
-            let password = password_stdin.then(|| read_password(io::stdin().lock())).transpose()?;
-            set(
-                sink,
-                Some(ChangeMailSink { server: smtp, port, security, user, password, no_login, from, to }),
-                None,
-            )
-            .await?;
+        AlertCommand::Sink(SinkCommand::Mail { sink, mut mail, password_stdin }) => {
+            mail.password = password_stdin.then(|| read_password(io::stdin().lock())).transpose()?;
+            set(sink, Some(mail), None).await?;
         }
         AlertCommand::Sink(SinkCommand::Webhook { sink, url, bearer_file, no_bearer }) => {
             let token = bearer_file.map(|path| read_token(&path)).transpose()?;

@@ -11,19 +11,11 @@ use clap::Subcommand;
 pub(crate) enum RuleCommand {
     /// Stop sending alerts of a kind for a time; they stay in the list
     Silence {
-        /// The kind, such as node_down
-        kind: String,
-        /// The subject, such as "node 2"; all subjects if omitted
-        subject: Option<String>,
+        #[command(flatten)]
+        request: SilenceAlert,
         /// For how long, up to a year
         #[arg(long = "for", value_name = "DURATION", default_value = "1d", value_parser = crate::snapshot::duration)]
         seconds: u64,
-        /// Still send an alert that is or becomes critical
-        #[arg(long)]
-        warnings_only: bool,
-        /// The reason, for other administrators
-        #[arg(long, value_name = "TEXT")]
-        comment: Option<String>,
     },
     /// End a silence; alerts that are still active are sent
     Unsilence {
@@ -68,8 +60,8 @@ fn silences(all: &[AlertSilence]) -> String {
 
 pub(crate) async fn run(command: RuleCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        RuleCommand::Silence { kind, subject, seconds, warnings_only, comment } => {
-            let request = SilenceAlert { kind, subject, seconds, warnings_only, comment };
+        RuleCommand::Silence { request, seconds } => {
+            let request = SilenceAlert { seconds, ..request };
             out.report(&client.alert_silence(&request).await?, |it| silences(std::slice::from_ref(it)))?;
         }
         RuleCommand::Unsilence { kind, subject } => {

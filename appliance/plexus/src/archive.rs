@@ -23,18 +23,8 @@ pub(crate) enum ArchiveCommand {
         /// The filesystem
         #[arg(value_name = "FS")]
         filesystem: String,
-        /// The object store; required for a new archive
-        #[arg(long)]
-        store: Option<String>,
-        /// Upload the snapshots of this snapshot schedule; "" for none
-        #[arg(long)]
-        schedule: Option<String>,
-        /// How many of the schedule's snapshots the archive keeps
-        #[arg(long, value_name = "N", requires = "schedule")]
-        keep: Option<u32>,
-        /// Take the archive back from another copy of this cluster, which can then no longer change it
-        #[arg(long, conflicts_with_all = ["store", "schedule"])]
-        take_over: bool,
+        #[command(flatten)]
+        request: SetArchive,
     },
     /// List the archives of this cluster's filesystems, and the restores in progress
     List,
@@ -104,9 +94,8 @@ fn read_key() -> io::Result<Password> {
 
 pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ArchiveCommand::Set { filesystem, store, schedule, keep, take_over } => {
-            let access =
-                client.archive_set(&filesystem, &SetArchive { store, schedule, keep, take_over }).await?;
+        ArchiveCommand::Set { filesystem, request } => {
+            let access = client.archive_set(&filesystem, &request).await?;
             out.report(&access, |ArchiveAccess { locator, key }| {
                 let (locator, key) = (printable(locator), printable(&key.0));
                 format!("locator  {locator}\nkey      {key}\nKeep both outside this cluster: a restore needs them.\n")

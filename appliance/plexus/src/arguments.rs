@@ -1,5 +1,6 @@
 //! What can be written on the command line.
 
+use admin::{CreateS3Key, DeleteFilesystem, SetExport};
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
@@ -171,7 +172,7 @@ pub(crate) enum Command {
     /// Manage the audit records of filesystems
     #[command(subcommand)]
     Audit(crate::audit::AuditCommand),
-    /// Choose the drives of a daemon that is waiting for them
+    /// Choose the drives of a daemon that is waiting for them; --erase may be repeated
     Setup(crate::disk::SetupArguments),
     /// List and format this node's disks
     #[command(subcommand)]
@@ -361,17 +362,11 @@ pub(crate) enum FilesystemCommand {
     List,
     /// Remove a filesystem and everything in it
     Delete {
-        /// Its name
-        name: String,
+        #[command(flatten)]
+        request: DeleteFilesystem,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Remove it even if it is exported, mounted or has open files; its clients get errors
-        #[arg(long)]
-        force: bool,
-        /// Also remove objects under retention or legal hold (object lock)
-        #[arg(long)]
-        retained: bool,
         /// Wait until all its space is freed
         #[arg(long)]
         wait: bool,
@@ -391,16 +386,7 @@ pub(crate) enum S3Command {
 #[derive(Subcommand, Debug)]
 pub(crate) enum S3KeyCommand {
     /// Create a key; its secret is shown only now
-    Create {
-        /// The account that owns the key; created with its first key
-        name: String,
-        /// The user that the account accesses files as: one of `plexus user list`, else one of the daemon's machine by name or id [default: nobody]
-        #[arg(long, value_name = "USER")]
-        user: Option<String>,
-        /// An e-mail address that identifies the account in ACL grants
-        #[arg(long, value_name = "ADDRESS")]
-        email: Option<String>,
-    },
+    Create(CreateS3Key),
     /// List the keys, without their secrets
     List,
     /// Delete a key
@@ -414,34 +400,14 @@ pub(crate) enum S3KeyCommand {
 pub(crate) enum ExportCommand {
     /// List the exports
     List,
-    /// Add an export, or change the one of the same path; omitted options keep their values
+    /// Add an export, or change the one of the same path; omitted options keep their values. --client may be repeated,
+    /// and --security takes a list with commas
     Set {
-        /// The path that clients mount
-        path: String,
-        /// The filesystem to export, or FS/PATH for one directory of it; required for a new export
-        #[arg(long, value_name = "FS")]
-        filesystem: Option<String>,
-        /// Clients allowed to mount: an address, a network, or "*"; may be repeated [default: this machine]
-        #[arg(long = "client", value_name = "RULE")]
-        clients: Vec<String>,
+        #[command(flatten)]
+        request: SetExport,
         /// Allow no clients
         #[arg(long, conflicts_with = "clients")]
         no_clients: bool,
-        /// Which users are mapped to the anonymous user [default: root]
-        #[arg(long, ignore_case = true, value_parser = ["none", "root", "all"])]
-        squash: Option<String>,
-        /// The anonymous user and group ids [default: 65534:65534]
-        #[arg(long, value_name = "UID:GID")]
-        anonymous: Option<String>,
-        /// Whether clients may write [default: rw]
-        #[arg(long, ignore_case = true, value_parser = ["rw", "ro"])]
-        access: Option<String>,
-        /// Allowed client source ports [default: any]
-        #[arg(long, ignore_case = true, value_parser = ["any", "privileged", "local-privileged"])]
-        ports: Option<String>,
-        /// Accepted security flavors, the preferred one first, separated by commas [default: sys]
-        #[arg(long, visible_alias = "sec", value_delimiter = ',', value_parser = ["sys", "krb5", "krb5i", "krb5p"])]
-        security: Option<Vec<String>>,
     },
     /// Remove an export added by `export set`; the configuration file applies to its path again
     Remove {

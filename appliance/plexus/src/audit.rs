@@ -5,24 +5,16 @@ use crate::output::Output;
 use crate::printable::printable;
 use crate::text::table;
 use admin::{AuditReport, Audits, Client, SetAudit};
-use clap::{ArgGroup, Subcommand};
+use clap::Subcommand;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AuditCommand {
     /// Record every change and refusal in a filesystem
-    #[command(group(ArgGroup::new("sink").required(true)))]
     Set {
         /// The filesystem
         filesystem: String,
-        /// Append the records to this file on the server
-        #[arg(long, value_name = "PATH", group = "sink")]
-        file: Option<String>,
-        /// Send them to udp://HOST:PORT, tcp://HOST:PORT, or a socket such as /dev/log
-        #[arg(long, value_name = "ADDRESS", group = "sink")]
-        syslog: Option<String>,
-        /// Post them to this http or https URL
-        #[arg(long, value_name = "URL", group = "sink")]
-        webhook: Option<String>,
+        #[command(flatten)]
+        request: SetAudit,
     },
     /// List the audited filesystems and the state of their sinks
     List,
@@ -35,8 +27,8 @@ pub(crate) enum AuditCommand {
 
 pub(crate) async fn run(command: AuditCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        AuditCommand::Set { filesystem, file, syslog, webhook } => {
-            client.audit_set(&filesystem, &SetAudit { file, syslog, webhook_url: webhook }).await?;
+        AuditCommand::Set { filesystem, request } => {
+            client.audit_set(&filesystem, &request).await?;
             out.done(&format!("auditing {filesystem}"))?;
         }
         AuditCommand::List => out.report(&client.audits().await?, list)?,

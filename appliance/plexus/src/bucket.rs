@@ -9,22 +9,7 @@ use clap::Subcommand;
 #[derive(Subcommand, Debug)]
 pub(crate) enum BucketCommand {
     /// Publish a directory as a bucket, or change a published one; omitted options keep their values
-    Set {
-        /// The bucket's name
-        name: String,
-        /// The filesystem; required for a new bucket
-        #[arg(long, value_name = "FS")]
-        filesystem: Option<String>,
-        /// An existing directory of the filesystem [default: /]
-        #[arg(long, value_name = "DIR")]
-        path: Option<String>,
-        /// Serve the directory as it was in this snapshot, read-only; "" for the live directory
-        #[arg(long)]
-        snapshot: Option<String>,
-        /// The S3 account that owns the bucket [default: the one whose user owns the directory, or the only one]
-        #[arg(long, value_name = "ACCOUNT")]
-        owner: Option<String>,
-    },
+    Set(SetBucket),
     /// List all buckets, also those that S3 clients have created
     List,
     /// Stop publishing a directory; its files stay
@@ -36,8 +21,8 @@ pub(crate) enum BucketCommand {
 
 pub(crate) async fn run(command: BucketCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        BucketCommand::Set { name, filesystem, path, snapshot, owner } => {
-            let bucket = client.bucket_set(&SetBucket { name, filesystem, path, snapshot, owner }).await?;
+        BucketCommand::Set(request) => {
+            let bucket = client.bucket_set(&request).await?;
             out.report(&bucket, |BucketReport { name, path, owner, .. }| {
                 let filesystem = source(&bucket);
                 let owner = owner.as_deref().unwrap_or_default();

@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::text::{table, word};
 use admin::{Client, CreateCluster, JoinCluster, NodeReport, Nodes, OwnerReport, OwnersReport, SetOwners};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
@@ -22,19 +22,7 @@ const TOKEN_BYTES_MAX: u64 = 16 << 10;
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
     /// Make this daemon the first node of a new cluster; it keeps its files
-    Create {
-        /// The cluster serves, or spreads this node's files, once this many nodes have joined, this one included [default: 3]
-        #[arg(long, value_name = "N")]
-        nodes: Option<u16>,
-        /// Data and parity chunks per stripe; any P failure domains may fail [default: 2+1, from 6 nodes 4+2]
-        #[arg(long, value_name = "D+P")]
-        protection: Option<String>,
-        /// How many nodes share the metadata work; see `plexus cluster owners` [default: all]
-        #[arg(long, value_name = "all|N")]
-        owners: Option<String>,
-        #[command(flatten)]
-        node: NodeOptions,
-    },
+    Create(CreateCluster),
     /// Print a token that lets one node join within an hour
     Token,
     /// Make this daemon, which must hold no files, a node of an existing cluster
@@ -46,7 +34,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "FILE", conflicts_with = "token")]
         token_file: Option<PathBuf>,
         #[command(flatten)]
-        node: NodeOptions,
+        request: JoinCluster,
     },
     /// Go on with this node's voter when the majority of the voters is lost for good; changes may be lost
     Recover {
@@ -63,16 +51,6 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "all|N")]
         owners: Option<String>,
     },
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct NodeOptions {
-    /// The address at which the other nodes reach this one [default: cluster.listen]
-    #[arg(long, value_name = "IP[:PORT]")]
-    address: Option<String>,
-    /// This node's failure domains: RACK, ZONE/RACK or ZONE/ [default: the node itself]
-    #[arg(long, value_name = "LABEL")]
-    domain: Option<String>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -110,9 +88,8 @@ pub(crate) enum NodeCommand {
 
 pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Create { nodes, protection, owners, node: NodeOptions { address, domain } } => {
-            let node =
-                client.cluster_create(&CreateCluster { nodes, protection, address, domain, owners }).await?;
+        ClusterCommand::Create(request) => {
+            let node = client.cluster_create(&request).await?;
             out.report(&restarted(client, node.id).await?, |node| {
                 format!(
                     "created a cluster; this is node {} at {}\n\
@@ -138,9 +115,9 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
         ClusterCommand::Token => {
             out.report(&client.cluster_token().await?, |it| format!("{}\n", it.token))?
         }
-        ClusterCommand::Join { token, token_file, node: NodeOptions { address, domain } } => {
+        ClusterCommand::Join { token, token_file, mut request } => {
             let token = token_file.map_or(Ok(token.unwrap_or_default()), |path| read_token(&path))?;
-            let request = JoinCluster { token: token.trim().to_owned(), address, domain };
+            request.token = token.trim().to_owned();
             let node = client.cluster_join(&request).await?;
             out.report(&restarted(client, node.id).await?, |node| {
                 format!("joined the cluster as node {} at {}\n", node.id, endpoint(node))

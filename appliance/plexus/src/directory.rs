@@ -1,14 +1,13 @@
 //! `plexus directory` and `plexus explain user`.
 
-use crate::administrators::RoleName;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{
-    Client, DirectoryKind, DirectoryStatus, DirectoryTest, DirectoryTransport, DnsRegistration, GroupRole,
-    JoinDirectory, LeaveDirectory, Login, UserExplanation,
+    Client, DirectoryKind, DirectoryStatus, DirectoryTest, DnsRegistration, GroupRole, JoinDirectory,
+    LeaveDirectory, Login, UserExplanation,
 };
 use clap::{Args, Subcommand};
 use std::io::{self, Read};
@@ -20,14 +19,11 @@ const CA_BYTES_MAX: u64 = 128 << 10;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum DirectoryCommand {
-    /// Join an Active Directory domain or an LDAP directory, or replace the settings of the joined one
+    /// Join an Active Directory domain or an LDAP directory, or replace the settings of the joined one; --server,
+    /// --dns-server, --alias and --address may be repeated
     Join(Box<Join>),
-    /// Replace the addresses of the computer's name in the domain's DNS
-    Register {
-        /// An address; may be repeated [default: the tenant's or the floating addresses, or else the node's]
-        #[arg(long = "address", value_name = "IP")]
-        addresses: Vec<String>,
-    },
+    /// Replace the addresses of the computer's name in the domain's DNS; --address may be repeated
+    Register(DnsRegistration),
     /// Show the joined directory
     Status,
     /// Connect to each server; exits with 1 if one fails
@@ -42,13 +38,7 @@ pub(crate) enum DirectoryCommand {
     /// Change the password of the computer account now; it is also changed every 30 days
     Rotate,
     /// Let the members of a group log in to the console
-    Grant {
-        /// The group
-        group: String,
-        /// What its members may do
-        #[arg(long)]
-        role: RoleName,
-    },
+    Grant(GroupRole),
     /// Take a group's role away
     Revoke {
         /// The group
@@ -69,56 +59,17 @@ pub(crate) enum DirectoryCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct Join {
-    /// The DNS name of the domain
-    domain: String,
+    #[command(flatten)]
+    request: JoinDirectory,
     /// It is an LDAP directory (RFC 2307 or 2307bis), not Active Directory
     #[arg(long, conflicts_with_all = ["name", "aliases", "container", "reuse_account", "addresses", "no_register"])]
     ldap: bool,
-    /// A user who may create computers; with --ldap, the distinguished name to read the directory as
-    #[arg(long, value_name = "NAME", requires = "password_stdin", required_unless_present = "ldap")]
-    user: Option<String>,
     /// Read the password from the first line of standard input
     #[arg(long, requires = "user")]
     password_stdin: bool,
-    /// HOST, ldap://HOST or ldaps://HOST; may be repeated [default: those in DNS]
-    #[arg(long = "server", value_name = "URL")]
-    servers: Vec<String>,
-    /// A DNS server to use instead of the nodes' own; may be repeated
-    #[arg(long = "dns-server", value_name = "IP")]
-    dns_servers: Vec<String>,
     /// Use TLS, and trust the certificates in this file (PEM, DER or PKCS #7) instead of the nodes' own
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Search for users and groups below this entry [default: that of the domain]
-    #[arg(long, value_name = "DN")]
-    base: Option<String>,
-    /// How uids and gids are found: sssd, rid:FIRST-LAST or rfc2307 [default: sssd; with --ldap, rfc2307]
-    #[arg(long, value_name = "MAPPING")]
-    id_mapping: Option<String>,
-    /// How long an answer of the directory is used [default: 60]
-    #[arg(long, value_name = "N")]
-    cache_seconds: Option<u32>,
-    /// The name of the computer account [default: PLEXUS]
-    #[arg(long)]
-    name: Option<String>,
-    /// A further DNS name under which clients reach the server; may be repeated
-    #[arg(long = "alias", value_name = "HOST")]
-    aliases: Vec<String>,
-    /// Create the computer account in this container or organizational unit
-    #[arg(long, value_name = "DN")]
-    container: Option<String>,
-    /// Take over an existing computer account of that name
-    #[arg(long)]
-    reuse_account: bool,
-    /// What protects LDAP [default: tls with --ldap, --ca-file or ldaps://, or if it is in use; otherwise kerberos]
-    #[arg(long, value_parser = ["kerberos", "tls"])]
-    transport: Option<String>,
-    /// With --ldap, follow referrals to the given servers and to hosts inside the domain
-    #[arg(long, requires = "ldap")]
-    follow_referrals: bool,
-    /// An address for the computer's name in DNS; may be repeated [default: as for `directory register`]
-    #[arg(long = "address", value_name = "IP")]
-    addresses: Vec<String>,
     /// Do not register the computer's name in DNS
     #[arg(long, conflicts_with = "addresses")]
     no_register: bool,
@@ -143,25 +94,11 @@ impl Join {
             text.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
         };
         Ok(JoinDirectory {
-            domain: self.domain,
             kind: if self.ldap { DirectoryKind::Ldap } else { DirectoryKind::ActiveDirectory },
-            user: self.user,
             password: password(self.password_stdin)?,
-            servers: self.servers,
-            dns_servers: self.dns_servers,
             ca_content: self.ca_file.map(read).transpose()?,
-            base: self.base,
-            id_mapping: self.id_mapping,
-            cache_seconds: self.cache_seconds,
-            name: self.name,
-            aliases: self.aliases,
-            container: self.container,
-            reuse_account: self.reuse_account,
-            transport: self.transport.map(|name| {
-                if name == "tls" { DirectoryTransport::Tls } else { DirectoryTransport::Kerberos }
-            }),
-            follow_referrals: self.follow_referrals,
-            addresses: (self.no_register || !self.addresses.is_empty()).then_some(self.addresses),
+            addresses: self.request.addresses.or(self.no_register.then(Vec::new)),
+            ..self.request
         })
     }
 }
@@ -180,8 +117,7 @@ pub(crate) async fn run(
             let note = "no share admits its users yet: name them with `plexus share set NAME --groups GROUP@DOMAIN`\n";
             out.report(&client.directory_join(&join.request()?).await?, |joined| status(joined) + note)?;
         }
-        DirectoryCommand::Register { addresses } => {
-            let request = DnsRegistration { addresses: (!addresses.is_empty()).then_some(addresses) };
+        DirectoryCommand::Register(request) => {
             out.report(&client.directory_register(&request).await?, |done| {
                 format!("registered {} in DNS\n", done.addresses.as_deref().unwrap_or_default().join(", "))
             })?;
@@ -201,8 +137,7 @@ pub(crate) async fn run(
             client.directory_rotate().await?;
             out.done("changed the password of the computer account")?;
         }
-        DirectoryCommand::Grant { group, role } => {
-            let request = GroupRole { group, role: role.into() };
+        DirectoryCommand::Grant(request) => {
             client.directory_role_set(&request).await?;
             out.done(&format!("the members of {} have the role {}", request.group, word(&request.role)))?;
         }

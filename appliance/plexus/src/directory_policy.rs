@@ -25,13 +25,7 @@ pub(crate) enum PolicyCommand {
 #[derive(Subcommand, Debug)]
 pub(crate) enum TrustCommand {
     /// Accept the users and groups of a domain that the joined one trusts
-    Add {
-        /// The DNS name of the domain
-        domain: String,
-        /// How its uids and gids are computed: sssd or rid:FIRST-LAST [default: sssd]
-        #[arg(long, value_name = "MAPPING")]
-        id_mapping: Option<String>,
-    },
+    Add(AddTrust),
     /// List the domains that have been added
     List,
     /// End the access of a domain's users; its ids stay reserved
@@ -50,9 +44,7 @@ pub(crate) async fn run(command: PolicyCommand, client: &Client, out: &Output) -
             let sid_history = sid_history.map(|state| state == "on");
             client.directory_policy_set(&SetDirectoryPolicy { sid_history, lowest_gid }).await?
         }
-        PolicyCommand::Trust(TrustCommand::Add { domain, id_mapping }) => {
-            client.directory_trust_add(&AddTrust { domain, id_mapping }).await?
-        }
+        PolicyCommand::Trust(TrustCommand::Add(request)) => client.directory_trust_add(&request).await?,
         PolicyCommand::Trust(TrustCommand::Remove { domain }) => {
             client.directory_trust_remove(&domain).await?
         }

@@ -16,43 +16,16 @@ pub(crate) enum DiskCommand {
     /// List this node's disks with model, serial number, SMART state and contents
     List,
     /// Format a whole disk and add it as a drive
-    Add {
-        /// Its serial number or path
-        disk: String,
-        /// Destroy what is on the disk; name it again
-        #[arg(long, value_name = "DISK")]
-        erase: Option<String>,
-    },
+    Add(AddDisk),
     /// Format a whole disk and rebuild a failed drive on it
-    Replace {
-        /// The failed drive's id
-        drive: u32,
-        /// The new disk's serial number or path
-        disk: String,
-        /// Destroy what is on the disk; name it again
-        #[arg(long, value_name = "DISK")]
-        erase: Option<String>,
-    },
+    Replace(ReplaceDisk),
 }
 
 #[derive(Args, Debug)]
 #[command(arg_required_else_help = true)]
 pub(crate) struct SetupArguments {
-    /// The whole disks to format, by serial number or path
-    #[arg(value_name = "DISK")]
-    disks: Vec<String>,
-    /// Destroy what is on this one of the disks; repeatable
-    #[arg(long, value_name = "DISK")]
-    erase: Vec<String>,
-    /// none or D+P [default: 1+1 with 2 disks, 2+1 from 3, 4+2 from 6, 8+2 from 10]
-    #[arg(long, value_name = "D+P")]
-    protection: Option<String>,
-    /// Use no disk, but one unprotected drive of this size in the data directory
-    #[arg(long, value_name = "SIZE")]
-    size: Option<String>,
-    /// Take over the drives of an earlier installation with their data; `plexus disk list` shows the set
-    #[arg(long, value_name = "SET")]
-    recover: Option<String>,
+    #[command(flatten)]
+    request: Setup,
     /// Read the recovery key of an encrypted set from standard input
     #[arg(long, requires = "recover")]
     recovery_key_stdin: bool,
@@ -72,12 +45,12 @@ pub(crate) async fn run(command: DiskCommand, client: &Client, out: &Output) -> 
     let resolve = |name| resolved(name, client);
     match command {
         DiskCommand::List => out.report(&client.disks().await?, list)?,
-        DiskCommand::Add { disk, erase } => {
+        DiskCommand::Add(AddDisk { disk, erase }) => {
             let request = AddDisk { disk: resolve(disk), erase: erase.map(resolve) };
             client.disk_add(&request).await?;
             out.done(&format!("{} is formatted and added as a drive", request.disk))?;
         }
-        DiskCommand::Replace { drive, disk, erase } => {
+        DiskCommand::Replace(ReplaceDisk { drive, disk, erase }) => {
             let request = ReplaceDisk { drive, disk: resolve(disk), erase: erase.map(resolve) };
             client.disk_replace(&request).await?;
             out.done(&format!("drive {drive} is now on {} and being rebuilt", request.disk))?;
@@ -87,7 +60,7 @@ pub(crate) async fn run(command: DiskCommand, client: &Client, out: &Output) -> 
 }
 
 pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Output) -> Result<(), Failure> {
-    let SetupArguments { disks, erase, protection, size, recover, recovery_key_stdin, status } = arguments;
+    let SetupArguments { request, recovery_key_stdin, status } = arguments;
     if status {
         let text = |configured| if configured { "configured\n" } else { "waiting for its disks\n" };
         return Ok(out.report(&client.setup_state().await?, |state| text(state.configured).to_owned())?);
@@ -95,7 +68,7 @@ pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Outp
     let resolve = |names: Vec<String>| names.into_iter().map(|name| resolved(name, client)).collect();
     let recovery_secret = recovery_key_stdin.then(crate::encryption::read_key).transpose()?;
     let request =
-        Setup { disks: resolve(disks), erase: resolve(erase), protection, size, recover, recovery_secret };
+        Setup { disks: resolve(request.disks), erase: resolve(request.erase), recovery_secret, ..request };
     let report = client.setup(&request).await?;
     let ended = async {
         loop {

@@ -9,7 +9,7 @@ use admin::{
     Client, ClientError, Compression, CreateFilesystem, ENCRYPTION_IS_OFF, EncodingReport, EncryptionStatus,
     FinishRotation, KeyServerKind, KeyServerReport, Password, RecoveryKey, SetEncoding, SetKeyServer,
 };
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -19,34 +19,17 @@ const KEY_INPUT_BYTES_MAX: u64 = 8 << 10;
 /// The hexadecimal digits of a printed key.
 const KEY_DIGITS: usize = 72;
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Codec {
-    None,
-    Lz4,
-    Zstd,
-}
-
 #[derive(Args, Debug)]
 pub(crate) struct EncodingOptions {
     /// Compress new data
     #[arg(long, value_name = "CODEC", ignore_case = true)]
-    compression: Option<Codec>,
+    compression: Option<Compression>,
     /// Encrypt it; this cannot be undone, and the first time prints the recovery key
     #[arg(long)]
     encrypted: bool,
     /// Have this key server wrap its key, or key-file [default: the tenant's key server, else key-file]
     #[arg(long, value_name = "NAME")]
     key_server: Option<String>,
-}
-
-impl EncodingOptions {
-    fn compression(&self) -> Option<Compression> {
-        self.compression.map(|codec| match codec {
-            Codec::None => Compression::None,
-            Codec::Lz4 => Compression::Lz4,
-            Codec::Zstd => Compression::Zstd,
-        })
-    }
 }
 
 #[derive(Subcommand, Debug)]
@@ -178,13 +161,11 @@ async fn enabling<T: Serialize>(
 /// `plexus filesystem create`.
 pub(crate) async fn create(
     name: String,
-    options: EncodingOptions,
+    EncodingOptions { compression, encrypted, key_server }: EncodingOptions,
     client: &Client,
     out: &Output,
 ) -> Result<(), Failure> {
-    let compression = options.compression();
-    let request =
-        CreateFilesystem { name, compression, encrypted: options.encrypted, key_server: options.key_server };
+    let request = CreateFilesystem { name, compression, encrypted, key_server };
     let text = |made: &admin::FilesystemReport| format!("filesystem {} is created\n", printable(&made.name));
     enabling((client, out), async || client.filesystem_create(&request).await, text).await
 }
@@ -192,12 +173,11 @@ pub(crate) async fn create(
 /// `plexus filesystem set`.
 pub(crate) async fn set(
     name: String,
-    options: EncodingOptions,
+    EncodingOptions { compression, encrypted, key_server }: EncodingOptions,
     client: &Client,
     out: &Output,
 ) -> Result<(), Failure> {
-    let (compression, encrypted) = (options.compression(), options.encrypted.then_some(true));
-    let request = SetEncoding { compression, encrypted, key_server: options.key_server };
+    let request = SetEncoding { compression, encrypted: encrypted.then_some(true), key_server };
     let text = |report: &EncodingReport| {
         let [compression, encryption] = columns(Some(report));
         let mut text =

@@ -2,6 +2,7 @@
 
 use crate::arguments::with_home;
 use crate::failure::Failure;
+use crate::object_store::read_file;
 use crate::output::Output;
 use crate::printable::printable;
 use crate::text::{bytes, table, word};
@@ -41,53 +42,25 @@ pub(crate) struct ImportArguments {
     #[arg(required = true, value_name = "FS[/DIR]")]
     target: Option<String>,
     #[command(flatten)]
-    pass: PassArguments,
-    /// Neither copy nor delete entries of this name, in any directory (repeatable)
-    #[arg(long, value_name = "NAME")]
-    exclude: Vec<String>,
-    /// The SMB user, as NAME or DOMAIN\NAME, or the S3 access key
-    #[arg(long, visible_alias = "access-key", value_name = "NAME", requires = "password_stdin")]
-    user: Option<String>,
-    /// Read its password or secret key from the first line of standard input
+    request: StartImport,
+    /// Return at once, while the daemon copies from the URL
+    #[arg(long)]
+    background: bool,
+    /// Read the user's password or secret key from the first line of standard input
     #[arg(long, requires = "user")]
     password_stdin: bool,
-    /// The S3 server [default: Amazon's]
-    #[arg(long, value_name = "URL", requires = "user")]
-    endpoint: Option<String>,
-    /// The S3 region
-    #[arg(long, requires = "user")]
-    region: Option<String>,
     /// Check the S3 server's certificate against this PEM file
     #[arg(long, value_name = "FILE", requires = "user")]
     ca_file: Option<PathBuf>,
     /// A file with the session token of temporary S3 credentials
     #[arg(long, value_name = "FILE", requires = "user")]
     session_token_file: Option<PathBuf>,
-    /// Name the bucket in the host (BUCKET.HOST) instead of the path, for S3
-    #[arg(long, requires = "user")]
-    virtual_hosted: bool,
-    /// 3 or 4 [default: the newest that serves the path]
-    #[arg(long, value_name = "N")]
-    nfs_version: Option<u8>,
     /// Copy a local directory to the cluster with these nodes
     #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "token_file")]
     cluster: Vec<String>,
     /// A file with a mount token for --cluster, made with --no-root-squash
     #[arg(long, value_name = "FILE", requires = "cluster")]
     token_file: Option<PathBuf>,
-}
-
-#[derive(Args, Debug)]
-struct PassArguments {
-    /// Delete what this import has brought and the source no longer has
-    #[arg(long)]
-    delete: bool,
-    /// Compare the content of all files, and copy those again that differ
-    #[arg(long)]
-    verify: bool,
-    /// Return at once, while the daemon copies from the URL
-    #[arg(long)]
-    background: bool,
 }
 
 #[derive(Subcommand, Debug)]
@@ -104,7 +77,10 @@ enum ImportCommand {
         /// The import's number
         id: u32,
         #[command(flatten)]
-        pass: PassArguments,
+        pass: ImportPass,
+        /// Return at once, while the daemon copies from the URL
+        #[arg(long)]
+        background: bool,
     },
     /// Stop a pass; the next one continues its work
     Stop {
@@ -135,8 +111,8 @@ pub(crate) async fn run(
         None => return start(arguments, data, tenant, client, out).await,
         Some(ImportCommand::List) => out.report(&client.imports().await?, list)?,
         Some(ImportCommand::Show { id }) => out.report(&client.import_show(id).await?, details)?,
-        Some(ImportCommand::Repeat { id, pass: PassArguments { delete, verify, background } }) => {
-            let report = client.import_repeat(id, &ImportPass { delete, verify }).await?;
+        Some(ImportCommand::Repeat { id, pass, background }) => {
+            let report = client.import_repeat(id, &pass).await?;
             return follow(report, background, client, out).await;
         }
         Some(ImportCommand::Stop { id }) => {
@@ -157,47 +133,22 @@ async fn start(
     client: &Client,
     out: &Output,
 ) -> Result<ExitCode, Failure> {
-    let ImportArguments {
-        source,
-        target,
-        pass,
-        exclude,
-        user,
-        endpoint,
-        region,
-        nfs_version,
-        token_file,
-        ..
-    } = arguments;
-    let (source, PassArguments { delete, verify, background }) = (source.unwrap_or_default(), pass);
+    let ImportArguments { source, target, mut request, background, token_file, .. } = arguments;
+    let source = source.unwrap_or_default();
     let mut target =
         vfs::tenant::qualified(tenant.unwrap_or(vfs::tenant::DEFAULT), &target.unwrap_or_default());
     if let Some(url) = source.to_str().filter(|text| text.contains("://")).map(str::to_owned) {
         if token_file.is_some() {
             return Err(failure("--cluster is for a local directory; with a URL, use `plexus --server`"));
         }
-        let password =
+        (request.url, request.target) = (url, target);
+        request.password =
             arguments.password_stdin.then(|| crate::user::read_password(io::stdin().lock())).transpose()?;
-        let ca_certificate = arguments.ca_file.map(crate::object_store::read_file).transpose()?;
-        let session_token = arguments.session_token_file.map(crate::object_store::read_file).transpose()?;
-        let pass = ImportPass { delete, verify };
-        let request = StartImport {
-            url,
-            target,
-            user,
-            password,
-            endpoint,
-            region,
-            ca_certificate,
-            session_token: session_token.map(admin::Password),
-            virtual_hosted: arguments.virtual_hosted,
-            nfs_version,
-            exclude,
-            pass,
-        };
+        request.ca_certificate = arguments.ca_file.map(read_file).transpose()?;
+        request.session_token = arguments.session_token_file.map(read_file).transpose()?.map(admin::Password);
         return follow(client.import_start(&request).await?, background, client, out).await;
     }
-    if background || user.is_some() || nfs_version.is_some() {
+    if background || request.user.is_some() || request.nfs_version.is_some() {
         return Err(failure("--background, --user and --nfs-version need a URL as the source"));
     }
     if !client.is_local() {
@@ -205,7 +156,7 @@ async fn start(
             "--server does not apply to a local directory; use --cluster with a mount token",
         ));
     }
-    let options = Options::new(delete, verify, exclude).map_err(failure)?;
+    let options = Options::new(request.pass.delete, request.pass.verify, request.exclude).map_err(failure)?;
     let token = match token_file {
         Some(file) => Some(crate::mount_token::access(&arguments.cluster, &with_home(file)).await?),
         None => None,

@@ -27,23 +27,14 @@ pub(crate) enum KerberosCommand {
         principal: String,
     },
     /// Let a principal act as a user
-    Map {
-        /// Such as ann@EXAMPLE.COM, or '*@EXAMPLE.COM' for the user principals of a realm
-        principal: String,
-        /// A local user, or NAME@DOMAIN of the directory [default with *: the user of the principal's name]
-        user: Option<String>,
-    },
+    Map(KerberosRule),
     /// Remove the rule for a principal
     Unmap {
         /// As it was given to `map`
         principal: String,
     },
     /// Change the options
-    Set {
-        /// The domain in NFSv4 owner names; none for numeric owners; auto for the directory's domain or the realm
-        #[arg(long, value_name = "DOMAIN")]
-        nfs_domain: String,
-    },
+    Set(SetKerberos),
 }
 
 pub(crate) async fn run(command: KerberosCommand, client: &Client, out: &Output) -> Result<(), Failure> {
@@ -59,8 +50,7 @@ pub(crate) async fn run(command: KerberosCommand, client: &Client, out: &Output)
             client.kerberos_remove(&principal).await?;
             out.done(&format!("removed the keys of {principal}"))?;
         }
-        KerberosCommand::Map { principal, user } => {
-            let rule = KerberosRule { principal, user };
+        KerberosCommand::Map(rule) => {
             client.kerberos_map(&rule).await?;
             out.done(&format!("mapped {} to {}", rule.principal, user_of(&rule)))?;
         }
@@ -68,8 +58,8 @@ pub(crate) async fn run(command: KerberosCommand, client: &Client, out: &Output)
             client.kerberos_unmap(&principal).await?;
             out.done(&format!("removed the rule for {principal}"))?;
         }
-        KerberosCommand::Set { nfs_domain } => {
-            client.kerberos_set(&SetKerberos { nfs_domain }).await?;
+        KerberosCommand::Set(request) => {
+            client.kerberos_set(&request).await?;
             out.done("the NFS domain is set")?;
         }
     }

@@ -14,31 +14,7 @@ use std::sync::Arc;
 #[derive(Subcommand, Debug)]
 pub(crate) enum MountTokenCommand {
     /// Create a token and print it; it cannot be shown again
-    Create {
-        /// The name under which it is listed and revoked
-        name: String,
-        /// The only filesystem that the token opens
-        #[arg(long, value_name = "FS")]
-        filesystem: String,
-        /// An existing directory of the filesystem that mounts see as their root [default: /]
-        #[arg(long, value_name = "DIR")]
-        path: Option<String>,
-        /// Refuse all changes
-        #[arg(long)]
-        read_only: bool,
-        /// Run all requests as this user
-        #[arg(long, value_name = "N", requires = "gid")]
-        uid: Option<u32>,
-        /// Run all requests as this group
-        #[arg(long, value_name = "N", requires = "uid")]
-        gid: Option<u32>,
-        /// Let root on the mounting machine act as root [default: root becomes 65534]
-        #[arg(long, conflicts_with_all = ["uid", "gid"])]
-        no_root_squash: bool,
-        /// Let mounts write large runs straight to the drives, trusting them to compute correct parity
-        #[arg(long, conflicts_with = "read_only")]
-        direct_writes: bool,
-    },
+    Create(CreateMountToken),
     /// List the tokens, without their secrets
     List,
     /// Revoke a token and end the mounts that use it
@@ -50,26 +26,7 @@ pub(crate) enum MountTokenCommand {
 
 pub(crate) async fn run(command: MountTokenCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        MountTokenCommand::Create {
-            name,
-            filesystem,
-            path,
-            read_only,
-            uid,
-            gid,
-            no_root_squash,
-            direct_writes,
-        } => {
-            let request = CreateMountToken {
-                name,
-                filesystem,
-                path,
-                read_only,
-                uid,
-                gid,
-                no_root_squash,
-                direct_writes,
-            };
+        MountTokenCommand::Create(request) => {
             let created = client.mount_token_create(&request).await?;
             out.report(&created, |created| format!("{}\n", created.token.as_deref().unwrap_or_default()))?;
         }

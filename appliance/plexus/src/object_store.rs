@@ -5,8 +5,8 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
 use crate::text::{table, word};
-use admin::{AddObjectStore, Client, ObjectStoreReport, Password, SetStoreCredentials, StoreProvider};
-use clap::{Subcommand, ValueEnum};
+use admin::{AddObjectStore, Client, ObjectStoreReport, Password, SetStoreCredentials};
+use clap::Subcommand;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
@@ -14,49 +14,18 @@ use std::path::PathBuf;
 /// The longest secret or file of certificates.
 const TEXT_BYTES_MAX: u64 = 16 << 10;
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Provider {
-    S3,
-    Azure,
-    Gcs,
-}
-
 #[derive(Subcommand, Debug)]
 pub(crate) enum ObjectStoreCommand {
     /// Add a bucket, after testing it; the secret key, account key or service account key is read from standard input
     Add {
-        /// The name by which policies refer to it
-        name: String,
-        /// Its protocol
-        #[arg(long, value_enum, default_value_t = Provider::S3)]
-        provider: Provider,
-        /// The server [default: the provider's public service]
-        #[arg(long, value_name = "URL")]
-        endpoint: Option<String>,
-        /// The region, for S3 [default: us-east-1]
-        #[arg(long)]
-        region: Option<String>,
-        /// The bucket or container, which must exist
-        #[arg(long)]
-        bucket: String,
-        /// A directory in the bucket for all objects
-        #[arg(long)]
-        prefix: Option<String>,
-        /// The access key for S3, or the storage account for Azure
-        #[arg(long, value_name = "KEY")]
-        access_key: Option<String>,
+        #[command(flatten)]
+        request: AddObjectStore,
         /// Trust these PEM certificates instead of the system's
         #[arg(long, value_name = "FILE")]
         ca_file: Option<PathBuf>,
         /// A file with the session token of temporary S3 credentials
         #[arg(long, value_name = "FILE")]
         session_token_file: Option<PathBuf>,
-        /// Name the bucket in the host (BUCKET.HOST) instead of the path, for S3
-        #[arg(long)]
-        virtual_hosted: bool,
-        /// Never write or delete there; enough to restore and verify archives
-        #[arg(long)]
-        read_only: bool,
     },
     /// List the object stores and their state
     List,
@@ -109,37 +78,10 @@ pub(crate) fn read_file(path: PathBuf) -> io::Result<String> {
 
 pub(crate) async fn run(command: ObjectStoreCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ObjectStoreCommand::Add {
-            name,
-            provider,
-            endpoint,
-            region,
-            bucket,
-            prefix,
-            access_key,
-            ca_file,
-            session_token_file,
-            virtual_hosted,
-            read_only,
-        } => {
-            let request = AddObjectStore {
-                name,
-                provider: match provider {
-                    Provider::S3 => StoreProvider::S3,
-                    Provider::Azure => StoreProvider::Azure,
-                    Provider::Gcs => StoreProvider::Gcs,
-                },
-                endpoint,
-                region,
-                bucket,
-                prefix: prefix.unwrap_or_default(),
-                access_key: access_key.unwrap_or_default(),
-                ca_certificate: ca_file.map(read_file).transpose()?,
-                session_token: session_token_file.map(read_file).transpose()?.map(Password),
-                virtual_hosted,
-                read_only,
-                secret: read_secret()?,
-            };
+        ObjectStoreCommand::Add { mut request, ca_file, session_token_file } => {
+            request.ca_certificate = ca_file.map(read_file).transpose()?;
+            request.session_token = session_token_file.map(read_file).transpose()?.map(Password);
+            request.secret = read_secret()?;
             client.object_store_add(&request).await?;
             out.done(&format!("added the object store {}", request.name))?;
         }

@@ -13,13 +13,7 @@ const BUILTIN: &str = "BUILTIN\\administrators";
 #[derive(Subcommand, Debug)]
 pub(crate) enum GroupCommand {
     /// Create a group
-    Create {
-        /// Its name, which may have spaces, "@" and any letters
-        name: String,
-        /// The group id for file access [default: the highest local id so far plus one]
-        #[arg(long, value_name = "N")]
-        gid: Option<u32>,
-    },
+    Create(CreateGroup),
     /// List the groups and their members
     List,
     /// Delete a group and end its memberships; files and ACLs keep its id
@@ -45,10 +39,11 @@ pub(crate) enum GroupCommand {
 
 pub(crate) async fn group(command: GroupCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        GroupCommand::Create { name, gid } => {
-            let group = client.group_create(&CreateGroup { name, gid }).await?;
+        GroupCommand::Create(request) => {
+            let group = client.group_create(&request).await?;
             crate::accounts::warn_of_listed(client, &group.name, true).await;
-            let chosen = if gid.is_none() { format!(" with gid {}", group.gid) } else { String::new() };
+            let chosen =
+                if request.gid.is_none() { format!(" with gid {}", group.gid) } else { String::new() };
             out.report(&group, |group| format!("created group {}{chosen}\n", printable(&group.name)))?;
         }
         GroupCommand::List => out.report(&client.groups().await?, groups)?,

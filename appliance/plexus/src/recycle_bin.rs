@@ -41,14 +41,8 @@ pub(crate) enum RecycleBinCommand {
         /// The filesystem
         #[arg(value_name = "FS")]
         filesystem: String,
-        /// The entry's path, as it is listed
-        path: String,
-        /// Its id, as it is listed [default: the latest entry with that path]
-        #[arg(long)]
-        id: Option<String>,
-        /// Its new path in the filesystem [default: the old one]
-        #[arg(long, value_name = "PATH")]
-        to: Option<String>,
+        #[command(flatten)]
+        request: RestoreDeleted,
     },
     /// Delete entries for good
     Empty {
@@ -75,8 +69,7 @@ pub(crate) async fn run(command: RecycleBinCommand, client: &Client, out: &Outpu
         RecycleBinCommand::List { filesystem, path } => {
             out.report(&client.recycle_bin_entries(&filesystem, path.as_deref()).await?, list)?;
         }
-        RecycleBinCommand::Restore { filesystem, path, id, to } => {
-            let request = RestoreDeleted { path, id, to };
+        RecycleBinCommand::Restore { filesystem, request } => {
             client.recycle_bin_restore(&filesystem, &request).await?;
             out.done(&format!("restored {}", request.to.unwrap_or(request.path)))?;
         }

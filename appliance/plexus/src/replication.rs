@@ -28,15 +28,8 @@ pub(crate) enum ReplicationCommand {
         /// The filesystem
         #[arg(value_name = "FS")]
         filesystem: String,
-        /// Also if it is writable, or has newer files than its source; its present state is kept in a snapshot
-        #[arg(long)]
-        replace: bool,
-        /// Also replace objects under retention or legal hold (object lock)
-        #[arg(long, requires = "replace")]
-        retained: bool,
-        /// Encrypt a new filesystem; an encrypted source needs that
-        #[arg(long)]
-        encrypted: bool,
+        #[command(flatten)]
+        request: AcceptReplica,
         #[command(flatten)]
         policy: PolicyOptions,
     },
@@ -205,8 +198,8 @@ pub(crate) async fn run(command: ReplicationCommand, client: &Client, out: &Outp
     let paused = |paused: bool| SetReplication { paused: Some(paused), ..SetReplication::default() };
     match command {
         ReplicationCommand::List => out.report(&client.replications().await?, list)?,
-        ReplicationCommand::Accept { filesystem, replace, retained, encrypted, policy } => {
-            let request = AcceptReplica { replace, retained, encrypted, policy: policy.request() };
+        ReplicationCommand::Accept { filesystem, mut request, policy } => {
+            request.policy = policy.request();
             let accepted = client.replica_accept(&filesystem, &request).await?;
             out.report(&accepted, |it| format!("{}\n", it.token.0))?;
             if let Some(kept) = &accepted.kept {

@@ -8,7 +8,6 @@ use crate::failure::Failure;
 use crate::mount_options::Options;
 use crate::output::Output;
 use crate::{cluster, delete, demo, fsck, mount, mount_token, reference, share, status, text, user};
-use admin::{CreateS3Key, DeleteFilesystem, SetExport};
 use fuse::Watched;
 use std::process::ExitCode;
 
@@ -121,11 +120,11 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
                 text::filesystems(all) + &crate::snapshot::origins(all)
             })?;
         }
-        Command::Filesystem(FilesystemCommand::Delete { name, yes, force, retained, wait }) => {
-            if !yes && !delete::confirmed(&name)? {
-                return Err(Failure::NotConfirmed(name));
+        Command::Filesystem(FilesystemCommand::Delete { request, yes, wait }) => {
+            if !yes && !delete::confirmed(&request.name)? {
+                return Err(Failure::NotConfirmed(request.name));
             }
-            let removal = client.filesystem_delete(&DeleteFilesystem { name, force, retained }).await?;
+            let removal = client.filesystem_delete(&request).await?;
             if wait {
                 delete::wait(&client, &removal).await?;
             }
@@ -133,19 +132,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Kerberos(command) => crate::kerberos::run(command, &client, &out).await?,
         Command::Export(ExportCommand::List) => out.report(&client.exports().await?, text::exports)?,
-        Command::Export(ExportCommand::Set {
-            path,
-            filesystem,
-            clients,
-            no_clients,
-            squash,
-            anonymous,
-            access,
-            ports,
-            security,
-        }) => {
-            let clients = (no_clients || !clients.is_empty()).then_some(clients);
-            let export = SetExport { path, filesystem, clients, squash, anonymous, access, ports, security };
+        Command::Export(ExportCommand::Set { request: mut export, no_clients }) => {
+            export.clients = export.clients.or(no_clients.then(Vec::new));
             client.export_set(&export).await?;
             out.done(&format!("{} is exported", export.path))?;
             if let Some(hint) = crate::reachability::root_hint(&client, &export).await {
@@ -160,9 +148,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             client.export_remove(&path).await?;
             out.done(&format!("the settings made for {path} with `export set` are removed"))?;
         }
-        Command::S3(S3Command::Key(S3KeyCommand::Create { name, user, email })) => {
-            let made = client.s3_key_create(&CreateS3Key { name, user, email }).await?;
-            out.report(&made, text::s3_key)?;
+        Command::S3(S3Command::Key(S3KeyCommand::Create(request))) => {
+            out.report(&client.s3_key_create(&request).await?, text::s3_key)?;
         }
         Command::S3(S3Command::Key(S3KeyCommand::List)) => {
             out.report(&client.s3_keys().await?, text::s3_keys)?

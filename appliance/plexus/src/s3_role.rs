@@ -13,23 +13,14 @@ use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum S3RoleCommand {
-    /// Add a role or replace all its settings, and print its ARN; a change revokes its keys
+    /// Add a role or replace all its settings, and print its ARN; a change revokes its keys. --trust takes a list
+    /// with commas, and can be repeated
     Set {
         /// The role
         name: String,
-        /// The S3 account as which the temporary keys act
-        #[arg(long)]
-        account: String,
-        /// The S3 accounts that may call AssumeRole, separated by commas; can be repeated
-        #[arg(long, value_name = "ACCOUNT")]
-        trust: Vec<String>,
-        /// The OpenID Connect issuer whose tokens AssumeRoleWithWebIdentity accepts
-        #[arg(long, value_name = "URL")]
-        issuer: Option<String>,
-        /// The audience that those tokens must have
-        #[arg(long)]
-        audience: Option<String>,
-        /// A claim that they must have; can be repeated, and all must match
+        #[command(flatten)]
+        role: Box<S3Role>,
+        /// A claim that the issuer's tokens must have; can be repeated, and all must match
         #[arg(long, value_name = "CLAIM=VALUE", value_parser = crate::sign_on::claim)]
         claim: Vec<(String, String)>,
         /// Check the issuer's certificate against this PEM file instead of the system's authorities
@@ -55,7 +46,7 @@ pub(crate) enum S3RoleCommand {
 
 pub(crate) async fn run(command: S3RoleCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        S3RoleCommand::Set { name, account, trust, issuer, audience, claim, ca_file, max_duration } => {
+        S3RoleCommand::Set { name, mut role, claim, ca_file, max_duration } => {
             let claims: BTreeMap<_, _> = claim.iter().cloned().collect();
             if claims.len() < claim.len() {
                 return Err(io::Error::other("a role takes one value for each claim").into());
@@ -68,15 +59,10 @@ pub(crate) async fn run(command: S3RoleCommand, client: &Client, out: &Output) -
                 }
                 given.split(',').map(|name| name.trim().to_owned()).collect()
             };
-            let role = S3Role {
-                account,
-                trusted_accounts: trust.into_iter().flat_map(split).collect(),
-                issuer,
-                audience,
-                claims,
-                ca_certificate: ca_file.map(read_certificates).transpose()?,
-                max_seconds: max_duration.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX)),
-            };
+            role.trusted_accounts = role.trusted_accounts.iter().cloned().flat_map(split).collect();
+            role.claims = claims;
+            role.ca_certificate = ca_file.map(read_certificates).transpose()?;
+            role.max_seconds = max_duration.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
             out.report(&client.s3_role_set(&name, &role).await?, |it| format!("{}\n", it.arn))?;
         }
         S3RoleCommand::List => out.report(&client.s3_roles().await?, |all| {

@@ -3,30 +3,13 @@
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::text::table;
-use admin::{Client, SetShare, ShareReport, Shares};
+use admin::{Client, SetShare, ShareDirectory, ShareReport, Shares};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ShareCommand {
-    /// Add a share, or change the one of the same name; omitted options keep their values
-    Set {
-        /// The name that clients connect to; case is ignored
-        name: String,
-        /// The filesystem; required for a new share
-        #[arg(long, value_name = "FS")]
-        filesystem: Option<String>,
-        /// The directory of the filesystem that becomes the share's root [default: /]
-        #[arg(long, value_name = "DIR")]
-        path: Option<String>,
-        /// Refuse all changes through this share
-        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        read_only: Option<bool>,
-        /// Allow changes (the default for a new share)
-        #[arg(long, conflicts_with = "read_only")]
-        read_write: bool,
-        #[command(flatten)]
-        options: Box<ShareOptions>,
-    },
+    /// Add a share, or change the one of the same name; omitted options keep their values, and "" empties a list
+    Set(Box<SetArguments>),
     /// List the shares
     List,
     /// Print an Avahi service file that announces the Time Machine shares to macOS
@@ -39,115 +22,45 @@ pub(crate) enum ShareCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ShareOptions {
+pub(crate) struct SetArguments {
+    #[command(flatten)]
+    pub(crate) request: SetShare,
+    /// Allow changes (the default for a new share)
+    #[arg(long, conflicts_with = "read_only")]
+    read_write: bool,
     /// Create the directory --path, which must not exist yet
     #[arg(long, requires_all = ["filesystem", "path"])]
     create_directory: bool,
     /// The new directory's ACL lets these read, write and delete
     #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',', requires = "create_directory")]
-    writers: Option<Vec<String>>,
+    writers: Vec<String>,
     /// The new directory's ACL lets these read
     #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',', requires = "create_directory")]
-    readers: Option<Vec<String>>,
-    /// Only these users, and the members of --groups, may connect; "" empties the list
-    #[arg(long, value_name = "USER,...", value_delimiter = ',')]
-    users: Option<Vec<String>>,
-    /// Only the members of these groups, by name or id, and --users may connect; "" empties the list
-    #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
-    groups: Option<Vec<String>>,
-    /// Clients may connect only from these addresses and networks; "" admits all
-    #[arg(long, value_name = "NETWORK,...", value_delimiter = ',')]
-    clients: Option<Vec<String>>,
-    /// Leave the share out of the list that clients browse
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    hidden: Option<bool>,
-    /// Refuse requests that are not encrypted
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    require_encryption: Option<bool>,
-    /// List only the files that the user may read
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    access_based_enumeration: Option<bool>,
-    /// Admit the user guest with an empty password, as nobody (65534)
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    guest: Option<bool>,
-    /// Let macOS use the share for Time Machine backups
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    time_machine: Option<bool>,
-    /// Grant persistent handles, which survive the loss of a server
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    continuously_available: Option<bool>,
-    /// The description that clients show beside the name
-    #[arg(long, value_name = "TEXT")]
-    comment: Option<String>,
-    /// These users and groups may only read; "" empties the list
-    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
-    read_list: Option<Vec<String>>,
-    /// These may write despite --read-only and --read-list; "" empties the list
-    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
-    write_list: Option<Vec<String>>,
-    /// All users act with this primary group, by name or id; "" restores their own
-    #[arg(long, value_name = "GROUP")]
-    force_group: Option<String>,
-    /// The permission bits that new files get of 0666; "" restores 0644
-    #[arg(long, value_name = "OCTAL")]
-    create_mask: Option<String>,
-    /// The permission bits of new directories; "" restores 0755
-    #[arg(long, value_name = "OCTAL")]
-    directory_mask: Option<String>,
-    /// Names that match, with * and ?, are neither listed, opened nor created; "" empties the list
-    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
-    veto: Option<Vec<String>>,
-    /// Give each user a private directory below --path, as a share with the name of the user
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    homes: Option<bool>,
-    /// Follow symbolic links that stay inside the share
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    follow_links: Option<bool>,
-    /// Let users pass through directories with a Windows ACL without the right to traverse them
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    bypass_traverse: Option<bool>,
+    readers: Vec<String>,
+}
+
+impl SetArguments {
+    fn into_request(self) -> SetShare {
+        let SetArguments { mut request, read_write, create_directory, mut writers, mut readers } = self;
+        let SetShare { users, groups, clients, read_list, write_list, veto, .. } = &mut request;
+        let lists = [users, groups, clients, read_list, write_list, veto].into_iter().flatten();
+        lists.chain([&mut writers, &mut readers]).for_each(normalize);
+        request.read_only = request.read_only.or(read_write.then_some(false));
+        request.create_directory = create_directory.then_some(ShareDirectory { writers, readers });
+        request
+    }
 }
 
 /// An empty argument stands for an empty list. Spaces around a comma are not part of an entry.
-fn entries(list: Option<Vec<String>>) -> Option<Vec<String>> {
-    list.map(|list| {
-        if list == [""] { Vec::new() } else { list.iter().map(|entry| entry.trim().to_owned()).collect() }
-    })
+fn normalize(list: &mut Vec<String>) {
+    *list =
+        if *list == [""] { Vec::new() } else { list.iter().map(|entry| entry.trim().to_owned()).collect() };
 }
 
 pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ShareCommand::Set { name, filesystem, path, read_only, read_write, options } => {
-            let read_only = read_only.or(read_write.then_some(false));
-            let request = SetShare {
-                name,
-                filesystem,
-                path,
-                read_only,
-                create_directory: options.create_directory.then_some(admin::ShareDirectory {
-                    writers: entries(options.writers).unwrap_or_default(),
-                    readers: entries(options.readers).unwrap_or_default(),
-                }),
-                users: entries(options.users),
-                groups: entries(options.groups),
-                clients: entries(options.clients),
-                hidden: options.hidden,
-                require_encryption: options.require_encryption,
-                access_based_enumeration: options.access_based_enumeration,
-                guest: options.guest,
-                time_machine: options.time_machine,
-                continuously_available: options.continuously_available,
-                comment: options.comment,
-                read_list: entries(options.read_list),
-                write_list: entries(options.write_list),
-                force_group: options.force_group,
-                create_mask: options.create_mask,
-                directory_mask: options.directory_mask,
-                veto: entries(options.veto),
-                homes: options.homes,
-                follow_links: options.follow_links,
-                bypass_traverse: options.bypass_traverse,
-            };
+        ShareCommand::Set(arguments) => {
+            let request = arguments.into_request();
             let share = client.share_set(&request).await?;
             crate::accounts::warn_of_unmatched(client, &request).await;
             out.report(&share, |share| {

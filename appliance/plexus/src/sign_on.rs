@@ -1,11 +1,10 @@
 //! `plexus admin totp` and `plexus admin oidc`.
 
-use crate::administrators::RoleName;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::text::{table, word};
 use crate::user::read_password;
-use admin::{ClaimRole, Client, OidcProvider, OidcStatus, SetClaimRole, TotpKey};
+use admin::{ClaimRole, Client, OidcProvider, OidcStatus, Role, SetClaimRole, TotpKey};
 use clap::Subcommand;
 use std::io;
 use std::path::PathBuf;
@@ -56,7 +55,7 @@ pub(crate) enum OidcCommand {
         claim: (String, String),
         /// What they may do
         #[arg(long)]
-        role: RoleName,
+        role: Role,
     },
     /// Take a claim's role away, also from those who are logged in
     Revoke {
@@ -120,7 +119,7 @@ pub(crate) async fn oidc(command: OidcCommand, client: &Client, out: &Output) ->
             out.done("removed the provider")?;
         }
         OidcCommand::Grant { claim: (claim, value), role } => {
-            let request = SetClaimRole { claim, value, role: role.into() };
+            let request = SetClaimRole { claim, value, role };
             client.oidc_role_set(&request).await?;
             out.done(&format!("{}={} gives the role {}", request.claim, request.value, word(&request.role)))?;
         }

@@ -13,7 +13,7 @@ use crate::s3_role::S3RoleCommand;
 use crate::share::ShareCommand;
 use crate::snapshot::{ScheduleCommand, SnapshotCommand};
 use crate::tier::TierCommand;
-use admin::Client;
+use admin::{Client, SetBucket, SetExport};
 use clap::{CommandFactory, FromArgMatches};
 use std::io;
 
@@ -109,10 +109,10 @@ pub(crate) async fn check_existence(
             let all = client.audits().await?.audits;
             ("the audit of", filesystem, all.iter().any(|it| it.filesystem == *filesystem))
         }
-        Command::Bucket(BucketCommand::Set { name, .. }) => {
+        Command::Bucket(BucketCommand::Set(SetBucket { name, .. })) => {
             ("bucket", name, client.buckets().await?.buckets.iter().any(|it| it.name == *name))
         }
-        Command::Export(ExportCommand::Set { path, .. }) => {
+        Command::Export(ExportCommand::Set { request: SetExport { path, .. }, .. }) => {
             let all = client.exports().await?.exports;
             ("export", path, all.iter().any(|it| it.path.trim_matches('/') == path.trim_matches('/')))
         }
@@ -122,8 +122,8 @@ pub(crate) async fn check_existence(
         Command::S3(S3Command::Role(S3RoleCommand::Set { name, .. })) => {
             ("role", name, client.s3_roles().await?.roles.iter().any(|it| it.name.eq_ignore_ascii_case(name)))
         }
-        Command::Share(ShareCommand::Set { name, .. }) => {
-            let all = client.shares().await?.shares;
+        Command::Share(ShareCommand::Set(arguments)) => {
+            let (name, all) = (&arguments.request.name, client.shares().await?.shares);
             ("share", name, all.iter().any(|it| it.name.to_lowercase() == name.to_lowercase()))
         }
         Command::Snapshot(SnapshotCommand::Schedule(ScheduleCommand::Set { filesystem, name, .. })) => {

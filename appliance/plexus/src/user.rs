@@ -12,19 +12,10 @@ const LINE_BYTES_MAX: u64 = 4096;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum UserCommand {
-    /// Create a user
+    /// Create a user; --group may be repeated
     Create {
-        /// The logon name, which may have spaces, "@" and any letters; case is ignored at logon
-        name: String,
-        /// The user id for file access [default: the highest local id so far plus one]
-        #[arg(long, value_name = "N")]
-        uid: Option<u32>,
-        /// The primary group id [default: the user id, unless a group has it]
-        #[arg(long, value_name = "N")]
-        gid: Option<u32>,
-        /// A supplementary group id; may be repeated
-        #[arg(long = "group", value_name = "N")]
-        groups: Vec<u32>,
+        #[command(flatten)]
+        request: CreateUser,
         /// Read the password from the first line of standard input
         #[arg(long, required = true)]
         password_stdin: bool,
@@ -48,13 +39,13 @@ pub(crate) enum UserCommand {
 
 pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        UserCommand::Create { name, uid, gid, groups, password_stdin: _ } => {
-            let password = read_password(io::stdin().lock())?;
-            let user = client.user_create(&CreateUser { name, uid, gid, groups, password }).await?;
+        UserCommand::Create { mut request, password_stdin: _ } => {
+            request.password = read_password(io::stdin().lock())?;
+            let user = client.user_create(&request).await?;
             crate::accounts::warn_of_listed(client, &user.name, false).await;
             out.report(&user, |user| {
                 let ids = format!(" with uid {} and gid {}", user.uid, user.gid);
-                let chosen = if uid.is_none() || gid.is_none() { ids.as_str() } else { "" };
+                let chosen = if request.uid.is_none() || request.gid.is_none() { ids.as_str() } else { "" };
                 format!("created user {}{chosen}\n", crate::printable::printable(&user.name))
             })?;
         }
