@@ -337,14 +337,6 @@ class UpgradeCase(Nodes):
         if owners == 1:
             nodes[0].plexus("cluster", "owners", 1)
         nodes[0].plexus("upgrade", "finish")
-        if owners > 1 and not has_groups:
-            # The old mount goes on, and keeps the shards in one group.
-            settled(nodes[0], lambda now: "older_mounts" in [it["kind"] for it in now["cluster"]["node_conditions"]])
-            load.goes_on()
-            self.assertEqual(owner_count(nodes[0]), 1)
-            old_mount, mounts[0] = mounts[0], self.fuse(nodes[0])
-            load.goes_on()
-            subprocess.run(["umount", old_mount], check=True)
         wait_for(f"{owners} owners", lambda: owner_count(nodes[0]) == owners)
         load.goes_on()
         wait_for("the path of large writes", lambda: (paths(nodes)["write direct"] > 0) == is_direct)

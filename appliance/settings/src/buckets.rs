@@ -1,6 +1,6 @@
 //! Directories that are published as S3 buckets: their table, and the one that the S3 server reads.
 
-use crate::shares::{require_format_3, resolve};
+use crate::shares::resolve;
 use crate::table::{Format, Table, TableError};
 use crate::table_file;
 use admin::{BucketReport, ControlError, ErrorKind, SetBucket};
@@ -106,7 +106,6 @@ impl BucketStore {
         server: &s3::Server,
         request: SetBucket,
     ) -> Result<BucketReport, ControlError> {
-        require_format_3(files, "published buckets").await?;
         let SetBucket { name, filesystem, path, snapshot, owner } = request;
         let old = self.rows.rows().into_iter().find(|row| row.name == name);
         let Some(filesystem) = filesystem.or(old.as_ref().map(|old| old.filesystem.clone())) else {

@@ -193,7 +193,7 @@ impl Stamp {
             links,
             uid,
             gid,
-            device: (attr.rdev().major, attr.rdev().minor),
+            device: (attr.device.major, attr.device.minor),
             size,
             used,
             atime,

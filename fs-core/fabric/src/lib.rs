@@ -114,6 +114,9 @@ impl Default for Limits {
     }
 }
 
+/// The [`FabricError::Protocol`] of a call that the peer cannot decode.
+pub const NOT_UNDERSTOOD: &str = "the peer does not understand the request";
+
 /// Why a call or a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FabricError {

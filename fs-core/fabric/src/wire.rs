@@ -220,7 +220,7 @@ fn check_reply(frame: Frame) -> Result<Frame, FabricError> {
         Kind::Reply => Ok(frame),
         Kind::Failure => Err(match postcard::from_bytes(&frame.meta)? {
             Failure::Busy => FabricError::Busy,
-            Failure::Form => FabricError::Protocol("the peer does not understand the request"),
+            Failure::Form => FabricError::Protocol(crate::NOT_UNDERSTOOD),
             Failure::TooLarge => FabricError::Protocol("the reply is over the peer's limits"),
             Failure::Lost => FabricError::Protocol("the peer has dropped the request"),
         }),

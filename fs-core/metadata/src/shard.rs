@@ -232,12 +232,18 @@ impl Shard {
     /// Those of [`Shard::view`].
     pub fn view_as(&self, locking: Locking) -> Result<View, MetadataError> {
         self.gate.check()?;
-        // The locks first: what they do not have any more is in the snapshot.
-        let pending = self.pending_transactions.some();
-        let view = View::new(self.id, self.stores.clone(), pending, locking);
+        let view = self.last_view(locking);
         // A caller that was suspended while the shard was reopened would have old locks and a new store.
         self.gate.check()?;
         Ok(view)
+    }
+
+    /// As [`Shard::view_as`], also of a closed shard. It is current only until a successor applies a command.
+    #[must_use]
+    pub fn last_view(&self, locking: Locking) -> View {
+        // The locks first: what they do not have any more is in the snapshot.
+        let pending = self.pending_transactions.some();
+        View::new(self.id, self.stores.clone(), pending, locking)
     }
 
     /// The transactions that have not ended here.

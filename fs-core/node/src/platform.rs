@@ -1,16 +1,19 @@
 //! What a node needs from its machine: storage engines, threads and the network. A simulation replaces them, and
 //! runs everything above them as it ships.
 
+use crate::shards::{ShardHandle, Shards};
+use data::ChunkPeer;
 use drive::headroom::Headroom;
 use drive::log::{DriveLog, LogError, LogOptions};
 use drive::map::{DriveMap, MapOpenError, MapOptions};
 use drive::{Devices, DriveDirectory};
-use env::{Engine, Workers};
+use env::{Engine, Random, Workers};
 use fabric::{Address, Port};
 use futures_util::future::BoxFuture;
-use metadata::{MetadataError, ReplicaSet, ReplicaSetConfig};
+use metadata::{MetadataError, ReplicaSet, ReplicaSetConfig, Shard, ShardConfig, ShardSetConfig};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// A bound cluster port. Given the node's services, it accepts connections for ever.
@@ -34,6 +37,30 @@ pub trait Platform: Send + Sync {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Listener>>;
     /// The way from this machine to a cluster port.
     fn route(&self, address: Address) -> Address;
+    /// The way to the chunks of a local drive.
+    fn route_to_drive(&self, peer: Arc<dyn ChunkPeer>) -> Arc<dyn ChunkPeer> {
+        peer
+    }
+    /// Opens a single node's shard, with [`Shard::open_joint`] if `is_joint`.
+    fn open_shard(
+        &self,
+        config: ShardConfig,
+        is_joint: bool,
+    ) -> BoxFuture<'static, Result<Shard, MetadataError>> {
+        if is_joint { Box::pin(Shard::open_joint(config)) } else { Box::pin(Shard::open(config)) }
+    }
+    /// Starts the transactions across a single node's shards.
+    fn open_shard_set(
+        &self,
+        config: ShardSetConfig<ShardHandle>,
+        random: Arc<dyn Random>,
+    ) -> BoxFuture<'static, Result<Shards, MetadataError>> {
+        Box::pin(async move { Shards::open(config, &*random).await })
+    }
+    /// Whether other tasks go on while one blocks its thread.
+    fn has_threads(&self) -> bool {
+        true
+    }
 }
 
 /// A real machine.

@@ -2,9 +2,12 @@
 
 use crate::bays::DriveSettings;
 use crate::drives::DriveSet;
+use crate::platform::Platform;
 use bytes::Bytes;
+use drive::log::LogWrite;
 use env::{SpawnIn, SystemClock};
 use frontend::{DataPlane, Frontend};
+use futures_util::future::join_all;
 use metadata::{
     Answer, AnyView, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, ReplicaStatus, Shard,
     ShardConfig, ShardSet, ShardSetConfig, TxId, UnderWay, View,
@@ -16,6 +19,9 @@ use std::error::Error;
 use std::sync::Arc;
 use tokio::sync::RwLock as AsyncRwLock;
 use tokio::task::JoinSet;
+
+/// How long the reopening of a shard waits for the queued writes of a log that may hang.
+const LOG_BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// All shards, with transactions across them.
 pub type Shards = ShardSet<ShardHandle>;
@@ -51,11 +57,6 @@ enum Kind {
 }
 
 impl ShardHandle {
-    /// Opens a single node's shard.
-    async fn open(config: ShardConfig) -> Result<ShardHandle, MetadataError> {
-        Ok(ShardHandle(Kind::Single(LocalShard::open(config).await?)))
-    }
-
     pub(crate) fn replicated(leader: LeaderShard) -> ShardHandle {
         ShardHandle(Kind::Replicated(leader))
     }
@@ -161,12 +162,13 @@ struct Inner {
     commands: AsyncRwLock<()>,
     /// The shard, or the reason why reopening it failed.
     shard: RwLock<Result<Arc<Shard>, String>>,
+    platform: Arc<dyn Platform>,
 }
 
 impl LocalShard {
-    async fn open(config: ShardConfig) -> Result<LocalShard, MetadataError> {
-        let shard = Arc::new(Shard::open(config).await?);
-        Ok(LocalShard(Arc::new(Inner { commands: AsyncRwLock::default(), shard: RwLock::new(Ok(shard)) })))
+    async fn open(config: ShardConfig, platform: Arc<dyn Platform>) -> Result<LocalShard, MetadataError> {
+        let shard = RwLock::new(Ok(Arc::new(platform.open_shard(config, false).await?)));
+        Ok(LocalShard(Arc::new(Inner { commands: AsyncRwLock::default(), shard, platform })))
     }
 
     /// Closes the shard and opens it with `config`. Readers and writers wait meanwhile.
@@ -178,24 +180,33 @@ impl LocalShard {
         if let Ok(shard) = self.current() {
             shard.settle().await;
         }
-        let handle = tokio::runtime::Handle::current();
-        // On a thread of its own: readers may block every worker of the runtime until this is done.
-        let reopening = tokio::task::spawn_blocking(move || {
-            let mut shard = inner.shard.write();
-            let opened = handle.block_on(async {
-                if let Ok(shard) = &*shard
-                    && let Err(error) = shard.close().await
-                {
-                    tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
-                }
-                if is_joint { Shard::open_joint(config).await } else { Shard::open(config).await }
+        let platform = inner.platform.clone();
+        let replace = move |old: Result<Arc<Shard>, String>| async move {
+            if let Ok(shard) = old
+                && let Err(error) = shard.close().await
+            {
+                tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
+            }
+            // A slow log may still have writes queued. Recovery would repeat them, and drop the log for refusing.
+            let logs = config.log_replicas.iter();
+            let barriers: Vec<_> = logs.map(|it| it.log.write_durably(LogWrite::default())).collect();
+            let _ = tokio::time::timeout(LOG_BARRIER_TIMEOUT, join_all(barriers)).await;
+            platform.open_shard(config, is_joint).await.map(Arc::new).map_err(|error| error.to_string())
+        };
+        if inner.platform.has_threads() {
+            let handle = tokio::runtime::Handle::current();
+            // On a thread of its own: readers may block every worker of the runtime until this is done.
+            let reopening = tokio::task::spawn_blocking(move || {
+                let mut shard = inner.shard.write();
+                *shard = handle.block_on(replace(shard.clone()));
             });
-            let result = opened.map(Arc::new).map_err(|error| error.to_string());
-            let outcome = result.as_ref().map(|_| ()).map_err(Clone::clone);
-            *shard = result;
-            outcome
-        });
-        reopening.await.unwrap_or_else(|error| Err(error.to_string()))
+            reopening.await.map_err(|error| error.to_string())?;
+        } else {
+            let old = inner.shard.read().clone();
+            let opened = replace(old).await;
+            *inner.shard.write() = opened;
+        }
+        self.0.shard.read().clone().map(drop)
     }
 
     /// Closes the shard and makes its metadata store durable.
@@ -226,7 +237,12 @@ impl Member for LocalShard {
     }
 
     fn view(&self, locking: Locking) -> Result<View, MetadataError> {
-        self.current()?.view_as(locking)
+        let shard = self.current()?;
+        match shard.view_as(locking) {
+            // Without threads, a reader cannot wait for the reopening. No command is applied until that has ended.
+            Err(MetadataError::Closed) if !self.0.platform.has_threads() => Ok(shard.last_view(locking)),
+            view => view,
+        }
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
@@ -249,16 +265,17 @@ pub async fn open(
 ) -> Result<Shards, Box<dyn Error>> {
     let mut opening = JoinSet::new();
     for config in drives.shard_configs()? {
-        opening.spawn_boxed(async move { (config.id, ShardHandle::open(config).await) });
+        let platform = settings.platform.clone();
+        opening.spawn_boxed(async move { (config.id, LocalShard::open(config, platform).await) });
     }
     let mut members = BTreeMap::new();
     while let Some(opened) = opening.join_next().await {
         let (id, shard) = opened?;
-        members.insert(id, shard?);
+        members.insert(id, ShardHandle(Kind::Single(shard?)));
     }
     let slots = Arc::new(drives.layout.slots.clone());
     let config = ShardSetConfig { slots, members, machine: Arc::new(Namespace), executor: 1, epoch, clock };
-    Ok(ShardSet::open(config, &*settings.random).await?)
+    Ok(settings.platform.open_shard_set(config, settings.random.clone()).await?)
 }
 
 /// Reopens all shards concurrently. Returns the first error after all have been tried.

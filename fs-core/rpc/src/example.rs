@@ -18,6 +18,7 @@ pub fn attr(file: FileId) -> Attr {
         atime: time,
         mtime: time,
         ctime: time,
+        windows_ctime_ticks: None,
         btime: time,
         change: 0,
         content: 0,

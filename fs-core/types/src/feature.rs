@@ -41,8 +41,12 @@ features! {
     2 {
         ParentLinks: "a link from each inode to its directory",
         Streams: "a named stream",
+        BasicShareOptions: "a share option",
+        PublishedBuckets: "a published bucket",
+        LocalUserS3Keys: "an S3 key of a Plexus user",
         Snapshots: "a snapshot",
         LayoutChanges: "a change of drives or protection",
+        FoundingInPlace: "creating a cluster on a node that is in use",
         RetiredUids: "a record of the uid of a deleted user",
     }
     3 {

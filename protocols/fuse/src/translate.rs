@@ -76,7 +76,7 @@ impl Numbers {
             links,
             uid,
             gid,
-            device: attr.rdev(),
+            device: attr.device,
         }
     }
 }

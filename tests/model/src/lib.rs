@@ -431,16 +431,16 @@ impl Vfs for Model {
         self.state().read(ctx, &request)
     }
 
+    async fn query_progress(&self, ctx: &Ctx, request: QueryProgress) -> FsResult<ProgressReply> {
+        let id = ctx.request.ok_or(FsError::NotDone)?;
+        // Every change is made in one step.
+        let mut state = self.state();
+        state.replay.first::<WriteReply>(id).map(drop).or_else(|_| state.replay.first::<()>(id))?;
+        let verifier = state.commit(&Commit { file: request.file, range: types::ByteRange::ALL })?.verifier;
+        Ok(ProgressReply { reached: u64::MAX, verifier })
+    }
+
     async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
-        if let Some(id) = ctx.request.filter(|_| ctx.again && request == Write::progress_query(request.file))
-        {
-            // Every change is made in one step.
-            let mut state = self.state();
-            state.replay.first::<WriteReply>(id).map(drop).or_else(|_| state.replay.first::<()>(id))?;
-            let all = Commit { file: request.file, range: types::ByteRange::ALL };
-            let verifier = state.commit(&all)?.verifier;
-            return Ok(WriteReply { offset: u64::MAX, durability: Durability::File, verifier });
-        }
         let volatile = request.durability == Durability::Unstable;
         let reply =
             self.change_or(ctx, volatile, |state| state.write(ctx, &request), |_, reply| Ok(reply))?;

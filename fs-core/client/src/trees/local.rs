@@ -206,6 +206,7 @@ impl State {
             atime: now,
             mtime: now,
             ctime: now,
+            windows_ctime_ticks: None,
             btime: now,
             change: 1,
             content: 1,

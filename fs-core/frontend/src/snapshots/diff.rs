@@ -156,7 +156,16 @@ fn joined(dir: &[u8], name: &Name) -> Vec<u8> {
 /// The attributes that count as a modification.
 fn compared(inode: &Inode) -> Attr {
     let (attr, never) = (inode::attr_of(FileId::root(FsId(0)), inode), Time::default());
-    Attr { links: 0, used: 0, change: 0, project: 0, atime: never, ctime: never, device: attr.rdev(), ..attr }
+    Attr {
+        links: 0,
+        used: 0,
+        change: 0,
+        project: 0,
+        atime: never,
+        ctime: never,
+        windows_ctime_ticks: None,
+        ..attr
+    }
 }
 
 impl Diff<'_> {

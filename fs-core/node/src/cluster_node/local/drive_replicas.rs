@@ -7,7 +7,7 @@ use super::ClusterNode;
 use control::cluster_map::ReplicaPlacement;
 use control::topology::drive_replicas::{DriveReplicas, IntactReplicas, REMAINING, STALE};
 use control::topology::{Topology, Voter, drive_number};
-use metadata::{MetadataError, ShardConfig, StoreState};
+use metadata::{MetadataError, ShardConfig};
 use placement::DriveState;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -99,26 +99,12 @@ pub(crate) fn survey(node: &ClusterNode) -> IntactReplicas {
     let is_placed =
         |at: &ReplicaPlacement, now: &[ReplicaPlacement]| now.contains(at) && !topology.has_failed(at.drive);
     for at in open.logs.iter().filter(|at| is_placed(at, &all.logs)) {
-        let Some(drive) = node.local.drive(at.drive) else { continue };
-        let own = drive.incarnation(at.since);
-        if shards
-            .iter()
-            .all(|shard| shard.log_replicas.iter().any(|log| log.incarnation == own && log.takes_part))
-        {
+        if node.local.drive(at.drive).is_some_and(|drive| drive.survey_log(at.since, &shards)) {
             intact.logs.insert(at.drive);
-        } else {
-            drive.mark_log_failed();
         }
     }
     for at in open.stores.iter().filter(|at| is_placed(at, &all.stores)) {
-        let Some(drive) = node.local.drive(at.drive) else { continue };
-        let own = drive.incarnation(at.since);
-        let stores = shards.iter().map(|shard| shard.stores.iter().find(|store| store.incarnation == own));
-        let states: Vec<StoreState> =
-            stores.map(|store| store.map_or(StoreState::Out, |store| store.state)).collect();
-        if states.contains(&StoreState::Out) {
-            drive.mark_store_failed();
-        } else if states.iter().all(|state| matches!(state, StoreState::Primary | StoreState::Whole)) {
+        if node.local.drive(at.drive).is_some_and(|drive| drive.survey_store(at.since, &shards)) {
             intact.stores.insert(at.drive);
         }
     }

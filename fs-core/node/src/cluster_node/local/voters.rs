@@ -300,7 +300,7 @@ impl Opening<'_> {
                 slots: if id < CONTROL_SHARD { first_slots.clone() } else { Arc::new(SlotTable::single(id)) },
                 log_replicas: Some(logs.collect::<Vec<_>>()).filter(|logs| !logs.is_empty())?,
                 log_count: self.goal.topology.drive_replicas(voter).map_or(1, |all| all.logs.len()),
-                maps: Some(stores.collect::<Vec<_>>()).filter(|stores| !stores.is_empty())?,
+                stores: Some(stores.collect::<Vec<_>>()).filter(|stores| !stores.is_empty())?,
                 options: OPTIONS,
                 together: together.clone(),
                 workers: self.node.settings.platform.workers(),

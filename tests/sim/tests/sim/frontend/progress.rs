@@ -26,7 +26,7 @@ async fn an_interrupted_punch_reports_where_it_stopped() {
         drop(real);
 
         let (real, _) = rig.start().await;
-        let progress = real.write(&again, Write::progress_query(file)).await.map_or(0, |reply| reply.offset);
+        let progress = real.query_progress(&again, QueryProgress { file }).await.map_or(0, |it| it.reached);
         let left = read(&real, file, 0, 8000).await.iter().position(|byte| *byte != 0);
         assert_eq!(progress, left.map_or(u64::MAX, |at| at as u64), "seed {seed}");
         assert_eq!(real.allocate(&again, punch).await.is_ok(), left.is_none());

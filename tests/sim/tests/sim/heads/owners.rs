@@ -451,7 +451,7 @@ async fn a_mount_with_a_token_finds_the_owners_and_is_revoked_at_all() {
 }
 
 #[tokio::test]
-async fn an_older_mount_keeps_one_owner_until_it_ends_and_is_refused_by_several() {
+async fn an_old_mount_is_refused_by_one_owner_and_by_several() {
     let mut cluster = Cluster::start().await;
     let first = |cluster: &Cluster| {
         let (node, address) = cluster.nodes[cluster.node_of(0)];
@@ -459,13 +459,14 @@ async fn an_older_mount_keeps_one_owner_until_it_ends_and_is_refused_by_several(
     };
     let client: Client<Call, Answer> = first(&cluster).connect(wire::SERVICE, wire::limits()).await.unwrap();
     let hello = Call::Hello { client: ClientId(7), mounted: None, listens: false };
-    assert!(client.call(hello, Bytes::new(), None).await.is_ok());
+    let call = async |call| client.call(call, Bytes::new(), None).await.unwrap().0;
+    let request = Request::from(Filesystem { name: "default".into() });
+    let mount = Call::Request { ctx: of(7), request, remark: None };
+    call(hello).await;
+    assert!(matches!(call(mount.clone()).await, Answer::Done(Err(FsError::NotSupported), _)));
+    call(Call::Revision).await;
+    assert!(matches!(call(mount).await, Answer::Done(Ok(_), _)));
     client.close();
-    let owner = cluster.coherent.lock().take().unwrap();
-    eventually("the connection ends", async || owner.mount_clients().is_empty()).await;
-    assert_eq!(owner.older_mounts().len(), 1);
-    owner.end_client(&of(7), EndClient { client: ClientId(7) }).await.unwrap();
-    assert!(owner.older_mounts().is_empty());
 
     cluster.owners = 2;
     cluster.fail_over().await;
@@ -473,6 +474,54 @@ async fn an_older_mount_keeps_one_owner_until_it_ends_and_is_refused_by_several(
         let refused = first(&cluster).connect::<Call, Answer>(&service, wire::limits()).await;
         assert!(matches!(refused, Err(FabricError::Refused(reason)) if reason.contains("too old")));
     }
+}
+
+/// A daemon of this revision.
+struct OldDaemon(u32);
+
+impl fabric::Handler<Call, Answer> for OldDaemon {
+    async fn handle(&self, _: &fabric::Peer, call: Call, _: Bytes) -> (Answer, Bytes) {
+        let hello = Answer::Hello { instance: 1, known: false };
+        (if matches!(call, Call::Revision) { Answer::Revision(self.0) } else { hello }, Bytes::new())
+    }
+}
+
+/// A daemon that cannot decode [`Call::Revision`].
+struct OldestDaemon;
+
+#[derive(serde::Serialize, serde::Deserialize)]
+enum OldestCall {
+    Hello { client: ClientId, mounted: Option<types::FsId>, listens: bool },
+}
+
+impl fabric::Query for OldestCall {}
+
+impl fabric::Handler<OldestCall, Answer> for OldestDaemon {
+    async fn handle(&self, _: &fabric::Peer, _: OldestCall, _: Bytes) -> (Answer, Bytes) {
+        (Answer::Hello { instance: 1, known: false }, Bytes::new())
+    }
+}
+
+async fn refusal_of<Q: fabric::Query, H: fabric::Handler<Q, Answer>>(daemon: H) -> Option<String> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("socket");
+    let listener = tokio::net::UnixListener::bind(&path).unwrap();
+    let (daemon, never) = (std::sync::Arc::new(daemon), std::future::pending::<()>());
+    let mounting = VfsClient::connect(Address::At(fabric::Address::Unix(path)), ClientOptions::new(7));
+    tokio::select! {
+        biased;
+        mounted = mounting => mounted.err().map(|error| error.to_string()),
+        () = fabric::serve_unix::<Q, Answer, H>(listener, wire::SERVICE, daemon, wire::limits(), never) => None,
+    }
+}
+
+#[tokio::test]
+async fn a_mount_refuses_a_daemon_from_before_0_12() {
+    let old = refusal_of::<Call, _>(OldDaemon(2)).await;
+    for refusal in [old, refusal_of::<OldestCall, _>(OldestDaemon).await] {
+        assert!(refusal.unwrap().contains("older than 0.12: upgrade the nodes first"));
+    }
+    assert_eq!(refusal_of::<Call, _>(OldDaemon(3)).await, None);
 }
 
 #[tokio::test]

@@ -95,6 +95,7 @@ impl Cluster {
         let answer = raw.call(Call::Authenticate { secret, client: MOUNT }).await;
         assert!(matches!(answer, Ok(Answer::Authenticated(Some(_)))));
         raw.call(Call::Hello { client: MOUNT, mounted: None, listens: false }).await.unwrap();
+        raw.call(Call::Revision).await.unwrap();
         let found = raw.ask(user(0), Filesystem { name: "default".into() }).await;
         let Ok(Reply::Filesystem(found)) = found else { panic!("{found:?}") };
         raw.root = found.root;
