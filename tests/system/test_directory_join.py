@@ -14,6 +14,7 @@ import domain
 from domain import PASSWORD, run
 from harness import long_run, wait_for
 from test_directory import QUICK, Case, Domain, explain, gids
+from test_tenant_directories import InTenant
 
 ADMINISTRATOR = f"CORP/Administrator%{PASSWORD}"
 RESET_PASSWORD = "00299570-246d-11d0-a768-00aa006e0529"
@@ -84,6 +85,14 @@ class Joining(Domain):
         self.assert_logs_on(daemon, "CORP\\ann")
         daemon.plexus("directory", "leave", "--user", "CORP\\Administrator", "--password-stdin", stdin=PASSWORD)
         self.assertEqual(addresses("one.corp.test"), set())
+
+    def test_a_tenant_registers_its_own_addresses(self):
+        daemon = self.daemon()
+        daemon.plexus("tenant", "create", "acme", "--address", "127.0.0.24")
+        tenant = InTenant(daemon, "acme")
+        join(tenant, "ACME")
+        self.assertEqual(addresses("acme.corp.test"), {"127.0.0.24"})
+        self.assertIn("127.0.0.24", tenant.plexus("directory", "register"))
 
     def test_a_protected_delegate_joins_and_logs_in_with_both_transports(self):
         daemon, computers = self.daemon(), "CN=Computers,DC=corp,DC=test"

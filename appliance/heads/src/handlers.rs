@@ -174,7 +174,7 @@ impl HeadsHandler for Heads {
     async fn s3_key_create(&self, request: admin::CreateS3Key) -> Result<admin::S3KeyReport, ControlError> {
         self.users.refresh();
         if request.user.as_ref().is_some_and(|user| self.users.table.get(user).is_some()) {
-            types::Feature::LocalUserS3Keys.require((self.cluster_version)())?;
+            Feature::LocalUserS3Keys.require((self.cluster_version)())?;
         }
         self.keys.create(request).await
     }
@@ -314,7 +314,7 @@ impl HeadsHandler for Heads {
 
     async fn bucket_set(&self, request: admin::SetBucket) -> Result<admin::BucketReport, ControlError> {
         self.keys.refresh();
-        types::Feature::PublishedBuckets.require((self.cluster_version)())?;
+        Feature::PublishedBuckets.require((self.cluster_version)())?;
         self.buckets.set(&*self.files, &self.s3_server, request).await
     }
 

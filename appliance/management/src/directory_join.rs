@@ -1,39 +1,36 @@
 //! Completes a join with what a tenant's servers do not know: the cluster version, and the tenant's addresses.
 
 use crate::front::Front;
-use admin::{
-    ControlError, DirectoryKind, DirectoryStatus, DirectoryTransport, DnsRegistration, JoinDirectory,
-};
+use admin::{ControlCall, ControlError, DirectoryKind, DirectoryTransport};
 use types::Feature;
 use vfs::tenant::DEFAULT;
 
 impl Front {
-    pub(super) async fn join_directory(
+    /// Fills in the defaults of a join or a DNS registration in `tenant`. Other calls stay as they are.
+    pub(super) async fn complete_join(
         &self,
-        mut request: JoinDirectory,
-    ) -> Result<DirectoryStatus, ControlError> {
-        if !Feature::DirectoryJoinOptions.is_in(self.cluster_version().await?) {
-            request.transport = Some(DirectoryTransport::Tls);
+        tenant: &str,
+        call: &mut ControlCall,
+    ) -> Result<(), ControlError> {
+        match call {
+            ControlCall::directory_join { request } => {
+                if !Feature::DirectoryJoinOptions.is_in(self.cluster_version().await?) {
+                    request.transport = Some(DirectoryTransport::Tls);
+                }
+                if request.kind == DirectoryKind::ActiveDirectory && request.addresses.is_none() {
+                    request.addresses = self.served_addresses(tenant).await?;
+                }
+            }
+            ControlCall::directory_register { request } if request.addresses.is_none() => {
+                request.addresses = self.served_addresses(tenant).await?;
+            }
+            _ => {}
         }
-        if request.kind == DirectoryKind::ActiveDirectory && request.addresses.is_none() {
-            request.addresses = self.served_addresses().await?;
-        }
-        self.daemon.directory_join(request).await
+        Ok(())
     }
 
-    pub(super) async fn register_in_dns(
-        &self,
-        mut request: DnsRegistration,
-    ) -> Result<DnsRegistration, ControlError> {
-        if request.addresses.is_none() {
-            request.addresses = self.served_addresses().await?;
-        }
-        self.daemon.directory_register(request).await
-    }
-
-    /// The addresses of the request's tenant; `None` if it is served only at the nodes' own.
-    async fn served_addresses(&self) -> Result<Option<Vec<String>>, ControlError> {
-        let tenant = admin::tenant()?;
+    /// The addresses of `tenant`; `None` if it is served only at the nodes' own.
+    async fn served_addresses(&self, tenant: &str) -> Result<Option<Vec<String>>, ControlError> {
         if tenant != DEFAULT {
             let rows = self.state.tenants.rows.rows();
             let ips = rows.iter().filter(|row| row.name == tenant).flat_map(|row| row.ips());

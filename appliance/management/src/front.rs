@@ -17,9 +17,10 @@ pub(crate) struct Front {
 }
 
 impl Control for Front {
-    fn call(&self, call: ControlCall) -> Answer<'_> {
+    fn call(&self, mut call: ControlCall) -> Answer<'_> {
         Box::pin(async move {
             self.admit(&call).await?;
+            self.complete_join(admin::DEFAULT_TENANT, &mut call).await?;
             match call {
                 ControlCall::status {} => json(self.status_with_alerts().await?),
                 ControlCall::filesystem_delete { request } => json(self.delete_filesystem(request).await?),
@@ -28,8 +29,6 @@ impl Control for Front {
                 ControlCall::addresses {} => json(self.list_addresses().await?),
                 ControlCall::address_add { request } => json(self.add_address(request).await?),
                 ControlCall::address_remove { ip } => json(self.remove_address(ip).await?),
-                ControlCall::directory_join { request } => json(self.join_directory(request).await?),
-                ControlCall::directory_register { request } => json(self.register_in_dns(request).await?),
                 call => match call.route() {
                     Routed::Management(call) => call.run(self).await,
                     other => self.daemon.call(other.into()).await,

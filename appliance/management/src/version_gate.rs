@@ -48,9 +48,10 @@ impl TenantServers for Front {
         self.state.tenants.exists(tenant)
     }
 
-    fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static> {
+    fn run(self: Arc<Self>, tenant: String, mut call: ControlCall) -> Answer<'static> {
         Box::pin(async move {
             check(&self, &call).await?;
+            self.complete_join(&tenant, &mut call).await?;
             self.state.tenants.clone().run(tenant, call).await
         })
     }
