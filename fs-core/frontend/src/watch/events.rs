@@ -145,7 +145,7 @@ fn of_attributes(set: &SetAttr) -> u32 {
         // The mode decides on the read-only attribute too.
         (set.mode.is_some(), SECURITY | ATTRIBUTES),
         (set.uid.is_some() || set.gid.is_some() || set.acl.is_some(), SECURITY),
-        (set.flags.is_some(), ATTRIBUTES),
+        (set.flags.is_some() || set.windows_ctime.is_some(), ATTRIBUTES),
         (set.size.is_some(), CONTENT),
         (set.atime.is_some(), LAST_ACCESS),
         (set.mtime.is_some(), LAST_WRITE),
