@@ -141,7 +141,8 @@ pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, 
                 )));
             }
             connected = answer;
-            if connected.is_ok() {
+            // After any other failure, an older service that answers would prove nothing about the release.
+            if !matches!(connected, Err(fabric::FabricError::Refused(_))) {
                 break;
             }
         }

@@ -54,21 +54,23 @@ impl Query for AskRelease {}
 
 /// The release of the member `id`; `None` if it does not answer within `limit`.
 async fn ask(node: &ClusterNode, id: u32, limit: Duration) -> Option<Release> {
-    let address = node.address_of(id)?;
-    let call = async {
+    let address = &node.address_of(id)?;
+    let call = || async move {
         let client: Client<AskRelease, Release> = address.connect(SERVICE, wire::limits()).await?;
         client.call(AskRelease, Bytes::new(), None).await
     };
-    match timeout(limit, call).await.ok()? {
-        Ok((release, _)) => Some(release),
-        // At any later cluster version, only a node that is stopping lacks the service.
-        Err(FabricError::Refused(why))
-            if why == fabric::not_offered(id, SERVICE) && node.cluster_version() == FIRST_VERSION =>
-        {
-            Some(Release { name: "0.1.0".to_owned(), newest_version: FIRST_VERSION })
+    // A node that is stopping lacks the service too, but has closed its port by the second attempt.
+    for _ in 0..2 {
+        match timeout(limit, call()).await.ok()? {
+            Err(FabricError::Refused(why))
+                if why == fabric::not_offered(id, SERVICE) && node.cluster_version() == FIRST_VERSION =>
+            {
+                sleep(MEMBER_POLL).await;
+            }
+            reply => return reply.ok().map(|(release, _)| release),
         }
-        Err(_) => None,
     }
+    Some(Release { name: "0.1.0".to_owned(), newest_version: FIRST_VERSION })
 }
 
 fn check_member(id: u32, release: &Release) -> Result<(), NodeError> {
