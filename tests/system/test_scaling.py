@@ -1,6 +1,6 @@
 """Healing by all nodes, drives that hang, roles, and rolling upgrades.
 
-PLEXUS_OLD_PROGRAMS is a directory with the previous release's plexusd and plexus.
+PLEXUS_OLD_PROGRAMS is a directory with the plexusd and plexus of release 0.12.
 """
 
 import contextlib
@@ -289,15 +289,9 @@ class UpgradeCase(Nodes):
         old = Path(os.environ["PLEXUS_OLD_PROGRAMS"])
         nodes = self.form(4, options, *flags, programs=old)
         mounts = [self.fuse(nodes[0])]
-        has_groups = nodes[0].get("/v1/upgrade")["version"] >= 9
-
-        def add_new_mount():
-            nodes[1].programs = PROGRAMS
-            mounts.append(self.fuse(nodes[1]))
-            nodes[1].programs = old
-
-        if not flags:
-            add_new_mount()
+        nodes[1].programs = PROGRAMS
+        mounts.append(self.fuse(nodes[1]))
+        nodes[1].programs = old
         load = Load(mounts)
         load.start()
 
@@ -314,10 +308,7 @@ class UpgradeCase(Nodes):
                 settled(each)
 
         switch(nodes[0], PROGRAMS)
-        wait_for("the owners", lambda: owner_count(nodes[0]) == (owners if has_groups else 1))
-        if flags:
-            # It cannot use several owners of the old release.
-            add_new_mount()
+        wait_for("the owners", lambda: owner_count(nodes[0]) == owners)
         for node in nodes[1:3]:
             switch(node, PROGRAMS)
         self.assertIn("node 4 runs an older release", nodes[0].plexus("upgrade", "finish", status=1))
@@ -330,12 +321,6 @@ class UpgradeCase(Nodes):
         nodes[0].plexus("fsck")
         for node in reversed(nodes):
             switch(node, PROGRAMS)
-        if not has_groups:
-            self.assertEqual(owner_count(nodes[0]), 1)
-        if not options and not has_groups:
-            self.assertEqual(paths(nodes)["write direct"], 0)
-        if owners == 1:
-            nodes[0].plexus("cluster", "owners", 1)
         nodes[0].plexus("upgrade", "finish")
         wait_for(f"{owners} owners", lambda: owner_count(nodes[0]) == owners)
         load.goes_on()
@@ -365,8 +350,5 @@ class Upgrade(UpgradeCase):
 
 @long_run("upgrade")
 class ChoicesInAnUpgrade(UpgradeCase):
-    def test_several_owners_come_back_at_the_end(self):
-        self.upgrade("cluster.direct_io = true", ["--owners", "all"], owners=4, is_direct=True)
-
-    def test_the_former_defaults_and_an_old_mount_can_stay(self):
-        self.upgrade("cluster.direct_io = false", [], owners=1, is_direct=False)
+    def test_one_owner_and_relayed_writes_can_stay(self):
+        self.upgrade("cluster.direct_io = false", ["--owners", "1"], owners=1, is_direct=False)

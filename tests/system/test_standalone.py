@@ -1,13 +1,16 @@
 """A single node is a cluster of one: mount tokens, `cluster create` while it serves, and roll-back. Needs root."""
 
 import contextlib
+import hashlib
 import http.client
+import json
 import os
 import shutil
 import socket
+import subprocess
 from pathlib import Path
 
-from harness import PROGRAMS, TIMEOUT_SECONDS, isolate_network, long_run, wait_for
+from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, isolate_network, long_run, wait_for
 from test_scaling import Nodes, content, listens, ready_count, settled, write
 
 SIZE = 200 << 10
@@ -114,6 +117,43 @@ class Standalone(Nodes):
         self.assertIn("later", node.plexus("filesystem", "list"))
 
 
+class OldData(Nodes):
+    def test_format_6_is_served_at_its_version_until_the_upgrade_is_finished(self):
+        self.serve_by_turns([PROGRAMS, PROGRAMS])
+
+    @long_run("upgrade")
+    def test_the_last_release_serves_it_in_between(self):
+        self.serve_by_turns([PROGRAMS, Path(os.environ["PLEXUS_OLD_PROGRAMS"]), PROGRAMS])
+
+    def serve_by_turns(self, releases):
+        """Each release reads what the earlier ones have written, writes, and is killed."""
+        fixture = REPOSITORY / "tests/fixtures/format-6/buffered-killed"
+        stored = json.loads(Path(f"{fixture}.json").read_text())["items"]["file default/late/striped"]["sha256"]
+        node = Daemon(self.scratch / "node-1", "upgrade.automatic = false\nnfs.lease = 2\nnfs.grace = 2", "512M")
+        subprocess.run(["tar", "-C", node.directory, "-xf", f"{fixture}.tar.xz"], check=True)
+        self.addCleanup(node.kill)
+        names = []
+        for turn, programs in enumerate(releases):
+            if turn:
+                node.kill()
+            node.programs = programs
+            node.start()
+            wait_for("the daemon", lambda turn=turn: ready_count(node) > turn)
+            top = self.fuse(node)
+            self.assertEqual(hashlib.sha256((top / "late/striped").read_bytes()).hexdigest(), stored)
+            for name in names:
+                self.assertTrue((top / name).read_bytes() == content(name, SIZE), name)
+            names.append(f"turn-{turn}")
+            write(top / names[-1], SIZE)
+            node.plexus("fsck")
+            self.assertEqual(node.get("/v1/upgrade")["version"], 5)
+        node.plexus("upgrade", "finish")
+        upgraded = node.get("/v1/upgrade")
+        self.assertEqual(upgraded["version"], upgraded["newest_version"])
+        write(top / "last", SIZE)
+        node.plexus("fsck")
+
+
 @long_run("upgrade")
 class RollBack(Nodes):
     def test_the_last_release_opens_the_directory_until_the_upgrade_is_finished(self):
@@ -121,8 +161,10 @@ class RollBack(Nodes):
         node = self.node(1, 'upgrade.automatic = false\ndrives = 3\nprotection = "2+1"', programs=old)
         s3 = node.s3(node.s3_key())
         s3.create_bucket(Bucket="bucket")
-        kill = type(node).kill
-        for step, (end, programs) in enumerate([(stop, PROGRAMS), (stop, old), (kill, PROGRAMS), (kill, old)]):
+        # This mount keeps the old release throughout.
+        bucket, kill = self.fuse(node) / "buckets/bucket", type(node).kill
+        steps = [(stop, PROGRAMS), (stop, old), (kill, PROGRAMS), (kill, old), (stop, PROGRAMS)]
+        for step, (end, programs) in enumerate(steps):
             name = f"step-{step}"
             s3.put_object(Bucket="bucket", Key=name, Body=content(name, SIZE))
             node.plexus("export", "set", f"/{name}", "--filesystem", "default")
@@ -131,4 +173,13 @@ class RollBack(Nodes):
             node.start()
             self.assertTrue(s3.get_object(Bucket="bucket", Key=name)["Body"].read() == content(name, SIZE))
             self.assertIn(name, node.plexus("export", "list"))
+            self.assertTrue((bucket / name).read_bytes() == content(name, SIZE))
+            write(bucket / f"mount-{step}", SIZE)
             node.plexus("fsck")
+        node.plexus("upgrade", "finish")
+        write(bucket / "last", SIZE)
+        self.assertTrue(s3.get_object(Bucket="bucket", Key="last")["Body"].read() == content("last", SIZE))
+        stop(node)
+        node.programs = old
+        node.spawn()
+        self.assertNotEqual(node.process.wait(TIMEOUT_SECONDS), 0)
