@@ -247,13 +247,10 @@ impl DriveSet {
         (log_replicas, self.store_replicas().iter().map(|map| map.incarnation).collect())
     }
 
-    /// Marks the log and store replicas that any of the `shards` has dropped as failed.
-    fn mark_dropped_replicas(&self, shards: &[ReplicaStatus]) {
+    /// Marks the log replicas that any of the `shards` has dropped as failed.
+    fn mark_dropped_logs(&self, shards: &[ReplicaStatus]) {
         for at in &self.layout.log_replicas {
             _ = self.placed_drive(at).map(|open| open.survey_log(at.since, shards));
-        }
-        for at in &self.layout.store_replicas {
-            _ = self.placed_drive(at).map(|open| open.survey_store(at.since, shards));
         }
     }
 
@@ -512,7 +509,11 @@ impl DriveManager {
         if self.rebuild_damaged_stores(&all).await? {
             return Ok(());
         }
-        current.mark_dropped_replicas(&all);
+        current.mark_dropped_logs(&all);
+        // Only now: a damaged store that is marked as failed is no longer rebuilt in place.
+        for at in &current.layout.store_replicas {
+            _ = current.placed_drive(at).map(|open| open.survey_store(at.since, &all));
+        }
         let mut next = DriveSet::clone(&current);
         if next.reassign_replicas(&all) {
             tracing::warn!(log_replicas = ?next.layout.log_replicas, store_replicas = ?next.layout.store_replicas, "moving metadata replicas");

@@ -48,7 +48,7 @@ impl DriveManager {
         let current = self.current();
         let Some(status) = shards::replica_status(&self.shards) else { return Ok(false) };
         // A joint configuration cannot be opened with a log replica that has failed.
-        current.mark_dropped_replicas(&status);
+        current.mark_dropped_logs(&status);
         let mut next = DriveSet::clone(&current);
         for bay in current.bays.iter().filter(|bay| bay.serves()) {
             next.layout.map.set_weight(bay.drive, weight(bay.size));
