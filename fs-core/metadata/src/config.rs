@@ -115,6 +115,7 @@ impl Default for ShardOptions {
 }
 
 /// What a shard is opened with.
+#[derive(Clone)]
 pub struct ShardConfig {
     /// Which shard.
     pub id: ShardId,

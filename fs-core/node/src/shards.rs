@@ -187,11 +187,7 @@ impl LocalShard {
             {
                 tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
             }
-            // A slow log may still have writes queued. Recovery would repeat them, and drop the log for refusing.
-            let logs = config.log_replicas.iter();
-            let barriers: Vec<_> = logs.map(|it| it.log.write_durably(LogWrite::default())).collect();
-            let _ = tokio::time::timeout(LOG_BARRIER_TIMEOUT, join_all(barriers)).await;
-            platform.open_shard(config, is_joint).await.map(Arc::new).map_err(|error| error.to_string())
+            open_again(&*platform, config, is_joint).await.map(Arc::new).map_err(|error| error.to_string())
         };
         if inner.platform.has_threads() {
             let handle = tokio::runtime::Handle::current();
@@ -220,6 +216,29 @@ impl LocalShard {
 
     fn current(&self) -> Result<Arc<Shard>, MetadataError> {
         self.0.shard.read().clone().map_err(MetadataError::Stopped)
+    }
+}
+
+/// Opens a shard that has just been closed. An attempt fails if its primary store does, so each store gets one.
+async fn open_again(
+    platform: &dyn Platform,
+    mut config: ShardConfig,
+    is_joint: bool,
+) -> Result<Shard, MetadataError> {
+    // A joint configuration is given up instead, because its new log replicas must be unused.
+    let mut attempts = if is_joint { 1 } else { config.stores.len() };
+    loop {
+        // A slow log may still have writes queued. Recovery would repeat them, and drop the log for refusing.
+        let barriers: Vec<_> =
+            config.log_replicas.iter().map(|it| it.log.write_durably(LogWrite::default())).collect();
+        let _ = tokio::time::timeout(LOG_BARRIER_TIMEOUT, join_all(barriers)).await;
+        match platform.open_shard(config.clone(), is_joint).await {
+            Err(error) if attempts > 1 => tracing::warn!(%error, "cannot reopen a shard; trying again"),
+            opened => return opened,
+        }
+        attempts -= 1;
+        // A store that can still be read would be the primary again, unless it comes last.
+        config.stores.sort_by_key(|store| store.map.has_failed());
     }
 }
 

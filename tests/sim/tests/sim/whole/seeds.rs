@@ -84,7 +84,7 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
     let mut outcome = Outcome::default();
     let (resizes, moved) = (seed >= RESIZING_SEEDS, AtomicU64::new(0));
     for life in 0..1 + random.below(4) + u64::from(resizes) {
-        site.draw_fates();
+        site.draw_fates(resizes);
         if resizes && life > 0 {
             site.plan_resize();
         }

@@ -107,15 +107,16 @@ impl Site {
     }
 
     /// Draws what becomes of the drives that faults may meet, until the end of the next life.
-    pub(crate) fn draw_fates(&mut self) {
+    pub(crate) fn draw_fates(&mut self, resizes: bool) {
         // A shard is created on all its log replicas or not at all.
         if self.lives == 0 {
             return;
         }
         // Often all that may be lost at once is.
         let all = self.random.below(4) == 0;
-        // Drives die together: a shard whose primary store fails while it is reopened stops until the next start.
-        let death = Duration::from_micros(self.random.below(30_000));
+        // After a resize, a death can begin a planned move of the log. A second one during it would fail requests.
+        let time = || Duration::from_micros(self.random.below(30_000));
+        let together = resizes.then(time);
         let mut drives = self.drives.lock();
         for &n in &self.victims {
             match if all { 0 } else { self.random.below(6) } {
@@ -123,7 +124,7 @@ impl Site {
                 1 => drives[n].rot(&self.random),
                 _ => {}
             }
-            drives[n].fate = Drive::some_fate(&self.random, death);
+            drives[n].fate = Drive::some_fate(&self.random, together.unwrap_or_else(time));
         }
     }
 
