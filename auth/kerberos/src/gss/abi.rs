@@ -68,7 +68,7 @@ struct Rfc1964 {
 macro_rules! functions {
     ($($name:ident($($argument:ty),*);)*) => {
         /// MIT's library. It is never unloaded.
-        pub struct Library {
+        pub(crate) struct Library {
             $(pub(crate) $name: unsafe extern "C" fn(*mut u32, $($argument),*) -> u32,)*
             _file: libloading::Library,
         }
