@@ -8,7 +8,7 @@ mod failed;
 mod peer;
 mod stores;
 
-pub use adding::grow_drives;
+pub use adding::{chunk_file_bytes, grow_drives};
 pub(crate) use failed::FailedDrive;
 
 use crate::platform::Platform;

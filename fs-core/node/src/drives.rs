@@ -410,6 +410,7 @@ impl DriveManager {
         self.check_erasable(info.id, Erasure::Replace).await?;
         find(&self.current(), number)?.close_failed().await;
         debug_assert!(failed(info.id), "a drive is erased only after the stored map has it as failed");
+        self.settings.check_unused(bay, id).await?;
         self.settings.clear(bay, failed).await?;
         let share = info.weight;
         let bytes =

@@ -4,7 +4,7 @@
 
 use super::{Bay, BayError, DriveSettings};
 use drive::headroom::Headroom;
-use drive::{DriveDirectory, DriveIdentity};
+use drive::{DriveDirectory, DriveIdentity, IdentityError};
 use env::block::files;
 use env::{Engine, Random, durable};
 use std::io;
@@ -62,14 +62,17 @@ impl DriveSettings {
         }
         // An interrupted attempt may have left the link, and all or a part of the drive.
         let is_linked = link.read_link().is_ok_and(|to| to == target);
+        let is_repeated = is_linked || (is_in_place && target.join(ADDED).exists());
         if is_linked || is_in_place {
+            self.check_unused(number, drive).await?;
             self.clear_if(number, drive).await?;
         }
         let chunks = files::list(&target.join("chunks")).map_err(|error| unsuitable(&error.to_string()))?;
         let is_of_drive = |name: &str| {
-            ["log", "map"].contains(&name) || chunks.iter().any(|(_, file)| file.ends_with(name))
+            ["log", "map", "identity.new"].contains(&name)
+                || chunks.iter().any(|(_, file)| file.ends_with(name))
         };
-        let is_partial = |name: &str| is_linked && !is_bay(&target) && is_of_drive(name);
+        let is_partial = |name: &str| is_repeated && !is_bay(&target) && is_of_drive(name);
         for entry in std::fs::read_dir(&target).map_err(|error| unsuitable(&error.to_string()))? {
             let name = entry.map_err(io)?.file_name();
             if !name.to_str().is_some_and(|name| HARMLESS.contains(&name) || is_partial(name)) {
@@ -92,10 +95,28 @@ impl DriveSettings {
         DriveSettings { bytes, ..self.clone() }.create(number, drive).await
     }
 
-    /// The size of a new drive in `dir`, if there is space for it.
+    /// Fails if the bay holds `drive` with chunks. No cluster map has had that id, unless this node's map is an old copy.
+    #[env::boxed]
+    pub(crate) async fn check_unused(&self, number: u16, drive: DriveId) -> Result<(), BayError> {
+        let path = self.path(number);
+        let (devices, random) = (self.platform.devices(), &*self.random);
+        let Ok((_, store)) = DriveDirectory::open(&path, &self.cluster, drive, devices, random).await else {
+            return Ok(());
+        };
+        let has_chunks = store.stat().chunks > 0;
+        store.close().await;
+        store.release();
+        if has_chunks {
+            let why = "a drive with data is there, which the cluster map does not list".to_owned();
+            return Err(BayError::Occupied { path, why });
+        }
+        Ok(())
+    }
+
+    /// The size of a new drive in `dir`, if there is space for it in place of a partially created one.
     fn size_in(&self, dir: &Path, wanted: Option<u64>) -> Result<u64, BayError> {
         let io = |error| BayError::Io { path: dir.into(), error };
-        let free = env::space::free(dir).map_err(io)?;
+        let free = env::space::free(dir).map_err(io)? + chunk_file_bytes(dir);
         let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).map_err(io);
         let is_mount_point = device(dir)? != device(&dir.join(".."))?;
         let most = free.saturating_sub(2 * Headroom::of(dir, wanted.unwrap_or(free)).whole);
@@ -154,6 +175,23 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
+/// The space that the files of chunks take in the drive's directory `dir`, with that of an interrupted allocation.
+pub fn chunk_file_bytes(dir: &Path) -> u64 {
+    let files = files::list(&dir.join("chunks")).unwrap_or_default();
+    let found = files.iter().filter_map(|(_, file)| file.metadata().ok());
+    // XFS sets the length only when the allocation ends.
+    found.map(|file| file.len().max(file.blocks() * 512)).sum()
+}
+
+/// Finishes an interrupted growth if the chunk store has recorded it, and undoes it otherwise. Returns the drive's size.
+async fn settle_growth(path: &Path, size: u64, random: &dyn Random) -> Result<u64, IdentityError> {
+    // Growing to the present size only copies the recorded size into the identity.
+    DriveDirectory::grow(path, size, Engine::Auto, random).await?;
+    let (size, chunks) = (DriveIdentity::read(path)?.size, path.join("chunks"));
+    let resized = files::file_bytes_max(&chunks, size).and_then(|most| files::resize(&chunks, size, most));
+    resized.map(|()| size).map_err(|error| IdentityError::Io { path: chunks, error })
+}
+
 /// Grows the smaller drives that `cluster` was created with to `bytes`, before they are opened. A drive that cannot
 /// grow is logged and keeps its size. The release of `cluster_version` must still be able to open the drives.
 #[env::boxed]
@@ -171,12 +209,25 @@ pub async fn grow_drives(
             .to_str()
             .and_then(|name| name.strip_prefix("drive-")?.parse::<u16>().ok())
             .is_some();
-        let Some(found) = DriveIdentity::read(&path).ok().filter(|_| is_bay && !path.join(ADDED).exists())
+        let Some(mut found) =
+            DriveIdentity::read(&path).ok().filter(|_| is_bay && !path.join(ADDED).exists())
         else {
             continue;
         };
-        let (drive, old, new) = (path.display(), found.size >> 20, bytes >> 20);
-        if found.cluster != drive::directory::hex(cluster) || old == new {
+        if found.cluster != drive::directory::hex(cluster) {
+            continue;
+        }
+        let (drive, held) = (path.display(), chunk_file_bytes(&path));
+        let available = env::space::free(&path).map(|free| free + held);
+        // The file system's own records of the files take far less than 1 %.
+        if held > found.size + found.size / 100 {
+            match settle_growth(&path, found.size, random).await {
+                Ok(size) => found.size = size,
+                Err(error) => tracing::warn!(%error, "cannot undo the interrupted growth of {drive}"),
+            }
+        }
+        let (old, new) = (found.size >> 20, bytes >> 20);
+        if old == new {
             continue;
         }
         let refusal = if new < old {
@@ -187,11 +238,10 @@ pub async fn grow_drives(
             && !files::file_bytes_max(&path.join("chunks"), bytes).is_ok_and(|most| bytes <= most)
         {
             Some("this size needs several files; run `plexus upgrade finish` first, then restart".to_owned())
-        } else if env::space::free(&path)
-            .is_ok_and(|free| free < bytes - found.size + Headroom::of(&path, bytes).whole)
-        {
+        } else if available.is_ok_and(|available| available < bytes + Headroom::of(&path, bytes).whole) {
             Some("its file system has too little space".to_owned())
         } else {
+            tracing::info!("growing {drive} to {new} MiB; the start waits for it");
             DriveDirectory::grow(&path, bytes, Engine::Auto, random)
                 .await
                 .err()
