@@ -1,12 +1,14 @@
 //! The administration of a running node's disks.
 
-use super::{Formatted, Inventory, link, refusal};
+use super::{Formatted, Inventory, drive_bytes, link, refusal};
 use admin::{
     AddDisk, AddDrive, ControlError, DiskHandler, Disks, DriveState, ErrorKind, NodeHandler, ReplaceDisk,
     Setup, SetupReport, SetupState, StorageHandler,
 };
 use config::Size;
 use control::topology::BAYS_MAX;
+use drive::{DriveIdentity, IdentityError};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -16,6 +18,15 @@ use tokio::sync::Mutex;
 pub trait DriveChecks: NodeHandler {
     /// The id of the drive in this node's `drive-N`.
     fn id_in(&self, bay: u16) -> u32;
+
+    /// The N of the `drive-N` that this node adds next. No drive has served there.
+    fn next_bay(&self) -> Option<u16>;
+
+    /// The free space in the directory `path`, with what a partially created drive has allocated there.
+    fn available_bytes(&self, path: &Path) -> io::Result<u64>;
+
+    /// Whether the identity `drive` is newer than every drive that this node has recorded for `drive-N`.
+    fn is_unrecorded(&self, bay: u16, drive: u32) -> bool;
 
     /// Fails if this node cannot take another drive.
     async fn check_add(&self) -> Result<(), ControlError>;
@@ -49,12 +60,40 @@ impl Node {
         self.storage.drives().await?;
         self.node.check_add().await?;
         let inventory = Inventory::take(Some(&self.data), false).await?;
+        let next_bay = self.node.next_bay();
+        if let Some(uuid) = inventory.linked_volume(&disk, next_bay) {
+            // An interrupted attempt has formatted the disk. Only the node can tell what may be erased on it.
+            inventory.choose(
+                std::slice::from_ref(&disk),
+                &[erase.unwrap_or_else(|| disk.clone())],
+                next_bay,
+            )?;
+            let directory = super::mount(uuid).await?;
+            let path = directory.display().to_string();
+            let available = self.node.available_bytes(&directory);
+            let size = drive_bytes(available.map_err(|error| refusal(format!("{path}: {error}")))?);
+            return self.node.drive_add(AddDrive { path, size: Some(size) }).await.map(drop);
+        }
         let chosen = inventory.choose(&[disk], erase.as_slice(), None)?;
         for Formatted { directory, drive_bytes, .. } in inventory.format(&chosen).await? {
             let request = AddDrive { path: directory.display().to_string(), size: Some(drive_bytes) };
             self.node.drive_add(request).await?;
         }
         Ok(())
+    }
+
+    /// Whether the volume of `drive-N` holds no more than an interrupted replacement has left.
+    async fn is_unused(&self, bay: u16, uuid: &str) -> bool {
+        let Ok(directory) = super::mount(uuid).await else { return false };
+        let is_empty = |name: &str| match directory.join(name).read_dir() {
+            Ok(mut entries) => entries.next().is_none(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        match DriveIdentity::read(&directory) {
+            Ok(found) => self.node.is_unrecorded(bay, found.drive),
+            Err(IdentityError::Missing { .. }) => directory.is_dir() && is_empty("log") && is_empty("map"),
+            Err(_) => false,
+        }
     }
 
     async fn replace(&self, ReplaceDisk { drive: id, disk, erase }: ReplaceDisk) -> Result<(), ControlError> {
@@ -72,12 +111,22 @@ impl Node {
             )));
         }
         let inventory = Inventory::take(Some(&self.data), false).await?;
+        if inventory.linked_volume(&disk, self.node.next_bay()).is_some() {
+            return Err(refusal(format!(
+                "the addition of {disk} has not finished; repeat `plexus disk add`"
+            )));
+        }
+        let is_repeated = match inventory.linked_volume(&disk, Some(number)) {
+            Some(uuid) if erase.is_none() => self.is_unused(number, uuid).await,
+            _ => false,
+        };
+        let erase = erase.or_else(|| is_repeated.then(|| disk.clone()));
         let chosen = inventory.choose(&[disk], erase.as_slice(), Some(number))?;
         // A cluster may not know the size of a missing drive.
         let sizes = drives.iter().filter(|other| other.node == drive.node).map(|other| other.size);
         let size =
             if drive.size > 0 { drive.size } else { sizes.filter(|size| *size > 0).min().unwrap_or(0) };
-        if let Some(small) = chosen.iter().find(|device| super::drive_bytes(device.bytes) < size) {
+        if let Some(small) = chosen.iter().find(|device| drive_bytes(device.bytes) < size) {
             return Err(refusal(format!("{} is too small for a drive of {}", small.path, Size(size))));
         }
         let path = self.data.join(format!("drive-{number}"));
@@ -97,7 +146,8 @@ impl Node {
         if is_directory {
             std::fs::remove_dir(&path).map_err(|error| refusal(format!("{}: {error}", path.display())))?;
         }
-        for disk in inventory.format(&chosen).await? {
+        let formatted = if is_repeated { Vec::new() } else { inventory.format(&chosen).await? };
+        for disk in formatted {
             link(&self.data, number, &disk.uuid)
                 .map_err(|error| refusal(format!("{}: {error}", path.display())))?;
         }
@@ -128,7 +178,11 @@ impl DiskHandler for DiskAdmin {
     }
 
     async fn disks(&self) -> Result<Disks, ControlError> {
-        let inventory = Inventory::take(Some(&self.0.data), true).await?;
+        let mut inventory = Inventory::take(Some(&self.0.data), true).await?;
+        // The disk of an unfinished addition has its link, but is no drive yet.
+        if let Some(bay) = self.0.node.next_bay() {
+            inventory.links.remove(&bay);
+        }
         Ok(inventory.report(|number| Some(self.0.node.id_in(number))))
     }
 

@@ -101,6 +101,12 @@ pub async fn mount_linked(data: &Path) {
     }
 }
 
+/// Mounts a volume unless it is mounted, and returns the drive's directory on it.
+async fn mount(uuid: &str) -> Result<PathBuf, ControlError> {
+    let mut absent: Vec<String> = Request::Mount { uuids: vec![uuid.to_owned()] }.call().await?;
+    absent.pop().map_or_else(|| Ok(drive_directory(uuid)), |why| Err(refusal(why)))
+}
+
 /// The error for a request that the disks rule out.
 pub fn refusal(why: String) -> ControlError {
     ControlError::new(ErrorKind::Conflict, why)
@@ -138,6 +144,12 @@ impl Inventory {
     fn number(&self, device: &Device) -> Option<u16> {
         let uuid = &device.volume.as_ref()?.uuid;
         self.links.iter().find(|(_, linked)| *linked == uuid).map(|(number, _)| *number)
+    }
+
+    /// The volume of the disk `name`, if the link `drive-N` of `bay` leads to that disk.
+    fn linked_volume(&self, name: &str, bay: Option<u16>) -> Option<&str> {
+        let number = self.number(self.find(name).ok()?).filter(|number| Some(*number) == bay)?;
+        self.links.get(&number).map(String::as_str)
     }
 
     fn id<'a>(&self, device: &'a Device) -> &'a str {
@@ -247,8 +259,13 @@ impl Inventory {
             )
         };
         let mut results = Vec::new();
-        for task in chosen.iter().map(start).collect::<Vec<_>>() {
-            results.push(task.await.unwrap_or_else(|error| Err(refusal(error.to_string()))));
+        for (device, task) in chosen.iter().zip(chosen.iter().map(start).collect::<Vec<_>>()) {
+            let result = task.await.unwrap_or_else(|error| Err(refusal(error.to_string())));
+            results.push(result.map_err(|error| {
+                let message = format!("cannot format {}: {}", device.path, error.message);
+                tracing::error!("{message}");
+                refusal(message)
+            }));
         }
         let prepare = |uuid: Result<String, ControlError>| {
             let uuid = uuid?;

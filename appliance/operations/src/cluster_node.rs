@@ -145,6 +145,24 @@ impl DriveChecks for NodeAdmin {
         known.map_or(first + u32::from(bay), drive_number)
     }
 
+    fn next_bay(&self) -> Option<u16> {
+        let node = &self.parts.node;
+        if node.is_standalone() {
+            return node.drive_manager().ok().map(|drives| drives.current().layout.bays());
+        }
+        node.topology().next_drive(node.id()).ok().map(|(bay, _)| bay)
+    }
+
+    fn available_bytes(&self, path: &Path) -> std::io::Result<u64> {
+        Ok(env::space::free(path)? + node::bays::chunk_file_bytes(path))
+    }
+
+    /// A cluster records a new drive before its creation, and a single node afterwards.
+    fn is_unrecorded(&self, bay: u16, drive: u32) -> bool {
+        let Ok(drives) = self.parts.node.drive_manager() else { return false };
+        drives.current().bays.iter().any(|it| it.number == bay && it.drive.0 < drive)
+    }
+
     async fn check_add(&self) -> Result<(), ControlError> {
         if self.parts.node.is_standalone() {
             return standalone_drives::run(&self.parts.node, |drives| async move { drives.check_add() })
