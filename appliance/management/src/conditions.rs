@@ -121,9 +121,14 @@ pub(super) fn drives(drives: &[Drive], health: &[DriveHealth], is_up: impl Fn(u3
         let Some(own) = health.iter().find(|health| health.id == drive.id) else { continue };
         let DriveHealth { errors, damaged_chunks, latency_ms, .. } = *own;
         if errors > 0 || damaged_chunks >= u64::from(thresholds::DAMAGED_CHUNKS.get()) {
+            let advice = if errors > 0 {
+                "if its disk was disconnected, attach it and restart the daemon; otherwise replace it"
+            } else {
+                "replace it"
+            };
             raise(
                 "drive_failing",
-                format!("is failing (I/O errors: {errors}, damaged chunks: {damaged_chunks}); replace it"),
+                format!("is failing (I/O errors: {errors}, damaged chunks: {damaged_chunks}); {advice}"),
             );
         }
         let mut others: Vec<f64> =
