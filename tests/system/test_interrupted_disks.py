@@ -6,7 +6,7 @@ import subprocess
 import uuid
 from pathlib import Path
 
-from harness import Case, Daemon, isolate_mounts, wait_for, wait_for_cluster
+from harness import Case, Daemon, form_cluster, isolate_mounts, wait_for
 
 MIB = 1 << 20
 
@@ -76,21 +76,18 @@ class Growth(DiskCase):
 
 class Addition(DiskCase):
     def repeat(self, daemon):
-        device = self.interrupt(daemon, 1)
+        device, count = self.interrupt(daemon, 1), len(self.states(daemon))
         disks = json.loads(daemon.plexus("--json", "disk", "list"))["disks"]
         self.assertEqual([disk["state"] for disk in disks if disk["path"] == device], ["plexus"])
         daemon.plexus("disk", "add", device)
-        wait_for("the new drive", lambda: self.states(daemon) == ["serving"] * 2)
+        wait_for("the new drive", lambda: self.states(daemon) == ["serving"] * (count + 1))
         self.assertIn("is a drive of this node", daemon.plexus("disk", "add", device, "--erase", device, status=1))
 
     def test_it_is_repeated_on_a_single_node(self):
         self.repeat(self.start(Daemon(self.scratch / "node", "", "64M")))
 
     def test_it_is_repeated_in_a_cluster(self):
-        daemon = self.start(Daemon(self.scratch / "node", "", "64M"))
-        daemon.plexus("cluster", "create")
-        wait_for_cluster([daemon])
-        self.repeat(daemon)
+        self.repeat(form_cluster([self.daemon(name=f"node-{number}") for number in range(3)])[1])
 
 
 class Replacement(DiskCase):
