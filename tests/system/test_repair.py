@@ -235,6 +235,22 @@ class Stuck(Repair):
         settled(daemon)
         self.check()
 
+    def test_reencoding_leaves_the_reserve_to_clients(self):
+        daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
+        self.put(daemon, 63, 2 * MIB)
+        daemon.plexus("protection", "set", "3+1")
+        free_shares = []
+
+        def is_working():
+            now = status(daemon)
+            free_shares.append(now["capacity"]["available"] / now["capacity"]["usable"])
+            return bool(now["layout"]["work"])
+
+        wait_for("the re-encoding", is_working, interval=0.02)
+        wait_for("its end", lambda: not is_working(), interval=0.02)
+        self.assertGreater(min(free_shares), 0.07)
+        self.check()
+
     def test_a_new_drive_ends_a_rebuild_that_lacks_space(self):
         daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
         self.put(daemon, 64, 2 * MIB)

@@ -3,13 +3,16 @@
 //! A stripe keeps its id, its length and its pieces, so clones and snapshots need no attention. Its old chunks are
 //! freed only after its record names the new ones. A table is dropped only when the drives have no chunk of it.
 //! A stripe that is damaged beyond repair keeps its table, so that a returning drive can still repair it.
+//!
+//! Until its old chunks are freed, a stripe takes space twice. Rewrites therefore wait for those frees where
+//! they would take the reserve for clients.
 
 use super::{Failure, Next, StripeWalk, Worker};
 use crate::{WorkKind, losses};
 use data::{DataError, Dispatcher, Purpose, StripePlace};
 use env::SpawnIn;
 use frontend::{Frontend, PlacedStripe, placed, stripe_place};
-use placement::{ClusterMap, Table};
+use placement::{ClusterMap, FILL_PERCENT, Table};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +27,8 @@ const READER_GRACE: Duration = Duration::from_secs(1);
 /// Garbage collection frees a dead stripe within two of its scans.
 const GARBAGE_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Second copies may always take one in so many unused bytes, so that the work ends on full drives too.
+const UNUSED_SHARE: u64 = 8;
 
 /// The old places of rewritten stripes, each with the time at which it may be freed.
 pub(super) type Superseded = VecDeque<(Instant, StripePlace)>;
@@ -97,7 +102,8 @@ impl Worker {
         result
     }
 
-    /// Returns the stripes that stay as they are. No rewrite is abandoned halfway.
+    /// Returns the stripes whose rewrite has failed. No rewrite is abandoned halfway. Ends early if the map
+    /// changes while it waits for space.
     pub(super) async fn rewrite_some(
         &self,
         fs: FsId,
@@ -105,27 +111,61 @@ impl Worker {
         purpose: Purpose,
         superseded: &mut Superseded,
     ) -> Result<Vec<(PlacedStripe, Failure)>, Failure> {
-        let (mut stripes, mut running, mut failed) = (stripes.into_iter(), JoinSet::new(), Vec::new());
+        let (mut stripes, mut running, mut failed) = (VecDeque::from(stripes), JoinSet::new(), Vec::new());
         let queued = QUEUED_PER_NODE * self.dispatcher.nodes();
+        let store = self.keeper.store();
+        let (epoch, mut budget, mut running_bytes) = (store.epoch(), 0u64, 0u64);
         loop {
             while running.len() < queued
-                && let Some(stripe) = stripes.next()
+                && let Some(&stripe) = stripes.front()
             {
+                let bytes = store.stored_bytes(u64::from(stripe.length));
+                if budget < bytes {
+                    budget = self.space_budget(superseded).await.saturating_sub(running_bytes);
+                }
+                // With no free to wait for, one stripe is tried in any case.
+                if budget < bytes && !(running.is_empty() && superseded.is_empty()) {
+                    break;
+                }
+                budget = budget.saturating_sub(bytes);
+                running_bytes += bytes;
+                stripes.pop_front();
                 let (dispatcher, files) = (self.dispatcher.clone(), self.files.clone());
                 running.spawn_boxed(async move {
-                    (stripe, rewrite(dispatcher, files, (fs, stripe), purpose).await)
+                    (stripe, bytes, rewrite(dispatcher, files, (fs, stripe), purpose).await)
                 });
             }
-            match running.join_next().await.transpose()? {
-                None => return Ok(failed),
-                Some((stripe, Err(error))) => failed.push((stripe, error)),
-                Some((stripe, Ok(old))) => {
+            let Some((stripe, bytes, result)) = running.join_next().await.transpose()? else {
+                if stripes.is_empty() || store.epoch() != epoch {
+                    return Ok(failed);
+                }
+                if let Some(&(due, _)) = superseded.front() {
+                    sleep_until(due).await;
+                }
+                self.free(superseded, false).await;
+                continue;
+            };
+            running_bytes -= bytes;
+            match result {
+                Err(error) => failed.push((stripe, error)),
+                Ok(old) => {
                     self.progress.advance(stored_bytes(&stripe));
                     superseded.extend(old.map(|old| (Instant::now() + READER_GRACE, old)));
                     self.free(superseded, false).await;
                 }
             }
         }
+    }
+
+    /// The bytes on drives that new chunks may take before any of the `superseded` places is freed.
+    async fn space_budget(&self, superseded: &Superseded) -> u64 {
+        let store = self.keeper.store();
+        let capacity = store.capacity_now().await;
+        let reserve = store.stored_bytes(capacity.total / 100 * (100 - FILL_PERCENT));
+        let reservations = self.files.write_back().set_aside() + self.files.write_back().reserved_for_dirty();
+        let unfreed: u64 = superseded.iter().map(|(_, place)| place.stored_bytes()).sum();
+        let minimum = (capacity.unused.saturating_sub(reservations) / UNUSED_SHARE).saturating_sub(unfreed);
+        capacity.room.saturating_sub(reserve + reservations).max(minimum)
     }
 
     /// Frees the old places whose time has come, or waits for `all`.
