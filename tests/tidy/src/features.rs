@@ -14,13 +14,14 @@ pub fn complaints(files: &[(String, String)]) -> Vec<String> {
         complaints.push(format!("{TABLE}: no features found"));
     }
     for (path, text) in files.iter().filter(|(path, _)| is_product(path) && path != TABLE) {
-        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let product = text.split("\nmod tests {").next().unwrap_or_default();
         for (at, line) in product.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             if compares_with_number(code) || declares_version(code) {
                 complaints.push(format!("{path}:{}: name a `types::Feature`, not a cluster version", at + 1));
             }
-            for rest in code.split("Feature::").skip(1) {
+            // The table of administration calls has the second form.
+            for rest in code.split("Feature::").skip(1).chain(code.split(", needs ").skip(1)) {
                 unused.retain(|row| *row != first_word(rest));
             }
         }
