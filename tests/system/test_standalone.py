@@ -10,7 +10,15 @@ import socket
 import subprocess
 from pathlib import Path
 
-from harness import PROGRAMS, REPOSITORY, TIMEOUT_SECONDS, Daemon, isolate_network, long_run, wait_for
+from harness import (
+    PROGRAMS,
+    REPOSITORY,
+    TIMEOUT_SECONDS,
+    Daemon,
+    isolate_network,
+    long_run,
+    wait_for,
+)
 from test_scaling import Nodes, content, listens, ready_count, settled, write
 
 SIZE = 200 << 10
