@@ -278,7 +278,9 @@ class Counts(MountCase):
                 before = self.counts()
                 for offset in range(5, 105, 5):
                     self.assertEqual(os.copy_file_range(log.fileno(), copy.fileno(), 5, offset, offset), 5)
-                self.assertIn((self.counts() - before)["commit"], range(fewest, most + 1))
+                used = self.counts() - before
+                # A buffered write is sent only for a commit, which it then carries.
+                self.assertIn(max(used["write"], used["commit"]), range(fewest, most + 1))
 
 
 class Coherence(MountCase):
