@@ -50,7 +50,9 @@ impl PendingCalls {
 
     /// Fails every call with [`FabricError::Closed`].
     fn close(&self) {
-        self.table().take();
+        let calls = self.table().take();
+        // Not under the lock: while the runtime shuts down, waking a call drops it, and that takes the lock.
+        drop(calls);
     }
 }
 
@@ -225,5 +227,34 @@ fn check_reply(frame: Frame) -> Result<Frame, FabricError> {
             Failure::Lost => FabricError::Protocol("the peer has dropped the request"),
         }),
         _ => Err(FabricError::Protocol("not a reply")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Context, Wake, Waker};
+
+    struct Probe {
+        calls: Arc<PendingCalls>,
+        was_unlocked: AtomicBool,
+    }
+
+    impl Wake for Probe {
+        fn wake(self: Arc<Self>) {
+            self.was_unlocked.store(self.calls.0.try_lock().is_ok(), Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn closing_wakes_the_calls_without_the_lock() {
+        let (sender, receiver) = oneshot::channel();
+        let calls = Arc::new(PendingCalls(Mutex::new(Some(HashMap::from([(1, sender)])))));
+        let probe = Arc::new(Probe { calls: calls.clone(), was_unlocked: AtomicBool::new(false) });
+        let (waker, mut receiver) = (Waker::from(probe.clone()), pin!(receiver));
+        assert!(receiver.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        calls.close();
+        assert!(probe.was_unlocked.load(Ordering::Relaxed));
     }
 }
