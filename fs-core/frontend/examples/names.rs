@@ -8,8 +8,8 @@ use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use env::{SeededRandom, SystemClock};
 use frontend::{
-    Frontend, ListFrom, Options, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage,
-    Verified,
+    Frontend, ListFrom, Options, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Unreferenced,
+    Usage, Verified,
 };
 use metadata::{LogReplica, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig, StoreReplica};
 use namespace::Namespace;
@@ -47,8 +47,8 @@ impl Stripes for NoStripes {
         Err(StripeError::Gone(place.stripe))
     }
 
-    async fn free(&self, places: &[PlacedStripe]) -> Vec<Result<(), StripeError>> {
-        places.iter().map(|_| Ok(())).collect()
+    async fn free(&self, proofs: &[Unreferenced]) -> Vec<Result<(), StripeError>> {
+        proofs.iter().map(|_| Ok(())).collect()
     }
 
     async fn list(&self, _: Option<ListFrom>, _: usize) -> Result<StripePage, StripeError> {

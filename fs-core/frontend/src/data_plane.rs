@@ -5,7 +5,8 @@ mod grants;
 pub(crate) use grants::GrantedStripe;
 
 use crate::{
-    ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage, Verified,
+    ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Unreferenced,
+    Usage, Verified,
 };
 use bytes::Bytes;
 use data::{Capacity, DataError, StripeCursor, StripePlace, StripeStore};
@@ -90,7 +91,7 @@ impl DataPlane {
         DataPlane { outage_max: limit, ..self }
     }
 
-    /// Pauses garbage collection whenever `may_free` is false.
+    /// Frees nothing while `may_free` is false.
     #[must_use]
     pub fn freeing_while(self, may_free: Arc<dyn Fn() -> bool + Send + Sync>) -> DataPlane {
         DataPlane { may_free, ..self }
@@ -240,8 +241,13 @@ impl Stripes for DataPlane {
         (self.may_free)()
     }
 
-    async fn free(&self, at: &[PlacedStripe]) -> Vec<Result<(), StripeError>> {
-        let places: Vec<Result<StripePlace, StripeError>> = at.iter().map(|at| stripe_place(*at)).collect();
+    async fn free(&self, proofs: &[Unreferenced]) -> Vec<Result<(), StripeError>> {
+        if !self.may_free() {
+            let why = "nothing is freed until `plexus cluster recover --confirm`";
+            return vec![Err(StripeError::Failed(why.to_owned())); proofs.len()];
+        }
+        let places: Vec<Result<StripePlace, StripeError>> =
+            proofs.iter().map(|proof| stripe_place(proof.place())).collect();
         let good: Vec<StripePlace> = places.iter().filter_map(|place| place.clone().ok()).collect();
         let mut freed = self.store.free_all(&good).await.into_iter();
         let mut result = |place: Result<StripePlace, StripeError>| {

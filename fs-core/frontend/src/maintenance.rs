@@ -9,6 +9,7 @@ mod encrypt;
 mod failures;
 mod filesystem_removal;
 mod garbage;
+mod gate;
 mod inconsistencies;
 mod leftovers;
 mod orphans;
@@ -18,6 +19,8 @@ mod scrub;
 mod usage_audit;
 
 pub use failures::JobFailure;
+pub(crate) use gate::Recorded;
+pub use gate::Unreferenced;
 pub(crate) use pace::{Activity, Pace};
 pub(crate) use progress::Progress;
 pub use progress::{Background, Checks, Taken};

@@ -1,5 +1,6 @@
 //! The interfaces a frontend is built on: metadata shards and data stripes.
 
+use crate::Unreferenced;
 use bytes::Bytes;
 use map::{Locked, MapError, OrderedMap, Reads, Visit};
 use metadata::{Courier, Course, Locking, Member, MetadataError, Proposal, Run, ShardSet, Verdict, Views};
@@ -370,8 +371,9 @@ pub trait Stripes: Send + Sync + 'static {
         true
     }
 
-    /// Frees stripes; a missing stripe is not an error. Returns one result per stripe, in order.
-    async fn free(&self, places: &[PlacedStripe]) -> Vec<Result<(), StripeError>>;
+    /// Frees stripes; a missing stripe is not an error. Returns one result per stripe, in order. All fail unless
+    /// [`Stripes::may_free`].
+    async fn free(&self, proofs: &[Unreferenced]) -> Vec<Result<(), StripeError>>;
 
     /// Lists about `limit` stripes that have chunks on the drives, in order, starting at `from` or at the
     /// beginning.

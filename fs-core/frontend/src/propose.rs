@@ -21,6 +21,27 @@ pub(crate) const TRIES: usize = 64;
 const LOOK: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 50;
 
+/// What has become of the new stripes that a command brings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ProposalResult {
+    /// The state machine has executed the command.
+    Applied,
+    /// The state machine has replied that it has not taken them.
+    Refused,
+    /// No reply of the state machine has been decoded, whatever the error was.
+    InDoubt,
+}
+
+impl ProposalResult {
+    pub(crate) fn of(outcome: &Outcome) -> ProposalResult {
+        match outcome {
+            // A relocation that finds all its extents changed does not record its stripe.
+            Err(_) | Ok(Reply::Relocated { bytes: 0 }) => ProposalResult::Refused,
+            Ok(_) => ProposalResult::Applied,
+        }
+    }
+}
+
 pub(crate) fn unexpected(reply: &Reply) -> FsError {
     tracing::error!(?reply, "unexpected reply type for command");
     FsError::Io
@@ -124,6 +145,7 @@ impl Frontend {
         };
         let quotas = self.quotas();
         let mut awaited = quotas.await_reply(command.fs);
+        let proposal = self.write_back().state.in_flight.propose(&command.action);
         crate::metrics::COMMANDS.fetch_add(1, Ordering::Relaxed);
         let submitted = crate::owners::holds::submit(self, command, command.encode()?, course(command)).await;
         self.sizes().note(command);
@@ -152,6 +174,7 @@ impl Frontend {
             tracing::error!(%error, "cannot decode shard reply");
             FsError::Io
         })?;
+        proposal.end(ProposalResult::of(&outcome));
         if matches!(outcome, Err(Failure::Fs(FsError::Io))) {
             report_inconsistency(self, command);
         }

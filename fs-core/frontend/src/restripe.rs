@@ -1,12 +1,8 @@
-//! The metadata's side of re-encoding: a stripe gets a new place, and no extent changes.
+//! The lookups of live stripes that re-encoding and repair need.
 
 use crate::{Frontend, PlacedStripe};
-use namespace::Action;
 use namespace::queries::accounts;
-use std::time::Duration;
-use types::{Cred, FsError, FsId, GroupId};
-
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+use types::{FsError, GroupId};
 
 /// Sums over all live stripes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,25 +57,5 @@ impl Frontend {
         let known = self.query_stale(|map| accounts::find_stripe(map, stripe)).await?;
         let on_drives = known.filter(|known| known.live && !known.record.is_tiered());
         Ok(on_drives.map(|known| PlacedStripe::of(stripe, &known.record)))
-    }
-
-    /// Records that a stripe of group `from` is at `new` now. Does not return while that is in doubt.
-    ///
-    /// # Errors
-    /// [`FsError::NotFound`] and [`FsError::Stale`]: the stripe is no longer live, and `new` can be freed. After any
-    /// other error, both copies must stay.
-    #[env::boxed]
-    pub async fn restripe(&self, fs: FsId, from: GroupId, new: PlacedStripe) -> Result<(), FsError> {
-        let mut is_in_doubt = false;
-        loop {
-            match self.propose_as(Cred::root(), fs, Action::Restripe { from, new: new.as_new() }).await {
-                Err(FsError::Uncertain) => is_in_doubt = true,
-                Err(error)
-                    if is_in_doubt
-                        && !matches!(error, FsError::NotFound | FsError::Stale | FsError::Invalid) => {}
-                decided => return decided.map(drop),
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
     }
 }

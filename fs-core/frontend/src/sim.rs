@@ -1,9 +1,21 @@
-//! Deliberate bugs for simulations.
+//! Deliberate bugs and checks for simulations.
 
 use crate::{Frontend, Options, Shards, Stripes};
 use env::{Clock, Random};
+use std::cell::Cell;
 use std::sync::Arc;
 use types::FsError;
+
+thread_local! {
+    pub(crate) static WRONG_FREE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether, since the last call, a frontend on this thread was about to free a stripe that a file refers to. The
+/// assertion that notices this ends only its own task. It needs debug assertions.
+#[must_use]
+pub fn take_wrong_free() -> bool {
+    WRONG_FREE.take()
+}
 
 /// [`crate::Frontend::start`] with a bug that tests must find: the scan for the previous run's leftovers also frees
 /// stripes that this run is about to commit.

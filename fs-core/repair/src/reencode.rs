@@ -9,16 +9,16 @@
 
 use super::{Failure, Next, StripeWalk, Worker};
 use crate::{WorkKind, losses};
-use data::{DataError, Dispatcher, Purpose, StripePlace};
+use data::{DataError, Dispatcher, Purpose};
 use env::SpawnIn;
-use frontend::{Frontend, PlacedStripe, placed, stripe_place};
+use frontend::{Frontend, PlacedStripe, Unreferenced, placed, stripe_place};
 use placement::{ClusterMap, FILL_PERCENT, Table};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
-use types::{FsError, FsId};
+use types::FsId;
 
 /// Stripes handed to the dispatcher at a time, for each node. Few, since each must still be live when it is read.
 const QUEUED_PER_NODE: usize = 4;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const UNUSED_SHARE: u64 = 8;
 
 /// The old places of rewritten stripes, each with the time at which it may be freed.
-pub(super) type Superseded = VecDeque<(Instant, StripePlace)>;
+pub(super) type Superseded = VecDeque<(Instant, Unreferenced)>;
 
 impl Worker {
     /// Whether former tables may have stripes other than lost ones, or can be dropped.
@@ -163,7 +163,7 @@ impl Worker {
         let capacity = store.capacity_now().await;
         let reserve = store.stored_bytes(capacity.total / 100 * (100 - FILL_PERCENT));
         let reservations = self.files.write_back().set_aside() + self.files.write_back().reserved_for_dirty();
-        let unfreed: u64 = superseded.iter().map(|(_, place)| place.stored_bytes()).sum();
+        let unfreed: u64 = superseded.iter().map(|(_, old)| stored_bytes(&old.place())).sum();
         let minimum = (capacity.unused.saturating_sub(reservations) / UNUSED_SHARE).saturating_sub(unfreed);
         capacity.room.saturating_sub(reserve + reservations).max(minimum)
     }
@@ -178,9 +178,9 @@ impl Worker {
             "chunks would be freed under a reader"
         );
         let due = superseded.partition_point(|(at, _)| *at <= Instant::now());
-        let places: Vec<PlacedStripe> = superseded.drain(..due).map(|(_, place)| placed(place)).collect();
-        if !places.is_empty() {
-            self.files.maintenance().free_unneeded(&places).await;
+        let proofs: Vec<Unreferenced> = superseded.drain(..due).map(|(_, old)| old).collect();
+        if !proofs.is_empty() {
+            self.files.maintenance().free_unreferenced(&proofs).await;
         }
     }
 
@@ -231,7 +231,7 @@ async fn rewrite(
     files: Arc<Frontend>,
     (fs, stripe): (FsId, PlacedStripe),
     purpose: Purpose,
-) -> Result<Option<StripePlace>, Failure> {
+) -> Result<Option<Unreferenced>, Failure> {
     let old = stripe_place(stripe)?;
     // Its page may have been read long ago, and reading a freed stripe would count as damage.
     if files.live_group(old.stripe).await? != Some(old.group) {
@@ -242,12 +242,5 @@ async fn rewrite(
         Err(_) if files.live_stripes(fs, old.stripe, 1).await?.first() != Some(&stripe) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    match files.restripe(fs, old.group, placed(new)).await {
-        Ok(()) => Ok(Some(old)),
-        Err(FsError::NotFound | FsError::Stale) => {
-            files.maintenance().free_unneeded(&[placed(new)]).await;
-            Ok(None)
-        }
-        Err(error) => Err(error.into()),
-    }
+    Ok(files.maintenance().restripe(fs, stripe, placed(new)).await?)
 }

@@ -322,9 +322,8 @@ impl Worker {
         let (dispatcher, files) = (self.dispatcher.clone(), self.files.clone());
         repairs.order.insert(position, false);
         repairs.running.spawn_boxed(async move {
-            let worker = dispatcher.clone();
-            let run = move |at| async move { worker.repair(&at).await };
-            (position, stripe, repair_with(dispatcher.store(), &files, (position.1, stripe), run).await)
+            let run = move |at| async move { dispatcher.repair(&at).await };
+            (position, stripe, repair_with(&files, (position.1, stripe), run).await)
         });
     }
 

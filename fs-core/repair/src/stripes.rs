@@ -99,12 +99,11 @@ pub(crate) async fn repair(
     fs: FsId,
     stripe: PlacedStripe,
 ) -> Repaired {
-    repair_with(store, files, (fs, stripe), |at| async move { store.repair(&at).await }).await
+    repair_with(files, (fs, stripe), |at| async move { store.repair(&at).await }).await
 }
 
 /// The same, with `run` in the place of [`StripeStore::repair`].
 pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataError>>>(
-    store: &StripeStore,
     files: &Frontend,
     (fs, stripe): (FsId, PlacedStripe),
     run: impl FnOnce(StripePlace) -> F,
@@ -132,9 +131,7 @@ pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataErro
         }
         // Freed while it was repaired, and partly made again.
         Ok(_) => {
-            if let Err(error) = store.free(&at).await {
-                tracing::warn!(stripe = stripe.stripe.0, %error, "cannot delete an orphan stripe");
-            }
+            files.maintenance().free_if_unreferenced(stripe).await;
             none()
         }
         Err(_) if !known => none(),

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use env::sim::SimClock;
 use env::{Clock, Random, SeededRandom};
 use frontend::{
-    ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage, Verified,
+    ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Unreferenced,
+    Usage, Verified,
 };
 use fsck::Shards;
 use map::{MapError, MemoryMap};
@@ -626,18 +627,18 @@ impl Stripes for MemoryStripes {
         Ok(Verified { whole: 1 - repaired, repaired, away: 0 })
     }
 
-    async fn free(&self, places: &[PlacedStripe]) -> Vec<Result<(), StripeError>> {
+    async fn free(&self, proofs: &[Unreferenced]) -> Vec<Result<(), StripeError>> {
         self.weather.wait().await;
         self.life.goes_on().await;
         let mut stripes = self.stripes.lock();
-        let mut free = |place: &PlacedStripe| {
+        let mut free = |proof: &Unreferenced| {
             if self.weather.strikes(Mishap::Free) {
                 return Err(StripeError::Failed("a drive does not answer".into()));
             }
-            stripes.remove(place.stripe);
+            stripes.remove(proof.place().stripe);
             Ok(())
         };
-        places.iter().map(&mut free).collect()
+        proofs.iter().map(&mut free).collect()
     }
 
     async fn list(&self, from: Option<ListFrom>, limit: usize) -> Result<StripePage, StripeError> {

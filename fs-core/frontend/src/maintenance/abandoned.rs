@@ -31,17 +31,6 @@ impl Maintenance<'_> {
         suspects.extend(places.iter().take(room));
     }
 
-    /// Frees the chunks of unreferenced stripes: now, or when their drives answer again.
-    #[env::boxed]
-    pub async fn free_unneeded(&self, places: &[PlacedStripe]) {
-        for (place, result) in places.iter().zip(self.core.stripes.free(places).await) {
-            if let Err(error) = result {
-                tracing::warn!(%error, "cannot free unused stripe; will retry");
-                self.suspect(&[*place]);
-            }
-        }
-    }
-
     fn take_suspects(self) -> Vec<PlacedStripe> {
         let mut places = self.core.stripes.take_abandoned();
         places.append(&mut self.state.suspects.lock());

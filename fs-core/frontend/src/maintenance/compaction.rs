@@ -450,11 +450,6 @@ impl<'a> Maintenance<'a> {
                     }
                 }
                 Ok(reply) => result = Err(crate::propose::unexpected(&reply)),
-                // The command may still take effect, so the stripe must stay.
-                Err(error @ (FsError::Delay | FsError::Uncertain)) => {
-                    self.suspect(&[place]);
-                    return Err(error);
-                }
                 Err(error) => result = Err(error),
             }
             if result.is_err() {

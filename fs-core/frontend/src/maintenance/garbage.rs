@@ -3,11 +3,11 @@
 //! Stripes found by one scan are freed by the next, when readers that saw the old extents have finished. The
 //! larger the backlog, the more a scan takes.
 
-use super::Maintenance;
-use crate::metadata_read::read;
-use crate::{Core, Frontend, PlacedStripe};
+use super::gate::Garbage;
+use super::{Maintenance, Unreferenced};
+use crate::{Core, Frontend};
 use namespace::Action;
-use namespace::queries::pending::{self, StripeAt};
+use namespace::queries::pending::StripeAt;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -31,19 +31,10 @@ const REST_MAX: u32 = 4;
 /// Commands in flight concurrently.
 const COMMANDS: usize = 8;
 
-/// A stripe that the last scan found to be garbage.
-struct Found {
-    at: StripeAt,
-    place: PlacedStripe,
-    /// Bytes on drives.
-    stored: u64,
-    is_tiered: bool,
-}
-
 /// State kept between scans.
 #[derive(Default)]
 struct Looks {
-    found: Vec<Found>,
+    found: Vec<Garbage>,
     /// The last stripe found. The next scan resumes after it, so that stripes that cannot be freed do not
     /// block others.
     last: Option<StripeAt>,
@@ -95,13 +86,14 @@ impl Maintenance<'_> {
         let (mut failed, mut why, mut has_tiered) = (0u64, None, false);
         for batch in std::mem::take(&mut looks.found).chunks(FREE_AT_ONCE) {
             // A tiered stripe has no chunks. Its object is deleted when no record points to it.
-            let (tiered, batch): (Vec<&Found>, Vec<&Found>) = batch.iter().partition(|found| found.is_tiered);
+            let (tiered, batch): (Vec<&Garbage>, Vec<&Garbage>) =
+                batch.iter().partition(|found| found.chunks.is_none());
             for StripeAt { fs, stripe } in tiered.iter().map(|found| found.at) {
                 freed.entry((fs, InodeId(stripe.0).slot())).or_default().push(stripe);
                 has_tiered = true;
             }
-            let places: Vec<PlacedStripe> = batch.iter().map(|found| found.place).collect();
-            let results = self.core.stripes.free(&places).await;
+            let proofs: Vec<Unreferenced> = batch.iter().filter_map(|found| found.chunks).collect();
+            let results = self.free_chunks(&proofs).await;
             for (found, result) in batch.iter().zip(results) {
                 let StripeAt { fs, stripe } = found.at;
                 match result {
@@ -172,10 +164,7 @@ impl Maintenance<'_> {
         for &slot in slots.iter().filter(|slot| last.is_none_or(|last| **slot >= slot_of(&last))) {
             let after = last.filter(|last| slot_of(last) == slot);
             let left = most - looks.found.len();
-            for (at, record) in read(&view, |map| pending::garbage(map, slot, after, left)).await? {
-                let (place, stored) = (PlacedStripe::of(at.stripe, &record), record.stored_bytes());
-                looks.found.push(Found { at, place, stored, is_tiered: record.is_tiered() });
-            }
+            looks.found.extend(self.read_garbage(&view, slot, after, left).await?);
             if looks.found.len() >= most {
                 looks.last = looks.found.last().map(|found| found.at);
                 return Ok(());

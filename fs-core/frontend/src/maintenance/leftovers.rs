@@ -1,12 +1,11 @@
 //! Cleans up after the previous run: its intents and its uncommitted stripes. Its orphan inodes are deleted
 //! at the end of the grace period.
 
-use super::Work;
+use super::{Recorded, Work};
 use crate::Frontend;
 use crate::View;
-use crate::metadata_read::read;
 use crate::parts::{ListFrom, ListedStripe};
-use namespace::queries::{accounts, inode, pending};
+use namespace::queries::{inode, pending};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::FsError;
@@ -92,25 +91,14 @@ async fn free_uncommitted(
         // Taken after the listing, so that it includes the listed stripes that are committed.
         let view = frontend.stale_view();
         for ListedStripe { place, .. } in &page.stripes {
-            let known = read(&view, |map| accounts::find_stripe(map, place.stripe)).await;
-            let known = known.map_err(|error| error.to_string())?;
-            let recorded = known.map(|known| crate::PlacedStripe::of(place.stripe, &known.record));
-            if recorded.is_some_and(|recorded| recorded.group == place.group) {
-                // Within one group, chunks have the same names wherever they are.
-                continue;
-            }
-            // A write that ended up elsewhere may have left chunks where it was first tried, but so does a re-encoding.
-            let may_move_here = recorded.is_some_and(|recorded| {
-                frontend.stripes.is_reencoding(recorded.group)
-                    || frontend.stripes.widening_group(recorded) == Some(place.group)
-            });
-            let Some(born) = born.filter(|_| !may_move_here) else {
-                frontend.maintenance().suspect(&[*place]);
-                continue;
-            };
-            let old = read(born, |map| pending::was_granted(map, place.stripe)).await;
-            if old.map_err(|error| error.to_string())? || frontend.maintenance().frees_early {
-                unknown.push(*place);
+            let recorded = frontend.maintenance().recorded(&view, *place).await;
+            match (recorded.map_err(|error| error.to_string())?, born) {
+                (Recorded::Here, _) => {}
+                (Recorded::MayMoveHere, _) | (_, None) => frontend.maintenance().suspect(&[*place]),
+                (recorded, Some(born)) => {
+                    let proof = frontend.maintenance().prove_leftover(born, *place, recorded).await;
+                    unknown.extend(proof.map_err(|error| error.to_string())?);
+                }
             }
         }
     }
@@ -119,7 +107,7 @@ async fn free_uncommitted(
     }
     if !unknown.is_empty() {
         tracing::info!(stripes = unknown.len(), "freeing stripes that were never committed");
-        let freed: Result<(), _> = frontend.stripes.free(&unknown).await.into_iter().collect();
+        let freed: Result<(), _> = frontend.maintenance().free_chunks(&unknown).await.into_iter().collect();
         freed.map_err(|error| error.to_string())?;
     }
     Ok(page.next)

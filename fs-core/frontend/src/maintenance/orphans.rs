@@ -4,15 +4,12 @@
 //! Their writer may still commit them, after any delay. So the shard first records a tombstone
 //! (`Action::Bury`): it refuses to commit such a stripe, and the writer, if there is one, writes another.
 
-use super::Maintenance;
+use super::gate::TOMBSTONES_MAX;
+use super::{Maintenance, Recorded, Unreferenced};
 use crate::PlacedStripe;
-use crate::propose::unexpected;
-use namespace::{Action, Reply};
-use std::collections::{BTreeMap, BTreeSet};
+use namespace::Action;
+use std::collections::BTreeMap;
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
-
-/// Stripes per command.
-const STRIPES: usize = 256;
 
 impl Maintenance<'_> {
     /// Frees those stripes in `unknown` that no filesystem has a record of, and those in `elsewhere`, which
@@ -20,31 +17,33 @@ impl Maintenance<'_> {
     pub(super) async fn free_orphans(
         self,
         unknown: &[PlacedStripe],
-        elsewhere: &[PlacedStripe],
+        elsewhere: &[Unreferenced],
     ) -> Result<(), FsError> {
-        let mut by_slot: BTreeMap<Slot, BTreeSet<StripeId>> = BTreeMap::new();
-        for place in unknown {
-            by_slot.entry(InodeId(place.stripe.0).slot()).or_default().insert(place.stripe);
-        }
-        let mut buried = BTreeSet::new();
-        for stripes in by_slot.into_values() {
-            let stripes: Vec<StripeId> = stripes.into_iter().collect();
-            for stripes in stripes.chunks(STRIPES) {
-                let action = Action::Bury { stripes: stripes.to_vec() };
-                match self.core.propose_as(Cred::root(), FsId(0), action).await? {
-                    Reply::Buried(stripes) => buried.extend(stripes),
-                    reply => return Err(unexpected(&reply)),
-                }
-            }
-        }
-        let mut free: Vec<PlacedStripe> =
-            unknown.iter().filter(|place| buried.contains(&place.stripe)).copied().collect();
-        free.extend(elsewhere);
+        let mut free = self.bury(unknown).await?;
+        free.extend_from_slice(elsewhere);
         if !free.is_empty() {
             tracing::info!(stripes = free.len(), "freeing stripes that were never committed");
-            self.free_unneeded(&free).await;
+            self.free_unreferenced(&free).await;
         }
         Ok(())
+    }
+
+    /// Frees the chunks at a former place of a committed stripe, unless its record names them. If that cannot be
+    /// decided now, they are checked later. Any owner may call this.
+    #[env::boxed]
+    pub async fn free_if_unreferenced(&self, place: PlacedStripe) {
+        let recorded = self.recorded(&self.core.stale_view(), place).await;
+        let is_decided = match recorded {
+            Ok(Recorded::Here) => true,
+            Ok(Recorded::Elsewhere(proof)) => self.free_orphans(&[], &[proof]).await.is_ok(),
+            Ok(Recorded::Nowhere) => {
+                self.core.stripes.may_free() && self.free_orphans(&[place], &[]).await.is_ok()
+            }
+            Ok(Recorded::MayMoveHere) | Err(_) => false,
+        };
+        if !is_decided {
+            self.suspect(&[place]);
+        }
     }
 
     /// Deletes tombstones of a previous run, whose stripes can no longer be committed.
@@ -54,7 +53,7 @@ impl Maintenance<'_> {
             by_slot.entry(InodeId(stripe.0).slot()).or_default().push(stripe);
         }
         for stripes in by_slot.into_values() {
-            for stripes in stripes.chunks(STRIPES) {
+            for stripes in stripes.chunks(TOMBSTONES_MAX) {
                 let action = Action::Unbury { stripes: stripes.to_vec() };
                 self.core.propose_as(Cred::root(), FsId(0), action).await?;
             }

@@ -5,7 +5,7 @@
 //! cause false findings. The drives are compared stripe by stripe, and suspect stripes are checked again
 //! later.
 
-use super::Maintenance;
+use super::{Maintenance, Recorded, Unreferenced};
 use crate::View;
 use crate::metadata_read::read;
 use crate::owners::peers::{Answer, Upkeep, unexpected};
@@ -269,8 +269,8 @@ async fn compare(weak: &Weak<Core>, pause: Duration) -> Result<Option<OnDrives>,
 pub(super) struct Orphans {
     /// Stripes that have no metadata record.
     pub(super) unknown: Vec<PlacedStripe>,
-    /// Stripes recorded in another group. Within one group, chunks have the same names wherever they are.
-    pub(super) elsewhere: Vec<PlacedStripe>,
+    /// Stripes recorded in another group.
+    pub(super) elsewhere: Vec<Unreferenced>,
 }
 
 /// Rechecks a suspect stripe and returns what is still wrong. Adds it to `orphans` if it may be freed.
@@ -284,17 +284,13 @@ pub(super) async fn look_again(
     let view = this.stale_view();
     let listed = page.stripes.into_iter().find(|listed| listed.place == *place);
     let Some(listed) = listed else { return Ok(OnDrives::default()) };
-    let known = read(&view, |map| accounts::find_stripe(map, place.stripe)).await;
-    match known.map_err(|error| error.to_string())? {
+    let recorded = this.maintenance().recorded(&view, *place).await;
+    match recorded.map_err(|error| error.to_string())? {
         // A slow write by this frontend.
-        None if this.write_back().in_flight.has(place.stripe) => {}
-        None => orphans.unknown.push(*place),
-        Some(known) if this.stripes.is_reencoding(known.record.group) => {}
-        Some(known)
-            if this.stripes.widening_group(PlacedStripe::of(place.stripe, &known.record))
-                == Some(place.group) => {}
-        Some(known) if known.record.group != place.group => orphans.elsewhere.push(*place),
-        Some(_) => {}
+        Recorded::Nowhere if this.write_back().in_flight.has(place.stripe) => {}
+        Recorded::Nowhere => orphans.unknown.push(*place),
+        Recorded::Elsewhere(proof) => orphans.elsewhere.push(proof),
+        Recorded::Here | Recorded::MayMoveHere => {}
     }
     this.maintenance().classify(&view, &listed).await.map_err(|error| error.to_string())
 }

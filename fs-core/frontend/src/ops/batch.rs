@@ -165,17 +165,13 @@ async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
             }
             Ok(())
         }
-        // It has taken effect, so its stripes must stay.
-        Ok(Ok(reply)) => return Err(unexpected(&reply)),
+        Ok(Ok(reply)) => Err(unexpected(&reply)),
         Ok(Err(Failure::Fs(error))) | Err(error) => Err(error),
         Ok(Err(_)) => Err(FsError::Invalid),
     };
     match (&whole, result) {
         (Some(whole), Ok(())) => fe.write_back().whole_file_committed(whole),
         (None, _) => {}
-        (Some(whole), Err(FsError::Delay | FsError::Uncertain | FsError::Io)) => {
-            fe.write_back().whole_file_in_doubt(whole)
-        }
         (Some(whole), Err(_)) => fe.write_back().free_whole_file(whole).await,
     }
     result

@@ -113,7 +113,6 @@ async fn put_near(
     let put = put_source(fe, ctx, request, whole.source(mode), None).await;
     match &put {
         Ok(_) => fe.write_back().whole_file_committed(&whole),
-        Err(FsError::Delay | FsError::Uncertain) => fe.write_back().whole_file_in_doubt(&whole),
         Err(_) => fe.write_back().free_whole_file(&whole).await,
     }
     put

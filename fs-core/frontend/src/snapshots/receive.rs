@@ -181,12 +181,8 @@ impl Writer<'_> {
             match written {
                 Ok(stripe) => {
                     let committed = self.commit(&stripe, &pieces).await;
-                    let places = [PlacedStripe::of_new(&stripe)];
-                    match committed {
-                        Ok(()) => {}
-                        // The command may still take effect.
-                        Err(FsError::Delay | FsError::Uncertain) => core.maintenance().suspect(&places),
-                        Err(_) => core.maintenance().free_unneeded(&places).await,
+                    if committed.is_err() {
+                        core.maintenance().free_unneeded(&[PlacedStripe::of_new(&stripe)]).await;
                     }
                     committed?;
                     data.advance(length);

@@ -2,6 +2,7 @@
 
 use super::Tier;
 use super::{TierError, TierPolicy, TierState, TierUsage, layout};
+use crate::maintenance::Recorded;
 use crate::{PlacedStripe, StripeError};
 use bytes::Bytes;
 use env::SpawnIn;
@@ -290,17 +291,22 @@ impl Tier<'_> {
         Ok(())
     }
 
-    /// Frees the chunks of those stripes whose records no longer name any.
+    /// Frees the chunks of those stripes whose records no longer name them.
     async fn free_moved(self, places: Vec<PlacedStripe>) -> Result<(), FsError> {
         tokio::time::sleep(READER_GRACE).await;
         let mut moved = Vec::new();
         for place in places {
-            let known = self.core.query_stale(|map| accounts::find_stripe(map, place.stripe)).await?;
-            moved.extend(known.is_none_or(|known| known.record.is_tiered()).then_some(place));
+            let recorded = self.core.maintenance().recorded(&self.core.stale_view(), place).await?;
+            match recorded {
+                Recorded::Elsewhere(proof) => moved.push(proof),
+                // If it has died in the tier, garbage collection has freed no chunks.
+                Recorded::Nowhere => self.core.maintenance().suspect(&[place]),
+                Recorded::Here | Recorded::MayMoveHere => {}
+            }
         }
-        self.core.maintenance().free_unneeded(&moved).await;
+        self.core.maintenance().free_unreferenced(&moved).await;
         self.core.stripes.look_at_usage().await;
-        let freed = moved.iter().map(|place| place.chunk_stored_bytes() * place.width()).sum();
+        let freed = moved.iter().map(|it| it.place().chunk_stored_bytes() * it.place().width()).sum();
         self.core.maintenance().progress.freed.fetch_add(freed, Ordering::Relaxed);
         Ok(())
     }

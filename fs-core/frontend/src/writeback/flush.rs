@@ -435,7 +435,7 @@ impl WriteBack<'_> {
                 *written = written.filter(|_| write_time);
             }
             let noted = appends.with(&batch, batches.is_empty());
-            let (error, refused) = match self.commit_action(file, action, &noted).await {
+            let (error, failed) = match self.commit_action(file, action, &noted).await {
                 Ok(Committed::Done(now)) => {
                     self.core.note_inline(batch.bytes_kept());
                     (times, change, write_time) = (0, now, false);
@@ -454,25 +454,20 @@ impl WriteBack<'_> {
                             batches.push_front(before);
                             continue;
                         }
-                        Err(batch) => (FsError::Io, Some(batch)),
+                        Err(batch) => (FsError::Io, batch),
                     }
                 }
-                Ok(Committed::SplitAt(_)) => (FsError::Delay, Some(batch)),
-                // The command may still take effect, so its stripes must stay.
-                Err(error @ (FsError::Delay | FsError::Uncertain)) => {
-                    self.core.maintenance().suspect(&places_of([&batch]));
-                    (error, None)
-                }
-                Err(error) => (error, Some(batch)),
+                Ok(Committed::SplitAt(_)) => (FsError::Delay, batch),
+                Err(error) => (error, batch),
             };
-            batches.extend(refused);
+            batches.push_back(failed);
             self.give_up(&batches).await;
             return Err(error);
         }
         Ok(change)
     }
 
-    /// Frees the stripes of batches that were never proposed, or were refused.
+    /// Frees the stripes of these batches, as far as no command has committed them.
     async fn give_up(self, batches: &VecDeque<Batch>) {
         self.core.maintenance().free_unneeded(&places_of(batches)).await;
     }

@@ -135,10 +135,8 @@ impl<'a> WriteBack<'a> {
             let unused = entry.grant.lock().await.take();
             this.write_back().reserved_bytes.fetch_sub(stored, Ordering::Relaxed);
             this.write_back().grants.remove(id);
-            // This ends their flight: no rebuild need wait for drives that are slow to free them.
-            let places: Option<Vec<PlacedStripe>> =
-                unused.map(|unused| unused.stripes.iter().map(|it| placed(it.place)).collect());
-            if let Some(places) = places {
+            if let Some(unused) = unused {
+                let places: Vec<PlacedStripe> = unused.stripes.iter().map(|it| placed(it.place)).collect();
                 metrics::ABANDONED.add(1);
                 this.maintenance().free_unneeded(&places).await;
                 // A node that was suspended after it had checked the grant can store a chunk later.

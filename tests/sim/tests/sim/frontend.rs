@@ -12,6 +12,7 @@ mod damage;
 mod degraded;
 mod ended;
 mod folding;
+mod freeing;
 mod full;
 mod garbage;
 mod history;

@@ -51,14 +51,9 @@ impl<'a> WriteBack<'a> {
         self.core.note_inline(whole.batches.iter().map(Batch::bytes_kept).sum());
     }
 
-    /// Frees the stripes. Call when the command can never take effect.
+    /// Call after any error. Frees the stripes, unless the command has taken effect all the same.
     pub(crate) async fn free_whole_file(self, whole: &Whole) {
         self.give_up(&whole.batches).await;
-    }
-
-    /// Has the stripes freed later, unless they are committed by then. Call when the command's outcome is unknown.
-    pub(crate) fn whole_file_in_doubt(self, whole: &Whole) {
-        self.core.maintenance().suspect(&super::places_of(&whole.batches));
     }
 
     /// Reserves drive space for a new file of `bytes`. Drop the guard once the file is written.

@@ -9,7 +9,7 @@ use vfs::{Ctx, FsResult, Put, PutIf, PutSource, Vfs};
 
 const STRIPE: usize = 64 << 10;
 
-async fn put(real: &dyn Vfs, top: FileId, data: &[u8], only: PutIf) -> FsResult<FileId> {
+pub(super) async fn put(real: &dyn Vfs, top: FileId, data: &[u8], only: PutIf) -> FsResult<FileId> {
     let request = Put {
         dir: top,
         name: Name::new(b"one".to_vec()).unwrap(),

@@ -200,6 +200,8 @@ impl Site {
 
     /// A process from its start until `life` has ended; what it has not done by then it never will.
     pub(crate) fn live<T>(&mut self, life: impl AsyncFnOnce(&Core) -> T) -> T {
+        // An earlier seed with a planted bug may have left it set.
+        let _ = frontend::sim::take_wrong_free();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
         let outcome = runtime.block_on(async {
@@ -218,6 +220,7 @@ impl Site {
         });
         // With it goes every task.
         drop(runtime);
+        assert!(!frontend::sim::take_wrong_free(), "a stripe was to be freed that a file refers to");
         let mood = self.random.below(3);
         for (n, drive) in self.drives.lock().iter().enumerate() {
             drive.lose_power(if mood == 2 { self.random.below(2) == 0 } else { mood == 1 });
