@@ -42,6 +42,11 @@ impl Worker {
 
     /// One pass over all stripes. It ends early if the map changes.
     pub(super) async fn reencode(&self, map: &ClusterMap) -> Result<Next, Failure> {
+        if !self.files.tier().may_free() {
+            // The old chunks would stay, and fill the drives.
+            let why = "no space is freed until `plexus cluster recover --confirm`";
+            return Ok(Next::Wait(WorkKind::Reencode, why.to_owned()));
+        }
         // A write that picked its group under an older map.
         self.files.write_back().stripes_landed().await?;
         let (lost, mut empty) = (self.keeper.lost_stripes(), map.former_tables().to_vec());
