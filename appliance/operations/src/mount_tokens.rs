@@ -192,7 +192,8 @@ impl MountTokenStore {
         };
         self.rows.update(add).await?;
         let fingerprint = fabric::fingerprint(&self.node.credentials().authority);
-        Ok(MountTokenReport { token: Some(MountToken { fingerprint, secret }.to_string()), ..report })
+        let token = MountToken { fingerprint, secret, anchor: self.node.port().identity().newest_anchor() };
+        Ok(MountTokenReport { token: Some(token.to_string()), ..report })
     }
 
     pub(super) async fn revoke(&self, name: String) -> Result<(), ControlError> {

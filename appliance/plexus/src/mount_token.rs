@@ -61,8 +61,11 @@ fn list(tokens: &MountTokens) -> String {
 
 /// Reads the token in `file` and contacts the cluster through any of `hosts`.
 pub(crate) async fn access(hosts: &[String], file: &Path) -> Result<Arc<TokenAccess>, Failure> {
-    let MountToken { fingerprint, secret } =
+    let token: MountToken =
         read_token(file)?.parse().map_err(|error| Failure::Mount(format!("{}: {error}", file.display())))?;
     let seeds = Seeds::resolve(hosts, config::CLUSTER_PORT).await.map_err(Failure::Mount)?;
-    Ok(TokenAccess::discover_from(seeds, fingerprint, secret).await?)
+    let trust = token.trust_kept_beside(file, |error| {
+        tracing::warn!(%error, "cannot keep the cluster's newest trust anchor; a new mount begins with the token's");
+    });
+    Ok(TokenAccess::discover_from(seeds, token.fingerprint, token.secret, trust).await?)
 }

@@ -4,7 +4,7 @@ use crate::connection::{ConnectError, Connection, Greeting, Nodes};
 use crate::hosts::Seeds;
 use bytes::Bytes;
 use env::SpawnIn;
-use fabric::{Client, FabricError};
+use fabric::{Client, FabricError, Trust};
 use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::wire::Answer;
@@ -32,6 +32,7 @@ const REFRESH_PAUSE: Duration = Duration::from_secs(2);
 pub struct TokenAccess {
     fingerprint: [u8; 32],
     secret: [u8; 32],
+    trust: Trust,
     /// The hosts that the user gave. They are always tried: they may lead to nodes through a forwarder.
     seeds: Seeds,
     /// Held by the one search that resolves the names, however many owners are missing.
@@ -45,7 +46,7 @@ pub struct TokenAccess {
 }
 
 impl TokenAccess {
-    /// Like [`Self::discover_from`], with addresses that never change.
+    /// Like [`Self::discover_from`], with addresses that never change, for a token without an anchor.
     ///
     /// # Errors
     /// The same.
@@ -54,11 +55,12 @@ impl TokenAccess {
         fingerprint: [u8; 32],
         secret: [u8; 32],
     ) -> Result<Arc<TokenAccess>, ConnectError> {
-        TokenAccess::discover_from(Seeds::fixed(addresses), fingerprint, secret).await
+        TokenAccess::discover_from(Seeds::fixed(addresses), fingerprint, secret, Trust::default()).await
     }
 
     /// Asks the nodes at `seeds` for the addresses of all nodes. `secret` is sent only to a server whose
-    /// certificate is from the authority with this `fingerprint`. Waits for a cluster that is starting.
+    /// certificate is from the authority with this `fingerprint`, and which proves itself under the anchor of
+    /// `trust`. Waits for a cluster that is starting.
     ///
     /// # Errors
     /// When none of them can be reached, or knows the token.
@@ -67,10 +69,12 @@ impl TokenAccess {
         seeds: Seeds,
         fingerprint: [u8; 32],
         secret: [u8; 32],
+        trust: Trust,
     ) -> Result<Arc<TokenAccess>, ConnectError> {
         let access = Arc::new(TokenAccess {
             fingerprint,
             secret,
+            trust,
             seeds,
             resolving: AsyncMutex::new(()),
             learned: Mutex::default(),
@@ -136,7 +140,9 @@ impl TokenAccess {
     pub(crate) fn addresses(&self) -> Vec<fabric::Address> {
         let (seeds, learned) = (self.seeds.addresses(), self.learned.lock());
         let all = seeds.iter().chain(learned.iter().filter(|address| !seeds.contains(address)));
-        all.map(|&address| fabric::Address::Pinned { address, fingerprint: self.fingerprint }).collect()
+        let fingerprint = self.fingerprint;
+        all.map(|&address| fabric::Address::Pinned { address, fingerprint, trust: self.trust.clone() })
+            .collect()
     }
 
     async fn list_nodes(&self) -> Result<(), ConnectError> {

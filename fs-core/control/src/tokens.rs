@@ -1,15 +1,18 @@
 //! The text form of join, mount and replication tokens, and the cluster's record of the join tokens it has issued.
 //!
 //! A token is one word: a prefix with its kind and version, then unpadded URL-safe Base64 of its fields
-//! (`postcard`) and their CRC32C.
+//! (`postcard`) and their CRC32C. An anchor follows the other fields, where release 0.12 ignores it.
 
+use crate::record_file;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64_simd::URL_SAFE_NO_PAD;
 use crc_fast::{CrcAlgorithm, checksum};
+use fabric::{Anchor, Trust};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::str::FromStr;
 
 const JOIN: &str = "join";
@@ -59,6 +62,8 @@ pub struct JoinToken {
     pub fingerprint: [u8; 32],
     /// The one-time secret.
     pub secret: [u8; 32],
+    /// The cluster's newest anchor when the token was made.
+    pub anchor: Option<Anchor>,
 }
 
 impl fmt::Debug for JoinToken {
@@ -69,7 +74,7 @@ impl fmt::Debug for JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_token(f, JOIN, &(&self.addresses, self.fingerprint, self.secret))
+        write_token(f, JOIN, &(&self.addresses, self.fingerprint, self.secret), self.anchor)
     }
 }
 
@@ -78,8 +83,8 @@ impl FromStr for JoinToken {
 
     /// Ignores surrounding white space, such as the last newline of a file.
     fn from_str(text: &str) -> Result<JoinToken, TokenError> {
-        let (addresses, fingerprint, secret) = parse_token(text, JOIN)?;
-        Ok(JoinToken { addresses, fingerprint, secret })
+        let ((addresses, fingerprint, secret), anchor) = parse_token(text, JOIN)?;
+        Ok(JoinToken { addresses, fingerprint, secret, anchor })
     }
 }
 
@@ -90,11 +95,37 @@ pub struct MountToken {
     pub fingerprint: [u8; 32],
     /// The secret.
     pub secret: [u8; 32],
+    /// The cluster's newest anchor when the token was made.
+    pub anchor: Option<Anchor>,
+}
+
+impl MountToken {
+    /// The trust of a client that keeps nothing between its runs.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        Trust::new(self.anchor)
+    }
+
+    /// The trust of a client that has read this token from `file`. It keeps its newest anchor in `FILE.anchor`, and
+    /// calls `warn` if it cannot read or write that file.
+    pub fn trust_kept_beside(&self, file: &Path, warn: fn(std::io::Error)) -> Trust {
+        // A token that comes through a pipe has no directory.
+        let Some(file) = file.canonicalize().ok().filter(|file| file.is_file()) else { return self.trust() };
+        let mut path = file.into_os_string();
+        path.push(".anchor");
+        let own = hash(&self.secret);
+        let kept = record_file::read::<([u8; 32], Anchor)>(Path::new(&path)).map_err(warn).ok().flatten();
+        // The file may have held another token.
+        let kept = kept.filter(|(token, _)| *token == own).map(|(_, anchor)| anchor);
+        Trust::new(kept.or(self.anchor)).saving(move |anchor| {
+            record_file::replace(Path::new(&path), &(own, anchor)).unwrap_or_else(warn);
+        })
+    }
 }
 
 impl fmt::Display for MountToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_token(f, MOUNT, &(self.fingerprint, self.secret))
+        write_token(f, MOUNT, &(self.fingerprint, self.secret), self.anchor)
     }
 }
 
@@ -103,17 +134,17 @@ impl FromStr for MountToken {
 
     /// Ignores surrounding white space, such as the last newline of a file.
     fn from_str(text: &str) -> Result<MountToken, TokenError> {
-        let (fingerprint, secret) = parse_token(text, MOUNT)?;
-        Ok(MountToken { fingerprint, secret })
+        let ((fingerprint, secret), anchor) = parse_token(text, MOUNT)?;
+        Ok(MountToken { fingerprint, secret, anchor })
     }
 }
 
 /// What another cluster needs to send snapshots into one filesystem. The receiver knows which.
-pub struct ReplicationToken(pub fabric::SenderCredentials);
+pub struct ReplicationToken(pub fabric::SenderCredentials, pub Option<Anchor>);
 
 impl fmt::Display for ReplicationToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_token(f, REPLICATION, &self.0)
+        write_token(f, REPLICATION, &self.0, self.1)
     }
 }
 
@@ -122,7 +153,7 @@ impl FromStr for ReplicationToken {
 
     /// Ignores surrounding white space, such as the last newline of a file.
     fn from_str(text: &str) -> Result<ReplicationToken, TokenError> {
-        parse_token(text, REPLICATION).map(ReplicationToken)
+        parse_token(text, REPLICATION).map(|(credentials, anchor)| ReplicationToken(credentials, anchor))
     }
 }
 
@@ -130,13 +161,24 @@ fn crc(bytes: &[u8]) -> [u8; 4] {
     (checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32).to_le_bytes()
 }
 
-fn write_token(f: &mut fmt::Formatter<'_>, kind: &str, fields: &impl Serialize) -> fmt::Result {
+fn write_token(
+    f: &mut fmt::Formatter<'_>,
+    kind: &str,
+    fields: &impl Serialize,
+    anchor: Option<Anchor>,
+) -> fmt::Result {
     let mut bytes = postcard::to_stdvec(fields).map_err(|_| fmt::Error)?;
+    if let Some(anchor) = anchor {
+        bytes.extend(postcard::to_stdvec(&anchor).map_err(|_| fmt::Error)?);
+    }
     bytes.extend(crc(&bytes));
     write!(f, "plexus-{kind}-{VERSION}-{}", URL_SAFE_NO_PAD.encode_to_string(bytes))
 }
 
-fn parse_token<T: DeserializeOwned>(text: &str, kind: &'static str) -> Result<T, TokenError> {
+fn parse_token<T: DeserializeOwned>(
+    text: &str,
+    kind: &'static str,
+) -> Result<(T, Option<Anchor>), TokenError> {
     let rest = text.trim().strip_prefix(&format!("plexus-{kind}-")).ok_or(TokenError::WrongKind(kind))?;
     let (version, encoded) = rest.split_once('-').ok_or(TokenError::Damaged)?;
     if version != VERSION {
@@ -145,7 +187,9 @@ fn parse_token<T: DeserializeOwned>(text: &str, kind: &'static str) -> Result<T,
     let bytes = URL_SAFE_NO_PAD.decode_to_vec(encoded).map_err(|_| TokenError::Damaged)?;
     match bytes.split_last_chunk() {
         Some((fields, sum)) if crc(fields) == *sum => {
-            postcard::from_bytes(fields).map_err(|_| TokenError::Damaged)
+            let (fields, rest) = postcard::take_from_bytes::<T>(fields).map_err(|_| TokenError::Damaged)?;
+            let anchor = (!rest.is_empty()).then(|| postcard::from_bytes::<Anchor>(rest));
+            Ok((fields, anchor.transpose().map_err(|_| TokenError::Damaged)?))
         }
         _ => Err(TokenError::Damaged),
     }
@@ -217,7 +261,7 @@ mod tests {
     #[test]
     fn a_token_is_one_word_and_damage_is_detected() {
         let addresses = vec!["127.0.0.11:7440".parse().unwrap(), "[::1]:7440".parse().unwrap()];
-        let token = JoinToken { addresses, fingerprint: [0xfb; 32], secret: [0xff; 32] };
+        let token = JoinToken { addresses, fingerprint: [0xfb; 32], secret: [0xff; 32], anchor: None };
         let text = token.to_string();
         assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{text}");
         assert_eq!(format!(" {text}\n").parse(), Ok(token));
@@ -229,6 +273,27 @@ mod tests {
         }
         assert_eq!(text.replacen("-1-", "-2-", 1).parse::<JoinToken>(), Err(TokenError::Version));
         assert_eq!("é".parse::<JoinToken>(), Err(TokenError::WrongKind("join")));
+    }
+
+    #[test]
+    fn a_mount_begins_with_the_anchor_beside_its_token_or_else_with_that_in_it() {
+        let [old, new] = [1, 2].map(|generation| Anchor { generation, key: [3; 32] });
+        let token = MountToken { fingerprint: [1; 32], secret: [2; 32], anchor: Some(old) };
+        let text = token.to_string();
+        let bytes = URL_SAFE_NO_PAD.decode_to_vec(text.strip_prefix("plexus-mount-1-").unwrap()).unwrap();
+        assert_eq!(bytes[..97], [&[1_u8; 32][..], &[2; 32], &[1], &[3; 32]].concat());
+        assert!(text.parse::<MountToken>().is_ok_and(|parsed| parsed == token));
+
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("token");
+        std::fs::write(&file, text).unwrap();
+        let anchor = |token: &MountToken| token.trust_kept_beside(&file, drop).anchor();
+        assert_eq!(anchor(&token), Some(old));
+        record_file::replace(&directory.path().join("token.anchor"), &(hash(&token.secret), new)).unwrap();
+        assert_eq!(anchor(&token), Some(new));
+        assert_eq!(anchor(&MountToken { secret: [4; 32], ..token.clone() }), Some(old));
+        std::fs::write(directory.path().join("token.anchor"), "damaged").unwrap();
+        assert_eq!(anchor(&token), Some(old));
     }
 
     #[test]

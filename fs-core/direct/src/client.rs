@@ -104,7 +104,7 @@ impl DirectClient {
         }
         let to = match (self.nodes)().into_iter().next()? {
             Address::Node { identity, .. } => Address::Node { address, node, identity },
-            Address::Pinned { fingerprint, .. } => Address::Pinned { address, fingerprint },
+            Address::Pinned { fingerprint, trust, .. } => Address::Pinned { address, fingerprint, trust },
             Address::Supplied { network, .. } => Address::Supplied { node, network },
             Address::Unix(_) => return None,
         };

@@ -1,13 +1,15 @@
 //! A node's certificate, and the TLS 1.3 configurations that present and verify certificates.
 
+use crate::anchor::{AnchorKeys, Prover};
 use crate::either_time::{EitherTime, at_either};
 use crate::port::LocalRoute;
-use crate::{FabricError, Neighbours};
+use crate::{Anchor, FabricError, Neighbours, Trust};
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
@@ -18,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 /// The ALPN name. It is the version of the record layer in `channel`.
-const PROTOCOL: &[u8] = b"plexus/1";
+pub(crate) const PROTOCOL: &[u8] = b"plexus/1";
 const NAME_PREFIX: &str = "node-";
 const NAME_SUFFIX: &str = ".plexus.invalid";
 
@@ -76,6 +78,9 @@ pub(crate) fn node_of(certificate: &[u8]) -> Option<u32> {
 /// Whether a node may use the key with this [`key_fingerprint`].
 pub(crate) type KeyCheck = Box<dyn Fn(u32, &[u8; 32]) -> bool + Send + Sync>;
 
+/// A [`KeyCheck`] that also learns whether the server has proven itself under the caller's anchor.
+type ServerCheck = Box<dyn Fn(u32, &[u8; 32], bool) -> bool + Send + Sync>;
+
 /// A node's current credentials, and its routes to other nodes. Clones share them.
 #[derive(Clone)]
 pub struct Identity {
@@ -83,7 +88,9 @@ pub struct Identity {
     fingerprint: [u8; 32],
     connections: crate::KeyedConnections,
     configs: Arc<RwLock<Configs>>,
-    accepts_server: Arc<OnceLock<KeyCheck>>,
+    anchor_keys: AnchorKeys,
+    trust: Trust,
+    accepts_server: Arc<OnceLock<ServerCheck>>,
     routes: Arc<RwLock<BTreeMap<u32, SocketAddr>>>,
     neighbours: Arc<RwLock<Arc<Neighbours>>>,
     local_route: Option<LocalRoute>,
@@ -107,16 +114,23 @@ impl Identity {
     /// # Errors
     /// When they are malformed, or key, certificate and authority do not belong together.
     pub fn new(credentials: &Credentials) -> Result<Identity, FabricError> {
+        Identity::with_anchor_keys(credentials, AnchorKeys::default())
+    }
+
+    fn with_anchor_keys(credentials: &Credentials, anchor_keys: AnchorKeys) -> Result<Identity, FabricError> {
         let unusable = |why: String| FabricError::Certificate(format!("unusable node credentials: {why}"));
         let node = node_of(&credentials.certificate)
             .ok_or_else(|| unusable("the certificate is malformed or names no node".to_owned()))?;
-        let configs = configs(credentials).map_err(|error| unusable(error.to_string()))?;
+        let configs =
+            configs(credentials, anchor_keys.clone()).map_err(|error| unusable(error.to_string()))?;
         let configs = Arc::new(RwLock::new(configs));
         Ok(Identity {
             node,
             fingerprint: fingerprint(&credentials.authority),
             connections: crate::KeyedConnections::default(),
             configs,
+            anchor_keys,
+            trust: Trust::default(),
             routes: Arc::default(),
             neighbours: Arc::default(),
             accepts_server: Arc::default(),
@@ -129,7 +143,7 @@ impl Identity {
     /// # Errors
     /// As [`Identity::new`], and when they are those of another node or authority. The old ones stay in use.
     pub fn replace(&self, credentials: &Credentials) -> Result<(), FabricError> {
-        let renewed = Identity::new(credentials)?;
+        let renewed = Identity::with_anchor_keys(credentials, self.anchor_keys.clone())?;
         if (renewed.node, renewed.fingerprint) != (self.node, self.fingerprint) {
             let why = "the renewed certificate is for another node or cluster";
             return Err(FabricError::Certificate(why.to_owned()));
@@ -156,16 +170,36 @@ impl Identity {
         &self.connections
     }
 
-    /// Connects to a node only if `accepts` its id and [`key_fingerprint`]. Only the first call counts.
-    pub fn check_server_keys(&self, accepts: impl Fn(u32, &[u8; 32]) -> bool + Send + Sync + 'static) {
+    /// Gives a node the private keys of the cluster's anchors, by generation. It proves itself with them, and asks
+    /// other nodes for a proof under the newest.
+    pub fn set_anchor_keys(&self, seeds: BTreeMap<u32, [u8; 32]>) {
+        self.anchor_keys.replace(seeds);
+        self.trust.set(self.anchor_keys.newest());
+    }
+
+    /// The newest anchor whose private key this node has.
+    #[must_use]
+    pub fn newest_anchor(&self) -> Option<Anchor> {
+        self.anchor_keys.newest()
+    }
+
+    /// The anchor under which the nodes that it calls must prove themselves.
+    #[must_use]
+    pub fn trust(&self) -> &Trust {
+        &self.trust
+    }
+
+    /// Lets `accepts` decide which servers to connect to, where otherwise the proof under [`Identity::trust`] decides.
+    /// It gets the node's id, its [`key_fingerprint`], and whether it gave that proof. Only the first call counts.
+    pub fn check_server_keys(&self, accepts: impl Fn(u32, &[u8; 32], bool) -> bool + Send + Sync + 'static) {
         self.accepts_server.get_or_init(|| Box::new(accepts));
     }
 
-    pub(crate) fn accepts_server(&self, certificate: &[u8]) -> bool {
+    pub(crate) fn accepts_server(&self, certificate: &[u8], is_proven: bool) -> bool {
         let server = || node_of(certificate).zip(key_fingerprint(certificate));
         self.accepts_server
             .get()
-            .is_none_or(|accepts| server().is_some_and(|(node, key)| accepts(node, &key)))
+            .map_or(is_proven, |accepts| server().is_some_and(|(node, key)| accepts(node, &key, is_proven)))
     }
 
     /// Sends all new connections for `node` to `address`, also those of links that were made with another.
@@ -216,7 +250,7 @@ impl Identity {
     }
 }
 
-fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
+fn configs(credentials: &Credentials, anchor_keys: AnchorKeys) -> Result<Configs, rustls::Error> {
     let authority = CertificateDer::from(credentials.authority.clone());
     let certificate = CertificateDer::from(credentials.certificate.clone());
     let trusted = Arc::new(roots(&authority)?);
@@ -225,15 +259,15 @@ fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
         error @ rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ),
-    ) = verify(&certificate, &[], &trusted, UnixTime::now())
+    ) = verify(&certificate, &trusted, UnixTime::now())
     {
         return Err(error);
     }
     let roots = trusted.clone();
     let key = || PrivatePkcs8KeyDer::from(credentials.key.clone()).into();
 
-    let verifier = tls::Verifier::new(move |server, chain, name, now| {
-        at_either(now, |time| verify(server, chain, &trusted, time))?;
+    let verifier = tls::Verifier::new(move |server, _, name, now| {
+        at_either(now, |time| verify(server, &trusted, time))?;
         verify_server_name(&ParsedCertificate::try_from(server)?, name)
     });
     let mut client = ClientConfig::builder_with_provider(PROVIDER.clone())
@@ -249,10 +283,11 @@ fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
         .build()
         .map_err(|error| rustls::Error::General(error.to_string()))?;
     // The chain includes the authority, for clients that know only its fingerprint.
+    let plain = Arc::new(CertifiedKey::from_der(vec![certificate, authority], key(), &PROVIDER)?);
     let mut server = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(EitherTime(verifier)))
-        .with_single_cert(vec![certificate, authority], key())?;
+        .with_cert_resolver(Arc::new(Prover { plain, keys: anchor_keys }));
     server.alpn_protocols = vec![PROTOCOL.to_vec()];
     server.send_tls13_tickets = 0;
     Ok(Configs { client: Arc::new(client), server: Arc::new(server) })
@@ -264,15 +299,15 @@ fn roots(authority: &CertificateDer<'_>) -> Result<RootCertStore, rustls::Error>
     Ok(roots)
 }
 
+/// The authority has no intermediates.
 fn verify(
     certificate: &CertificateDer<'_>,
-    chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
     now: UnixTime,
 ) -> Result<(), rustls::Error> {
     let parsed = ParsedCertificate::try_from(certificate)?;
     let algorithms = PROVIDER.signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms)
+    verify_server_cert_signed_by_trust_anchor(&parsed, roots, &[], now, algorithms)
 }
 
 /// The configuration of a client that accepts any node of one authority. Only a `sender` has a certificate.
@@ -283,7 +318,7 @@ pub(crate) fn pinned_config(
     let verifier = tls::Verifier::new(move |certificate, chain, _, now| {
         let authority = chain.iter().find(|link| fingerprint(link) == pinned);
         let roots = roots(authority.ok_or(CertificateError::UnknownIssuer)?)?;
-        at_either(now, |time| verify(certificate, &[], &roots, time))
+        at_either(now, |time| verify(certificate, &roots, time))
     });
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&TLS13])?

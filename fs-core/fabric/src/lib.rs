@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+mod anchor;
 mod channel;
 mod client;
 mod connection;
@@ -37,6 +38,7 @@ mod tls;
 mod wire;
 
 pub use self::tls::{runtime, stop_runtime};
+pub use anchor::{Anchor, Trust};
 pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_name};
 pub use link::{Address, Link};

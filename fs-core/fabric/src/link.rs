@@ -3,8 +3,9 @@
 use crate::client::Answer;
 use crate::connection::{Connection, Target};
 use crate::identity::pinned_config;
+use crate::tls::Caller;
 use crate::wire::Wire;
-use crate::{Client, FabricError, Identity, Limits, Message, Query, node_name, supplied, tls};
+use crate::{Client, FabricError, Identity, Limits, Message, Query, Trust, node_name, supplied, tls};
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use std::marker::PhantomData;
@@ -38,6 +39,8 @@ pub enum Address {
         address: SocketAddr,
         /// The SHA-256 of the authority's certificate, checked before anything is sent.
         fingerprint: [u8; 32],
+        /// The anchor under which the server must prove that it is still a node.
+        trust: Trust,
     },
     /// The port of a node on a network that the caller supplies.
     Supplied {
@@ -75,13 +78,14 @@ impl Address {
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
                 let address = identity.route(*node).unwrap_or(*address);
                 let second = identity.neighbours().second_addresses.get(node).copied();
-                tls::connect(address, second, name, identity.configs().client, Some(identity.clone()), target)
-                    .await
+                let caller = Caller::Member(identity.clone());
+                tls::connect(address, second, name, identity.configs().client, caller, target).await
             }
-            Address::Pinned { address, fingerprint } => {
+            Address::Pinned { address, fingerprint, trust } => {
                 let config = pinned_config(*fingerprint, None)
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
-                tls::connect(*address, None, address.ip().into(), config, None, target).await
+                let caller = Caller::Guest(trust.clone());
+                tls::connect(*address, None, address.ip().into(), config, caller, target).await
             }
             Address::Supplied { node, network } => supplied::connect(network.connect(*node), target).await,
         };

@@ -5,7 +5,7 @@
 
 use crate::connection::Target;
 use crate::identity::pinned_config;
-use crate::{Client, FabricError, Limits, Message, Query, key_fingerprint, tls};
+use crate::{Client, FabricError, Limits, Message, Query, Trust, key_fingerprint, tls};
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -25,20 +25,23 @@ pub struct SenderCredentials {
 }
 
 impl SenderCredentials {
-    /// Connects to `service` on the port at `address`.
+    /// Connects to `service` on the port at `address`, which must prove itself under the anchor of `trust`.
     ///
     /// # Errors
     /// When nobody listens, or either side refuses the other.
     pub async fn connect<Q: Query, A: Message>(
         &self,
         address: SocketAddr,
+        trust: Trust,
         service: &str,
         limits: Limits,
     ) -> Result<Client<Q, A>, FabricError> {
         let config = pinned_config(self.fingerprint, Some(self))
             .map_err(|error| FabricError::Certificate(error.to_string()))?;
         let target = Target::new::<Q, A>(service, limits);
-        let wire = tls::connect(address, None, address.ip().into(), config, None, target).await?;
+        let wire =
+            tls::connect(address, None, address.ip().into(), config, tls::Caller::Guest(trust), target)
+                .await?;
         Ok(Client::over(wire.into()))
     }
 }

@@ -2,19 +2,21 @@
 
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::connection::Target;
-use crate::identity::{key_fingerprint, node_of};
+use crate::identity::{PROTOCOL, key_fingerprint, node_of};
 use crate::wire::Wire;
-use crate::{FabricError, Identity, over_rdma};
+use crate::{FabricError, Identity, Trust, anchor, over_rdma};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::{Handle, Runtime};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 const MAX_THREADS: usize = 16;
 
@@ -44,43 +46,105 @@ pub fn stop_runtime() {
     }
 }
 
-/// Connects to a service on the port at `address`, or else at `second`. Nothing is sent before `config`, and the
-/// caller's `identity` if it has one, have accepted the server.
+/// Who calls a port.
+#[derive(Clone)]
+pub(crate) enum Caller {
+    /// A node, or one of its mounts.
+    Member(Identity),
+    /// A client with a token.
+    Guest(Trust),
+}
+
+impl Caller {
+    fn identity(&self) -> Option<&Identity> {
+        match self {
+            Caller::Member(identity) => Some(identity),
+            Caller::Guest(_) => None,
+        }
+    }
+
+    fn trust(&self) -> &Trust {
+        match self {
+            Caller::Member(identity) => identity.trust(),
+            Caller::Guest(trust) => trust,
+        }
+    }
+}
+
+/// The client's side of the handshakes with one server.
+#[derive(Clone)]
+struct Handshaker {
+    name: ServerName<'static>,
+    connector: TlsConnector,
+    caller: Caller,
+}
+
+impl Handshaker {
+    /// Returns the stream, and whether the caller accepts the server as a present node.
+    async fn run<S: AsyncRead + AsyncWrite + Unpin>(self, stream: S) -> io::Result<(TlsStream<S>, bool)> {
+        let asked = self.caller.trust().anchor();
+        let protocols = vec![PROTOCOL.to_vec(), anchor::request(asked)];
+        let handshake = self.connector.with_alpn(protocols).connect(self.name, stream);
+        let stream = handshake.await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let is_proven = self.caller.trust().verify(asked, chain);
+        let is_accepted = match self.caller.identity() {
+            Some(own) => chain.first().is_some_and(|leaf| own.accepts_server(leaf, is_proven)),
+            None => is_proven,
+        };
+        Ok((stream, is_accepted))
+    }
+
+    /// Asks the server for a newer anchor now and then, until the `pump` of the connection to it ends.
+    async fn refresh_anchor(self, address: SocketAddr, mut pump: JoinHandle<bool>) {
+        while timeout(anchor::REFRESH_INTERVAL / 3, &mut pump).await.is_err() {
+            if self.caller.trust().take_refresh()
+                && let Ok(Ok(stream)) = timeout(SILENCE, TcpStream::connect(address)).await
+            {
+                drop(timeout(SILENCE, self.clone().run(stream)).await);
+            }
+        }
+    }
+}
+
+/// Connects to a service on the port at `address`, or else at `second`. Nothing is sent before `config` and the
+/// `caller` have accepted the server.
 #[env::boxed]
 pub(crate) async fn connect(
     address: SocketAddr,
     second: Option<SocketAddr>,
     name: ServerName<'static>,
     config: Arc<ClientConfig>,
-    identity: Option<Identity>,
+    caller: Caller,
     target: Target,
 ) -> Result<Wire, FabricError> {
     let connecting = async move {
-        let connector = TlsConnector::from(config);
+        let handshaker = Handshaker { name, connector: TlsConnector::from(config), caller };
         let handshake = async {
             let stream = crate::neighbours::dial(address, second, TcpStream::connect).await?;
             stream.set_nodelay(true)?;
-            connector.connect(name.clone(), stream).await
+            handshaker.clone().run(stream).await
         };
-        let stream = timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
+        let (stream, is_accepted) =
+            timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
         let address = stream.get_ref().0.peer_addr().unwrap_or(address);
-        let is_listed = |session: &rustls::ClientConnection| {
-            let certificate = session.peer_certificates().and_then(|chain| chain.first());
-            identity.as_ref().is_none_or(|own| certificate.is_some_and(|leaf| own.accepts_server(leaf)))
-        };
-        if !is_listed(stream.get_ref().1) {
-            return Err(FabricError::Certificate(format!("the cluster does not list the key of {address}")));
+        if !is_accepted {
+            return Err(FabricError::Certificate(format!(
+                "{address} cannot prove that it is still a node of the cluster: its key is revoked, or its configuration is out of date"
+            )));
         }
         let (from, to, pump) = channel();
-        let rdma = over_rdma::connect(address, move |rdma| connector.connect(name, rdma)).await;
-        if let Some(rdma) = rdma.filter(|rdma| is_listed(rdma.get_ref().1)) {
+        let for_rdma = handshaker.clone();
+        let rdma = over_rdma::connect(address, move |rdma| for_rdma.run(rdma)).await;
+        let pump = if let Some((rdma, true)) = rdma {
             drop(stream);
-            let is_open = track(identity.as_ref(), rdma.get_ref().1);
-            env::spawn(pump.run(rdma, process_epoch(), is_open));
+            let is_open = track(handshaker.caller.identity(), rdma.get_ref().1);
+            env::spawn(pump.run(rdma, process_epoch(), is_open))
         } else {
-            let is_open = track(identity.as_ref(), stream.get_ref().1);
-            env::spawn(pump.run(stream, process_epoch(), is_open));
-        }
+            let is_open = track(handshaker.caller.identity(), stream.get_ref().1);
+            env::spawn(pump.run(stream, process_epoch(), is_open))
+        };
+        env::spawn(handshaker.refresh_anchor(address, pump));
         Wire::greet(from, to, target).await
     };
     // The set aborts the attempt if the caller gives up.

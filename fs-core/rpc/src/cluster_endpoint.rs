@@ -4,9 +4,9 @@
 //! key, each as one line of hexadecimal digits; and one line per node with its ID and cluster address. Only
 //! its owner can read it. It stays while the daemon is down.
 //!
-//! Mounts of earlier releases refuse further lines, so the [`Neighbours`] are in a second file.
+//! Mounts of earlier releases refuse further lines, so the [`Neighbours`] and the [`Anchor`] have files of their own.
 
-use fabric::{Address, Credentials, Identity, Neighbours};
+use fabric::{Address, Anchor, Credentials, Identity, Neighbours};
 use std::fmt::Write;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -17,6 +17,8 @@ const NAME: &str = "vfs.cluster";
 const FIRST_LINE: &str = "plexus-vfs-cluster 1";
 const NEIGHBOURS_NAME: &str = "vfs.neighbours";
 const NEIGHBOURS_FIRST_LINE: &str = "plexus-vfs-neighbours 1";
+const ANCHOR_NAME: &str = "vfs.anchor";
+const ANCHOR_FIRST_LINE: &str = "plexus-vfs-anchor 1";
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The nodes of a cluster, and the credentials with which mounts on this node reach them.
@@ -57,6 +59,20 @@ impl ClusterEndpoint {
         env::durable::replace_secret(&path, text.as_bytes())
     }
 
+    /// Writes the file with the cluster's newest anchor in `data_dir`, unless it is up to date.
+    ///
+    /// # Errors
+    /// Any file system error.
+    pub fn write_anchor(data_dir: &Path, anchor: Option<Anchor>) -> io::Result<()> {
+        let path = data_dir.join(ANCHOR_NAME);
+        if read_anchor(&path) == anchor {
+            return Ok(());
+        }
+        let Some(Anchor { generation, key }) = anchor else { return std::fs::remove_file(path) };
+        let text = format!("{ANCHOR_FIRST_LINE}\n{generation} {}\n", hex::encode(key));
+        env::durable::replace_secret(&path, text.as_bytes())
+    }
+
     /// Reads the endpoint file in `data_dir`. Returns `None` for a node that is not in a cluster.
     ///
     /// # Errors
@@ -88,6 +104,7 @@ impl ClusterEndpoint {
         identity.set_neighbours(
             read_neighbours(&self.socket.with_file_name(NEIGHBOURS_NAME)).unwrap_or_default(),
         );
+        identity.trust().set(read_anchor(&self.socket.with_file_name(ANCHOR_NAME)));
         let address = |&(node, address)| Address::Node { address, node, identity: identity.clone() };
         Ok(self.nodes.iter().map(address).collect())
     }
@@ -116,6 +133,15 @@ impl ClusterEndpoint {
         };
         Some(ClusterEndpoint { credentials, nodes: lines.map(node).collect::<Option<_>>()?, socket })
     }
+}
+
+fn read_anchor(path: &Path) -> Option<Anchor> {
+    let text = io::read_to_string(File::open(path).ok()?.take(BYTES_MAX)).ok()?;
+    let (generation, key) = text.strip_prefix(ANCHOR_FIRST_LINE)?.strip_prefix('\n')?.split_once(' ')?;
+    Some(Anchor {
+        generation: generation.parse().ok()?,
+        key: hex::decode(key.trim_end()).ok()?.try_into().ok()?,
+    })
 }
 
 fn read_neighbours(path: &Path) -> Option<Neighbours> {
@@ -148,6 +174,17 @@ mod tests {
         let path = dir.path().join(NEIGHBOURS_NAME);
         assert_eq!(fs::read_to_string(&path).unwrap(), "plexus-vfs-neighbours 1\n1 zone\n2 [::1]:8\n");
         assert_eq!(read_neighbours(&path), Some(neighbours));
+    }
+
+    #[test]
+    fn the_file_of_the_anchor_is_frozen() {
+        let (dir, anchor) = (tempfile::tempdir().unwrap(), Some(Anchor { generation: 7, key: [0xab; 32] }));
+        let path = dir.path().join(ANCHOR_NAME);
+        ClusterEndpoint::write_anchor(dir.path(), anchor).unwrap();
+        let text = format!("plexus-vfs-anchor 1\n7 {}\n", "ab".repeat(32));
+        assert_eq!((fs::read_to_string(&path).unwrap(), read_anchor(&path)), (text, anchor));
+        ClusterEndpoint::write_anchor(dir.path(), None).unwrap();
+        assert!(!path.exists());
     }
 
     #[test]

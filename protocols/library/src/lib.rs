@@ -56,14 +56,15 @@ impl Client {
     /// # Errors
     /// The token is malformed or refused, or the cluster is out of reach.
     pub fn connect(cluster: &str, token: &str, timeout: Duration) -> io::Result<Client> {
-        let MountToken { fingerprint, secret } = token
+        let token = token
             .parse::<MountToken>()
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let MountToken { fingerprint, secret, .. } = token;
         let hosts: Vec<String> = cluster.split(',').map(|host| host.trim().to_owned()).collect();
         let access = process::block_on(async {
             let seeds = within(timeout, client::Seeds::resolve(&hosts, config::CLUSTER_PORT)).await?;
             let seeds = seeds.map_err(|reason| io::Error::new(io::ErrorKind::HostUnreachable, reason))?;
-            within(timeout, TokenAccess::discover_from(seeds, fingerprint, secret))
+            within(timeout, TokenAccess::discover_from(seeds, fingerprint, secret, token.trust()))
                 .await?
                 .map_err(errors::of_connect)
         })?;

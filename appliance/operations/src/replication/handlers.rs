@@ -262,7 +262,8 @@ impl ReplicationHandler for CoreAdmin {
         site.rounds.restart(fs);
         let key = fabric::key_fingerprint(&credentials.certificate);
         replica::store(site, ReplicaRow { filesystem_id: fs.0, key, since: site.now(), ..row }).await?;
-        Ok(AcceptedReplica { token: Password(ReplicationToken(credentials).to_string()), kept })
+        let token = ReplicationToken(credentials, site.local.node.port().identity().newest_anchor());
+        Ok(AcceptedReplica { token: Password(token.to_string()), kept })
     }
 
     async fn replica_set(&self, name: String, request: ReplicaPolicy) -> Result<(), ControlError> {

@@ -5,7 +5,7 @@ use admin::ControlError;
 use admin::errors::{conflict, invalid};
 use bytes::Bytes;
 use control::tokens::ReplicationToken;
-use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration};
+use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration, Trust};
 use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,7 @@ async fn greet(
     let mut last = "it has no address".to_owned();
     let hosts = [host.to_owned()];
     for address in client::resolve_hosts(&hosts, config::CLUSTER_PORT).await? {
-        match token.0.connect::<Call, Reply>(address, SERVICE, limits(32)).await {
+        match token.0.connect::<Call, Reply>(address, Trust::new(token.1), SERVICE, limits(32)).await {
             Ok(client) => {
                 let hello = Call { key: None, request: Request::Hello { is_encrypted } };
                 exchange(&client, hello, Bytes::new(), CONNECT_TIMEOUT).await?;

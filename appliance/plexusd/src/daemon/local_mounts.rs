@@ -80,6 +80,7 @@ fn bind(socket: &Path) -> io::Result<UnixListener> {
 fn write_endpoint(data: &Path, node: &ClusterNode) -> io::Result<()> {
     let nodes: Vec<_> = node.topology().members().map(|member| (member.id, member.address)).collect();
     ClusterEndpoint::write(data, &mount_credentials(data, node)?, &nodes)?;
+    ClusterEndpoint::write_anchor(data, node.port().identity().newest_anchor())?;
     ClusterEndpoint::write_neighbours(data, &node::cluster_node::neighbours(node))
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fabric::{
     Access, Address, Answer, Client, Credentials, FabricError, Handler, Identity, Limits, Peer, Port, Query,
-    Registration, Who,
+    Registration, Trust, Who,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use serde::{Deserialize, Serialize};
@@ -124,7 +124,8 @@ impl Fixture {
     }
 
     fn as_guest(&self) -> Address {
-        Address::Pinned { address: self.address, fingerprint: fabric::fingerprint(self.authority.0.der()) }
+        let fingerprint = fabric::fingerprint(self.authority.0.der());
+        Address::Pinned { address: self.address, fingerprint, trust: Trust::default() }
     }
 }
 
@@ -184,7 +185,8 @@ async fn wrong_certificates_are_refused() {
     let (address, _service) = (node.address, node.register(Access::Anyone, Limits::default()));
     let foreign = Address::Node { address, node: 1, identity: Authority::new().identity(2) };
     assert!(refusal(&foreign).await.contains("another cluster"));
-    assert!(refusal(&Address::Pinned { address, fingerprint: [7; 32] }).await.contains("another cluster"));
+    let guest = Address::Pinned { address, fingerprint: [7; 32], trust: Trust::default() };
+    assert!(refusal(&guest).await.contains("another cluster"));
     let other_node = Address::Node { address, node: 3, identity: node.authority.identity(2) };
     assert!(refusal(&other_node).await.contains("another node"));
 

@@ -8,6 +8,7 @@ use super::wire::{self, Put, PutReply};
 use super::{ClusterNode, NodeError, topology_of};
 use bytes::Bytes;
 use control::documents::{Document, DocumentError, Documents, PutFuture};
+use control::node_keys::ANCHORS_DOCUMENT;
 use control::snapshot::{self, CONTROL_SHARD, ControlCommand, Snapshot};
 use control::topology::{self, Topology, TopologyError};
 use fabric::{Access, Handler, Registration};
@@ -94,6 +95,9 @@ impl ClusterNode {
             Err(error) => return tracing::error!(%error, "ignoring the cluster's newest configuration"),
         };
         super::upgrade::inform_drives(self, snapshot.cluster_version());
+        if snapshot.documents.get(ANCHORS_DOCUMENT) != own.documents.get(ANCHORS_DOCUMENT) {
+            super::key_rotation::load_anchors(self, &snapshot);
+        }
         *own = Arc::new(snapshot);
         if let Some(topology) = topology.filter(|new| *self.topology() != *new) {
             self.topology.send_replace(Arc::new(topology));

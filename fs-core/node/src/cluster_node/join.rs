@@ -6,13 +6,13 @@ use bytes::Bytes;
 use control::authority::{self, Authority};
 use control::documents::DocumentError;
 use control::node_directory::NodeState;
-use control::node_keys::{self, NodeKeys};
+use control::node_keys::{self, NodeKeys, TrustAnchors};
 use control::snapshot::{self, Snapshot};
 use control::tokens::{IssuedJoinTokens, JoinToken};
 use control::topology::repair::Observed;
 use control::topology::{self, Applicant, Topology};
 use env::{Clock, Random, SystemClock, SystemRandom};
-use fabric::{Access, Address, Client, Credentials, Handler, Limits, Query, Registration};
+use fabric::{Access, Address, Client, Credentials, Handler, Limits, Query, Registration, Trust};
 use placement::Scheme;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -109,11 +109,12 @@ pub(super) fn first_documents(
     topology: &Topology,
     authority: &Authority,
     credentials: &Credentials,
-) -> [(&'static str, Bytes); 5] {
+) -> [(&'static str, Bytes); 6] {
     let nodes = [(1, key_rotation::entry(topology, 1, credentials))].into();
     let keys = NodeKeys { older_nodes: 0, nodes, grant_secret: key_rotation::secret(&SystemRandom) };
     [
         (node_keys::DOCUMENT, snapshot::encode(&keys)),
+        (node_keys::ANCHORS_DOCUMENT, snapshot::encode(&TrustAnchors::initial(&keys))),
         (topology::DOCUMENT, topology.encode()),
         (AUTHORITY_DOCUMENT, snapshot::encode(authority)),
         (TOKENS_DOCUMENT, snapshot::encode(&IssuedJoinTokens::default())),
@@ -128,7 +129,8 @@ pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, 
     let _listener = bind(&SystemPlatform, applicant.address).await?;
     let mut failures = Vec::new();
     for &address in &token.addresses {
-        let pinned = Address::Pinned { address, fingerprint: token.fingerprint };
+        let pinned =
+            Address::Pinned { address, fingerprint: token.fingerprint, trust: Trust::new(token.anchor) };
         let mut connected = Err(fabric::FabricError::TimedOut);
         for (service, version) in SERVICES {
             let Ok(answer) = tokio::time::timeout(CONNECT_TIMEOUT, pinned.connect(service, limits())).await
@@ -197,7 +199,8 @@ impl ClusterNode {
         let mut up: Vec<_> = topology.members().filter(|node| self.is_up(node.id)).collect();
         up.sort_by_key(|node| node.id != self.id);
         let addresses: Vec<SocketAddr> = up.iter().take(TOKEN_ADDRESSES).map(|node| node.address).collect();
-        Ok((JoinToken { addresses, fingerprint: self.authority()?.fingerprint(), secret }, expires))
+        let (fingerprint, anchor) = (self.authority()?.fingerprint(), self.identity.newest_anchor());
+        Ok((JoinToken { addresses, fingerprint, secret, anchor }, expires))
     }
 
     /// Removes a node that is down from a cluster that is still forming, so that another can take its place.

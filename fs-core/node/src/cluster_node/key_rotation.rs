@@ -2,11 +2,13 @@
 //!
 //! A new key is listed beside the old one, then stored and used, and then listed alone. A crash at any point
 //! therefore leaves the node with a key that the others accept.
+//!
+//! After each revocation the cluster gets a new [`fabric::Anchor`], for the callers that have no current list.
 
 use super::{ClusterNode, NodeError};
 use control::documents::Documents;
-use control::node_keys::{DOCUMENT, NodeKey, NodeKeys};
-use control::snapshot;
+use control::node_keys::{ANCHORS_DOCUMENT, DOCUMENT, NodeKey, NodeKeys, TrustAnchors};
+use control::snapshot::{self, Snapshot};
 use control::topology::Topology;
 use env::{Clock, Random};
 use fabric::Credentials;
@@ -36,13 +38,44 @@ pub(super) fn secret(random: &dyn Random) -> [u8; 32] {
 
 /// Refuses connections from and to keys that are not listed.
 pub(super) fn guard_connections(node: &Arc<ClusterNode>) {
+    load_anchors(node, &node.snapshot.read());
     let weak = Arc::downgrade(node);
     node.port.check_keys(move |id, key| weak.upgrade().is_some_and(|node| is_listed(&node, id, key)));
     let weak = Arc::downgrade(node);
     // Without an owner the list may be out of date, and only the reply to a heartbeat brings the current one.
-    node.identity.check_server_keys(move |id, key| {
-        weak.upgrade().is_some_and(|node| is_listed(&node, id, key) || node.owner().is_none())
+    // A server with a newer list has this node's newest anchor too, which no revoked drive has.
+    node.identity.check_server_keys(move |id, key, is_proven| {
+        weak.upgrade().is_some_and(|node| is_listed(&node, id, key) || (is_proven && node.owner().is_none()))
     });
+}
+
+/// Puts the anchors of `snapshot` in force for new connections.
+pub(super) fn load_anchors(node: &ClusterNode, snapshot: &Snapshot) {
+    match snapshot.record::<TrustAnchors>(ANCHORS_DOCUMENT) {
+        Ok(anchors) => node.identity.set_anchor_keys(anchors.unwrap_or_default().seeds),
+        Err(error) => tracing::error!(%error, "cannot read the cluster's trust anchors"),
+    }
+}
+
+/// Adds an anchor after a revocation. An upgraded cluster has no document yet, and gets one for all earlier revocations.
+async fn renew_anchor(node: &ClusterNode) -> Result<(), NodeError> {
+    if !node.supports(Feature::TrustAnchors) {
+        return Ok(());
+    }
+    // One snapshot, so that the keys are no older than the anchors that this replaces.
+    let documents = node.snapshot.read().clone();
+    let keys = documents.record::<NodeKeys>(DOCUMENT).map_err(NodeError::Failed)?;
+    let anchors = documents.record::<TrustAnchors>(ANCHORS_DOCUMENT).map_err(NodeError::Failed)?;
+    let mut anchors = anchors.unwrap_or_default();
+    if !keys.is_some_and(|keys| anchors.renew(&keys, || secret(&*node.settings.random))) {
+        return Ok(());
+    }
+    let version = documents.documents.get(ANCHORS_DOCUMENT).map_or(0, |document| document.version);
+    match node.put(ANCHORS_DOCUMENT, version, snapshot::encode(&anchors)).await {
+        // Another node was first. The change of the documents starts the next round.
+        Err(control::documents::DocumentError::Conflict) => Ok(()),
+        stored => Ok(stored?),
+    }
 }
 
 fn is_listed(node: &ClusterNode, id: u32, key: &[u8; 32]) -> bool {
@@ -98,7 +131,7 @@ async fn converge(node: &Arc<ClusterNode>) -> Result<(), NodeError> {
     }
     let is_removed = |id: &u32| topology.node(*id).is_some_and(|node| node.removed);
     if listed == Some(&wanted) && !keys.nodes.keys().any(is_removed) {
-        return Ok(());
+        return renew_anchor(node).await;
     }
     let settle = |keys: &mut NodeKeys| {
         let old = keys.nodes.insert(node.id, wanted.clone());

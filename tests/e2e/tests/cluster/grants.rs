@@ -9,7 +9,7 @@ use direct::wire::{self, ChunkCall, ChunkReply, Refusal};
 use direct::{DirectClient, DirectError, Terms};
 use drive::DriveError;
 use drive::chunk::block_crcs;
-use fabric::Client;
+use fabric::{Client, Trust};
 use harness::Cluster;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -50,9 +50,9 @@ impl Mount {
         let name = format!("token-{session}");
         let create = ["mount-token", "create", &name, "--filesystem", "default"];
         let token = cluster.plexus(1, &[&create, flags].concat()).unwrap();
-        let MountToken { fingerprint, secret } = token.trim().parse().unwrap();
+        let MountToken { fingerprint, secret, .. } = token.trim().parse().unwrap();
         let seeds: Vec<_> = (1..=3).map(|node| cluster.cluster_address(node)).collect();
-        let guest = fabric::Address::Pinned { address: seeds[0], fingerprint };
+        let guest = fabric::Address::Pinned { address: seeds[0], fingerprint, trust: Trust::default() };
         let access = TokenAccess::discover(seeds, fingerprint, secret).await.unwrap();
         let vfs = VfsClient::connect(Address::Token(access), ClientOptions::new(session)).await.unwrap();
         vfs.listen(|_| async {});
@@ -106,7 +106,8 @@ impl Mount {
     /// Sends `call` to the node that has chunk `index` of a granted stripe.
     async fn call(&self, grant: &StripeGrant, index: usize, call: ChunkCall, data: Bytes) -> ChunkReply {
         let address = Terms::of(grant).unwrap().targets[index].unwrap().address;
-        let node = fabric::Address::Pinned { address, fingerprint: self.fingerprint };
+        let node =
+            fabric::Address::Pinned { address, fingerprint: self.fingerprint, trust: Trust::default() };
         let client: Client<ChunkCall, ChunkReply> =
             node.connect(wire::SERVICE, wire::limits()).await.unwrap();
         client.call(call, data, None).await.unwrap().0

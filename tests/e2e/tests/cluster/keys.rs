@@ -3,9 +3,11 @@
 use crate::cluster::fixture::Fixture;
 use control::authority::Authority;
 use control::node_directory::NodeDirectory;
+use control::tokens::{JoinToken, MountToken};
 use direct::wire::{self, ChunkCall, ChunkReply};
-use fabric::{Address, Credentials, FabricError, Identity};
+use fabric::{Address, Credentials, FabricError, Identity, Port, Trust};
 use std::fs;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 #[test]
@@ -51,6 +53,32 @@ fn the_keys_on_a_failed_drive_no_longer_open_the_cluster_port() {
     drop(fixture.mount(2, &fixture.scratch.path().join("mount")).unwrap());
 
     fixture.wait_for("the end of the old key's connection", || earlier.is_closed().then_some(())).unwrap();
+
+    // New tokens and the mounts on a node tell a present node from a server with all that the drive holds.
+    let anchor = || {
+        let text = fs::read_to_string(data.join("vfs.anchor")).ok()?;
+        text.starts_with("plexus-vfs-anchor 1\n").then_some(())
+    };
+    fixture.wait_for("a trust anchor", anchor).unwrap();
+    let join: JoinToken = fixture.plexus(2, &["cluster", "token"]).unwrap().parse().unwrap();
+    let create = ["mount-token", "create", "later", "--filesystem", "default"];
+    let mount: MountToken = fixture.plexus(2, &create).unwrap().parse().unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let former = listener.local_addr().unwrap();
+    let former_port = Port::new(Identity::new(&state.credentials).unwrap(), Arc::new(|_| true));
+    runtime.spawn(async move { former_port.serve(listener, std::future::pending()).await });
+    for anchor in [join.anchor, mount.anchor] {
+        let is_trusted = |address| {
+            let port = Address::Pinned { address, fingerprint: mount.fingerprint, trust: Trust::new(anchor) };
+            match runtime.block_on(port.connect::<ChunkCall, ChunkReply>("node/1", wire::limits())) {
+                Err(FabricError::Refused(_)) => Some(true),
+                Err(FabricError::Certificate(_)) => Some(false),
+                _ => None,
+            }
+        };
+        fixture.wait_for("a proof", || is_trusted(address).filter(|it| *it)).unwrap();
+        assert!(!fixture.wait_for("an answer", || is_trusted(former)).unwrap());
+    }
 
     // The drive that stays has the new key.
     fixture.kill(2).unwrap();

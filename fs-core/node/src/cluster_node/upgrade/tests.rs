@@ -128,7 +128,7 @@ async fn a_node_starts_beside_the_oldest_peer_and_admits_no_older_node() {
     let _service = fixture.offer(SERVICE, types::OLDEST_PEER_VERSION);
     let node = fixture.start().await.unwrap();
     let address = serve(node.port().clone()).await;
-    let port = Address::Pinned { address, fingerprint: fixture.fingerprint };
+    let port = Address::Pinned { address, fingerprint: fixture.fingerprint, trust: fabric::Trust::default() };
     let client: Client<OlderJoin, Result<(), String>> =
         port.connect("join/1", Limits::default()).await.unwrap();
     let (reply, _) = client.call(OlderJoin([0; 32], applicant(address)), Bytes::new(), None).await.unwrap();
@@ -144,6 +144,7 @@ async fn a_node_does_not_join_an_older_cluster() {
         addresses: vec![fixture.second_address],
         fingerprint: fixture.fingerprint,
         secret: [0; 32],
+        anchor: None,
     };
     let refusal = join::join(applicant(ANY_PORT.parse().unwrap()), &token).await.err().unwrap().to_string();
     assert!(refusal.contains("a release before 0.12"), "{refusal}");

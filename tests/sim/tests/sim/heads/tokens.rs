@@ -70,7 +70,8 @@ impl Cluster {
 
     /// The port of the first owner, for a client without a certificate.
     pub(crate) fn as_guest(&self) -> fabric::Address {
-        fabric::Address::Pinned { address: self.nodes[1].1, fingerprint: self.fingerprint() }
+        let trust = fabric::Trust::default();
+        fabric::Address::Pinned { address: self.nodes[1].1, fingerprint: self.fingerprint(), trust }
     }
 
     /// A real mount that is given only the node that is not the first owner. Also returns its root.
