@@ -173,6 +173,7 @@ impl Management {
             background.spawn_boxed(clock::follow_majority(state.clone()));
             background.spawn_boxed(monitor::run(front.clone()));
             background.spawn_boxed(directory_logins::review(front.clone()));
+            background.spawn_boxed(oidc_logins::review(state.clone()));
             background.spawn_boxed(options::follow(state.clone()));
             background.spawn_boxed(options::poll(state.clone()));
             background.spawn_boxed(performance::run(state.clone()));

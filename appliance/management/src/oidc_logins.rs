@@ -4,17 +4,23 @@
 //! verifier are HMACs of it under the provider's replicated key. So any node can finish the login, and only for that
 //! browser. A session is kept in its node's memory with the claims that gave it a role, and gets its role from the
 //! current rules at each request.
+//!
+//! A task asks the provider again about each session. The session ends when the provider refuses, or has not confirmed
+//! it for an hour. These times are monotonic, so a wrong wall clock ends no session.
 
-use super::invalid;
 use super::logins::{SESSION_SECONDS, SESSIONS_MAX};
 use super::oidc_provider::{ProviderTable, Row, not_set};
 use super::passwords::{random_text, sha256};
+use super::{State, invalid};
 use admin::{ControlError, ErrorKind, OidcLogin, OidcRedirect, Password, Session, unix_now};
 use aws_lc_rs::hmac;
+use futures_util::future::join_all;
+use oidc::Verdict;
 use parking_lot::Mutex;
 use settings::table::Table;
 use settings::tenants::Tenants;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 const LOGIN_SECONDS: i64 = 600;
@@ -22,13 +28,18 @@ const REDIRECT_BYTES_MAX: usize = 1024;
 const NAME_CHARACTERS_MAX: usize = 128;
 /// Of all users; a further login ends the oldest.
 const ALL_SESSIONS_MAX: usize = 1024;
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// How long a session outlasts its last confirmation, while the provider is down or has given no token to ask with.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(3600);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const CONCURRENT_CHECKS: usize = 16;
 
 /// Apart from those of local administrators, whom a provider that hangs must not keep out.
 static LOGINS: Semaphore = Semaphore::const_new(32);
 
 #[derive(Clone)]
 struct Entry {
-    /// Of the cookie; `None` after the logout.
+    /// Of the cookie; `None` once the session has ended.
     sha256: Option<String>,
     /// Of its login, which cannot be repeated.
     state: String,
@@ -39,6 +50,10 @@ struct Entry {
     claims: Vec<(String, String)>,
     expires: i64,
     logout_url: Option<String>,
+    grant: oidc::Grant,
+    /// When the provider was last asked about the user, and when it last confirmed the user.
+    checked: Instant,
+    confirmed: Instant,
 }
 
 impl Entry {
@@ -137,7 +152,7 @@ impl OidcLogins {
         let attempt = attempt(&row.key, &login.login_secret.0, now)
             .filter(|it| sha256(&it.state) == sha256(&login.state));
         let attempt = attempt.ok_or_else(stale_login)?;
-        let oidc::Identity { claims, logout_url } =
+        let oidc::Identity { claims, logout_url, grant } =
             self.client(&row).redeem(&attempt, &login.code.0, now).await.map_err(refusal)?;
         let name = claims.text("preferred_username").or(claims.text("email")).unwrap_or(claims.subject());
         let name: String = name.chars().filter(|c| !c.is_control()).take(NAME_CHARACTERS_MAX).collect();
@@ -153,6 +168,9 @@ impl OidcLogins {
             claims: matched.map(|rule| (rule.claim.clone(), rule.value.clone())).collect(),
             expires: crate::clock::latest() + SESSION_SECONDS,
             logout_url,
+            grant,
+            checked: Instant::now(),
+            confirmed: Instant::now(),
         };
         let no_role = || {
             ControlError::new(
@@ -181,6 +199,47 @@ impl OidcLogins {
         Ok(())
     }
 
+    /// Asks the provider about the sessions that are due at `now`.
+    async fn check_sessions(&self, now: Instant, tenants: &Tenants) {
+        let Some(row) = self.table.current(tenants) else { return };
+        let mut due = Vec::new();
+        for entry in self.sessions.lock().iter_mut().filter(|entry| entry.sha256.is_some()) {
+            if entry.provider_key != row.key || entry.expires <= env::steady::earliest(unix_now()) {
+                entry.sha256 = None;
+            } else if now.duration_since(entry.checked) >= CHECK_INTERVAL {
+                entry.checked = now;
+                due.push((entry.state.clone(), entry.grant.clone()));
+            }
+        }
+        while !due.is_empty() {
+            let mut checks = Vec::new();
+            for (state, grant) in due.split_off(due.len().saturating_sub(CONCURRENT_CHECKS)) {
+                checks.push(self.check_session(&row, state, grant, now));
+            }
+            join_all(checks).await;
+        }
+    }
+
+    async fn check_session(&self, row: &Row, state: String, mut grant: oidc::Grant, now: Instant) {
+        let verdict = self.client(row).confirm(&mut grant, unix_now()).await;
+        let mut sessions = self.sessions.lock();
+        let Some(entry) = sessions.iter_mut().find(|entry| entry.state == state) else { return };
+        entry.grant = grant;
+        let is_refused = matches!(verdict, Ok(Verdict::Ended));
+        match verdict {
+            Ok(Verdict::Confirmed(claims)) => {
+                entry.confirmed = now;
+                entry.claims.retain(|(name, value)| claims.as_ref().is_none_or(|it| it.has(name, value)));
+            }
+            Ok(Verdict::Ended | Verdict::Unknown) => {}
+            Err(error) => tracing::warn!("cannot check the session of {}: {error}", entry.name),
+        }
+        if is_refused || now.duration_since(entry.confirmed) >= UNCONFIRMED_MAX {
+            tracing::info!("a session of {} ends: the identity provider does not confirm it", entry.name);
+            entry.sha256 = None;
+        }
+    }
+
     fn find(&self, secret: &str) -> Option<Entry> {
         let digest = Some(sha256(secret));
         self.sessions.lock().iter().find(|entry| entry.sha256 == digest).cloned()
@@ -204,14 +263,13 @@ impl OidcLogins {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_login_secret_expires_and_cannot_be_extended() {
-        let state = |secret, now| attempt("key", secret, now).map(|it| it.state);
-        assert!(state("9 r https://nas/", 8).is_some() && state("9 r https://nas/", 9).is_none());
-        assert_ne!(state("9 r https://nas/", 8), state("99 r https://nas/", 8));
+/// Checks the sessions with the provider, until the task is aborted.
+pub(super) async fn review(state: Arc<State>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        state.oidc.check_sessions(Instant::now(), &state.tenants).await;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -48,6 +48,16 @@ pub(crate) fn client(issuer: &Url, authorities: Option<&str>) -> Result<reqwest:
         .map_err(unavailable)
 }
 
+/// Whether the provider accepts the bearer token of a request (RFC 6750, 3.1). A refusal need not have a body.
+pub(crate) async fn is_authorized(request: RequestBuilder) -> Result<bool, Error> {
+    let reply = request.header("accept", "application/json").send().await.map_err(unavailable)?;
+    match reply.status().as_u16() {
+        200 => Ok(true),
+        400 | 401 => Ok(false),
+        status => Err(Error::Unavailable(format!("{} answered {status}", reply.url()))),
+    }
+}
+
 /// Sends a request and decodes its reply.
 pub(crate) async fn json<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Error> {
     let mut reply = request.header("accept", "application/json").send().await.map_err(unavailable)?;

@@ -1,7 +1,7 @@
 //! An OpenID Connect relying party, for the console and for STS.
 //!
 //! A [`Provider`] fetches an issuer's metadata and keys, and turns a signed token into [`Claims`]. A [`Client`] runs
-//! the authorization code flow against it. Neither keeps any state of a login.
+//! the authorization code flow against it. Neither keeps any state of a login: the caller holds its [`Grant`].
 
 #![forbid(unsafe_code)]
 
@@ -12,7 +12,7 @@ mod provider;
 mod token;
 
 pub use claims::Claims;
-pub use code_flow::{Attempt, Client, Identity};
+pub use code_flow::{Attempt, Client, Grant, Identity, Verdict};
 pub use provider::Provider;
 
 /// Why a user is not identified.
