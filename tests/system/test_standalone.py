@@ -129,6 +129,25 @@ class OldData(Nodes):
     def test_format_6_is_served_at_its_version_until_the_upgrade_is_finished(self):
         self.serve_by_turns([PROGRAMS, PROGRAMS])
 
+    def test_no_default_id_is_that_of_a_user_who_was_deleted_before_version_8(self):
+        node = Daemon(self.scratch / "node-1", "upgrade.automatic = false\nnfs.lease = 2\nnfs.grace = 2", "512M")
+        fixture = REPOSITORY / "tests/fixtures/format-6/buffered-killed.tar.xz"
+        subprocess.run(["tar", "-C", node.directory, "-xf", fixture], check=True)
+        self.addCleanup(node.kill)
+        node.start()
+        wait_for("the daemon", lambda: ready_count(node) > 0)
+        node.plexus("user", "create", "former", "--uid", "59000", "--gid", "59000", "--password-stdin")
+        file = self.fuse(node) / "of-former"
+        file.touch()
+        os.chown(file, 59000, 59000)
+        # Only the snapshot shows the id.
+        node.plexus("snapshot", "create", "default", "with-former")
+        file.unlink()
+        node.plexus("user", "delete", "former")
+        node.plexus("upgrade", "finish")
+        created = json.loads(node.plexus("--json", "user", "create", "newcomer", "--password-stdin"))
+        self.assertEqual(created["uid"], 59001)
+
     @long_run("upgrade")
     def test_the_last_release_serves_it_in_between(self):
         self.serve_by_turns([PROGRAMS, Path(os.environ["PLEXUS_OLD_PROGRAMS"]), PROGRAMS])

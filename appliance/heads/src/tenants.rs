@@ -100,6 +100,11 @@ impl TenantHeads {
         heads.ports.is_frontend && tokio::time::timeout(std::time::Duration::ZERO, connected).await.is_ok()
     }
 
+    /// Whether the tenant exists, served or not.
+    pub fn exists(&self, tenant: &str) -> bool {
+        self.tenants.find(tenant).is_some()
+    }
+
     /// The files of a tenant, if its servers have started.
     pub fn files_of(&self, tenant: &str) -> Option<Arc<vfs::Confined>> {
         Some(self.started(tenant)?.heads.files.clone())

@@ -3,10 +3,16 @@
 //! The table of operations names the feature of an operation, and this module those of single arguments.
 
 use crate::front::Front;
-use admin::{Answer, ControlCall, ControlError, DirectoryTransport, Role, TenantServers};
+use admin::{Answer, ControlCall, ControlError, DirectoryTransport, ErrorKind, Role, TenantServers};
+use control::id_scan;
 use settings::users::is_plain_name;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use types::Feature;
+
+const ID_SCAN_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The feature that the arguments of `call` need. It is never older than the feature of the operation.
 fn feature_of_arguments(call: &ControlCall) -> Option<Feature> {
@@ -35,7 +41,27 @@ fn feature_of_arguments(call: &ControlCall) -> Option<Feature> {
     }
 }
 
+/// Holds back a new account with a default id, until the scan after an upgrade has found the ids that files have.
+async fn await_id_scan(front: &Front, call: &ControlCall) -> Result<(), ControlError> {
+    let needs_id = match call {
+        ControlCall::user_create { request } => request.uid.is_none() || request.gid.is_none(),
+        ControlCall::group_create { request } => request.gid.is_none(),
+        _ => false,
+    };
+    let Some(peers) = front.state.peers.as_ref().filter(|_| needs_id) else { return Ok(()) };
+    let deadline = Instant::now() + ID_SCAN_TIMEOUT;
+    while id_scan::is_due(&*peers.node) && peers.node.supports(Feature::RetiredIds) {
+        if Instant::now() > deadline {
+            let why = "the upgrade is still scanning the files for ids in use; give the ids yourself, or try again later";
+            return Err(ControlError::new(ErrorKind::Unavailable, why));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 pub(super) async fn check(front: &Front, call: &ControlCall) -> Result<(), ControlError> {
+    await_id_scan(front, call).await?;
     match feature_of_arguments(call).or(call.operation().feature) {
         Some(feature) => Ok(feature.require(front.cluster_version().await?)?),
         None => Ok(()),

@@ -13,6 +13,7 @@ mod encryption;
 mod errors;
 mod file_store;
 mod filesystems;
+mod former_ids;
 mod forward;
 mod fsck;
 mod imports;

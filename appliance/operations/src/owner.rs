@@ -17,11 +17,13 @@ use control::documents::Documents;
 use control::topology::outage::Erasure;
 use control::topology::repair::Observed;
 use control::topology::{Topology, TopologyError, drive_number, node_of_drive};
+use env::SpawnIn;
 use node::cluster_node::Ownership;
 use placement::CellState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long `drive replace` waits for the new drive's node.
@@ -40,11 +42,14 @@ pub fn serve_as_owner(
     has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
 ) -> OwnerService {
     let node = ownership.node().clone();
+    let mut tasks = JoinSet::new();
+    tasks.spawn_boxed(crate::former_ids::run(node.clone(), parts.files.clone(), parts.replication.clone()));
     let core = match ownership.standalone_drives() {
         Some(drives) => CoreAdmin::new(parts, drives.clone()),
         None => CoreAdmin::new(parts, ownership.clone()),
     };
-    forward::serve(&node, Box::new(OwnerAdmin { importer, heads, ownership, network, core }), has_lease)
+    let admin = OwnerAdmin { importer, heads, ownership, network, core, _tasks: tasks };
+    forward::serve(&node, Box::new(admin), has_lease)
 }
 
 struct OwnerAdmin {
@@ -53,6 +58,7 @@ struct OwnerAdmin {
     ownership: Arc<Ownership>,
     network: Arc<Survey>,
     core: CoreAdmin,
+    _tasks: JoinSet<()>,
 }
 
 impl Control for OwnerAdmin {

@@ -9,7 +9,7 @@ mod sites;
 
 pub use carried::CarriedUser;
 pub(crate) use free_id::names_and_uids;
-pub use free_id::{dropped_uids, restored_groups, revived_users};
+pub use free_id::{IDS as DEFAULT_IDS, dropped_uids, restored_groups, revived_users};
 pub use names::is_plain_name;
 pub use sites::{SiteAccounts, SiteComparison};
 

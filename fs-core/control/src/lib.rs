@@ -10,6 +10,7 @@ pub mod cluster_map;
 pub mod data_directory;
 pub mod delta;
 pub mod documents;
+pub mod id_scan;
 pub mod node_directory;
 pub mod node_keys;
 pub mod owners;

@@ -2,7 +2,15 @@
 
 use crate::{Frontend, propose};
 use env::Random;
-use types::FsError;
+use namespace::queries::{accounts, highest_id};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use types::{FsError, FsId, Slot};
+
+/// Inodes in one step of a scan for ids, and the pause that leaves the processor to clients.
+const SCAN_STEP: usize = 1024;
+const SCAN_PAUSE: Duration = Duration::from_millis(2);
 
 impl Frontend {
     /// Finds the filesystem `name`, or creates it with a root owned by the superuser.
@@ -45,6 +53,37 @@ impl Frontend {
         self.peers().announce_filesystem().await;
         // The background task does this too, and repeats it if it fails.
         let _ = Box::pin(self.quotas().meter_tenants()).await;
+    }
+
+    /// For each filesystem by name, the highest id within `ids` that is an owner or in an ACL there or in its snapshots.
+    /// It reads all inodes, also those of a deleted filesystem that has clones.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn highest_ids(&self, ids: Range<u32>) -> Result<Vec<(String, u32)>, FsError> {
+        let (mut highest, mut next) = (BTreeMap::<FsId, Option<u32>>::new(), Some(Slot(0)));
+        while let Some(from) = next
+            && let Some(slot) = self.query_stale(|map| accounts::used_slot(map, from)).await?
+        {
+            for fs in self.query_stale(|map| accounts::filesystems_in(map, slot)).await? {
+                let mut spans = highest_id::spans(fs, slot).to_vec();
+                while let Some(span) = spans.pop() {
+                    let (found, rest) =
+                        self.query_stale(|map| highest_id::page(map, &span, &ids, SCAN_STEP)).await?;
+                    let known = highest.entry(fs).or_default();
+                    *known = found.max(*known);
+                    if let Some(rest) = rest {
+                        spans.push(rest);
+                        tokio::time::sleep(SCAN_PAUSE).await;
+                    }
+                }
+            }
+            tokio::task::consume_budget().await;
+            next = slot.0.checked_add(1).map(Slot);
+        }
+        let all = self.query_stale(namespace::queries::inode::filesystems).await?;
+        Ok(all.into_iter().filter_map(|fs| Some((fs.name, (*highest.get(&fs.id)?)?))).collect())
     }
 
     /// Names of all filesystems.

@@ -214,6 +214,11 @@ impl ReplicationNode {
         opening.await.map_err(internal)?
     }
 
+    /// The protocol servers of all tenants, once they have started.
+    pub(crate) fn tenants(&self) -> Option<Arc<TenantHeads>> {
+        self.heads.borrow().clone()
+    }
+
     /// The protocol servers of a filesystem's tenant.
     pub(super) async fn heads_of(&self, filesystem: &str) -> Result<Arc<Heads>, ControlError> {
         let mut heads = self.heads.clone();

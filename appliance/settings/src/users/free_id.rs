@@ -8,7 +8,7 @@ use std::ops::Range;
 use types::Feature;
 
 /// As `useradd` has it. Higher ids belong to `nobody` and to directories.
-pub(super) const IDS: Range<u32> = 1000..60_000;
+pub const IDS: Range<u32> = 1000..60_000;
 
 impl UserStore {
     /// Keeps `ids` from becoming defaults. It precedes the deletion, so that a crash cannot free them.

@@ -13,11 +13,11 @@ use crate::platform::{Listener, Platform};
 use bytes::Bytes;
 use control::authority::Authority;
 use control::data_directory::DataDirectory;
-use control::documents::DOCUMENT_BYTES_MAX;
+use control::documents::{DOCUMENT_BYTES_MAX, Documents};
 use control::node_directory::{self, NodeDirectory, NodeState};
 use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
 use control::topology::{Applicant, Topology};
-use control::{cluster_map, record_file};
+use control::{cluster_map, id_scan, record_file};
 use env::{Clock, Random, SpawnIn, SystemClock};
 use placement::Scheme;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -93,6 +93,7 @@ impl Standalone {
         files.node.get_or_init(|| Arc::downgrade(&node));
         // If the record cannot be read, the next scrub finds the stripes again.
         let _ = files.load(&node, lost_stripes::NAME);
+        files.load(&node, id_scan::DOCUMENT).map_err(NodeError::failed)?;
         Ok(Standalone { node, files, options, layout, listening: Mutex::default() })
     }
 
@@ -106,6 +107,10 @@ impl Standalone {
     pub async fn start(&self, drive_bytes: Option<u64>) -> Result<(), NodeError> {
         let node = &self.node;
         if self.options.upgrades {
+            let switches = !node.is_first_start() && !self.files.lock().directory()?.has_version_13();
+            if switches && node.get(id_scan::DOCUMENT).is_none() {
+                node.put(id_scan::DOCUMENT, 0, id_scan::content(true)).await?;
+            }
             self.files.lock().directory()?.mark_upgraded()?;
         }
         if let Some(bytes) = drive_bytes.filter(|_| !node.is_first_start()) {

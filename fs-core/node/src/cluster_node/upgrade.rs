@@ -12,6 +12,7 @@ use super::{ClusterNode, NodeError, Ownership, wire};
 use crate::shards::Shards;
 use bytes::Bytes;
 use control::data_directory::DataDirectory;
+use control::id_scan;
 use control::snapshot::{self, VERSION_DOCUMENT};
 use fabric::{Access, Client, FabricError, Handler, Query, Registration};
 use futures_util::future::join_all;
@@ -166,9 +167,13 @@ impl Ownership {
     pub async fn finish_upgrade(&self) -> Result<(), NodeError> {
         let node = self.node();
         if let Some(files) = node.files.as_ref().filter(|files| files.is_in_use()) {
+            if node.cluster_version() < NEWEST_VERSION {
+                self.write_document(id_scan::DOCUMENT, id_scan::content(true)).await?;
+            }
             files.lock().directory()?.mark_upgraded()?;
         } else if node.cluster_version() < NEWEST_VERSION {
             node.check_releases().await?;
+            self.write_document(id_scan::DOCUMENT, id_scan::content(true)).await?;
             self.write_document(VERSION_DOCUMENT, snapshot::encode(&NEWEST_VERSION)).await?;
             node.exchange_documents().await;
             // Has each node record the switch.
