@@ -140,6 +140,19 @@ class BinCase(Case):
         self.assertIn("content", smb("ann", f"rename {BIN}/private back; get back/plan:note -"))
         self.assertEqual((home / "back/plan").stat().st_uid, 1234)
 
+        opened = self.directory("office/opened", 0o700)
+        for name in ["secret", "public"]:
+            (opened / name).write_text("content")
+            (opened / name).chmod(0o644)
+            (opened / name).unlink()
+            opened.chmod(0o755)
+        self.assertIn("content", smb("bob", f"get opened/{BIN}/public -"))
+        self.assertIn("NOT_FOUND", smb("bob", f"get opened/{BIN}/secret -"))
+        self.assertIn("ACCESS_DENIED", smb("bob", f"get opened/{BIN}/~earlier/secret -"))
+        self.assertEqual(self.listed("/office/opened/"), ["public", "secret"])
+        self.bin("restore", "office/opened/secret")
+        self.assertEqual(os.listdir(opened), ["secret"])
+
         for name in ["key.db", "key"] * 2:
             (home / name).write_text("secret")
             (home / name).unlink()

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{Cred, FileId, FileKind, FsError, FsId, Name};
 use vfs::audit::{Origin, Protocol};
-use vfs::{Ctx, Lookup, Rename, RenameHow, Vfs};
+use vfs::{Ctx, Rename, RenameHow, Vfs};
 
 const DEFAULT: BinSettings = BinSettings { enabled: false, keep_seconds: 30 * 86_400 };
 const KEEP_SECONDS_MAX: u64 = 36_500 * 86_400;
@@ -60,7 +60,6 @@ fn is_displaced(listed: &Name, file: FileId, original: &str) -> bool {
 /// The entries whose old paths are at or below one path. A displaced entry matches by either of its names.
 struct Selection {
     files: Arc<Frontend>,
-    shared: Arc<Coherent>,
     walk: BinWalk,
     top: String,
     /// The directory whose bin is being walked, and its path.
@@ -79,7 +78,7 @@ impl Selection {
                 };
             }
             let path = format!("{}{}", self.origin_path, joined(&entry.names));
-            if self.includes(&path, &entry).await.map_err(unavailable)? {
+            if self.includes(&path, &entry) {
                 return Ok(Some((path, entry)));
             }
         }
@@ -87,44 +86,15 @@ impl Selection {
     }
 
     /// Whether the entry that is listed as `path` is at or below the top.
-    async fn includes(&self, path: &str, entry: &BinEntry) -> Result<bool, FsError> {
-        let wanted: Vec<&str> = self.top.split('/').collect();
+    fn includes(&self, path: &str, entry: &BinEntry) -> bool {
         let listed: Vec<&str> = path.split('/').collect();
         let origin_parts = listed.len() - entry.names.len();
-        for (index, part) in wanted.into_iter().enumerate() {
-            let Some(&name) = listed.get(index) else { return Ok(false) };
-            if name == part {
-                continue;
-            }
-            // Most names need no lookup.
-            let stem = part.split('.').next().unwrap_or_default();
-            if index < origin_parts || !name.starts_with(stem) || !name.contains('~') {
-                return Ok(false);
-            }
-            let depth = index - origin_parts;
-            let Some(file) = self.file_at(entry, depth).await? else { return Ok(false) };
-            if !is_displaced(&entry.names[depth], file, part) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// The file with the name `entry.names[depth]`; `None` if it has left the bin meanwhile.
-    async fn file_at(&self, entry: &BinEntry, depth: usize) -> Result<Option<FileId>, FsError> {
-        if depth + 1 == entry.names.len() {
-            return Ok(Some(entry.attr.file));
-        }
-        let Some(mut dir) = self.files.recycle_bins().bin_of(entry.origin).await? else { return Ok(None) };
-        let (files, ctx) = (Routed::new(self.shared.clone()), Ctx::new(Cred::root()));
-        for name in &entry.names[..=depth] {
-            let found = files.lookup(&ctx, Lookup { dir, name: name.clone() }).await;
-            dir = match found {
-                Err(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => return Ok(None),
-                found => found?.attr.file,
-            };
-        }
-        Ok(Some(dir))
+        self.top.split('/').enumerate().all(|(index, part)| {
+            let was_named = |depth: usize| is_displaced(&entry.names[depth], entry.files[depth], part);
+            listed
+                .get(index)
+                .is_some_and(|name| *name == part || index.checked_sub(origin_parts).is_some_and(was_named))
+        })
     }
 }
 
@@ -145,8 +115,7 @@ impl RecycleBinAdmin {
     async fn select(&self, name: &str, path: &str) -> Result<Selection, ControlError> {
         let (fs, files) = (self.filesystem(name).await?, self.0.files.clone());
         let walk = files.recycle_bins().walk(fs).await.map_err(unavailable)?;
-        let (shared, top) = (self.0.shared.clone(), normalized(path));
-        Ok(Selection { files, shared, walk, top, origin: None, origin_path: String::new() })
+        Ok(Selection { files, walk, top: normalized(path), origin: None, origin_path: String::new() })
     }
 
     /// Moves an entry with the old path `path` out of the recycle bin.
@@ -215,7 +184,7 @@ impl RecycleBinHandler for RecycleBinAdmin {
         let mut selection = self.select(&name, &path.unwrap_or_default()).await?;
         let (mut latest, mut total) = (BTreeMap::new(), DeletedTotal::default());
         while let Some((path, entry)) = selection.next_entry().await? {
-            if entry.names.is_empty() {
+            if entry.is_bin {
                 continue;
             }
             count(&mut total, &entry);
@@ -249,7 +218,7 @@ impl RecycleBinHandler for RecycleBinAdmin {
             });
             let is_top = path.matches('/').count() == selection.top.matches('/').count();
             let is_chosen = request.id.as_ref().is_none_or(|id| *id == id_of(&entry));
-            if is_top && !entry.names.is_empty() && is_chosen && is_later {
+            if is_top && !entry.is_bin && is_chosen && is_later {
                 latest = Some((has_name, entry));
             }
         }
@@ -286,7 +255,7 @@ impl RecycleBinHandler for RecycleBinAdmin {
             // Clocks of owners differ by less than a second. What is deleted later than that stays.
             let is_due = entry.deleted.seconds <= begun + 1
                 || env::steady::is_future(entry.deleted.seconds, env::steady::wall());
-            if is_due && self.0.purge(&entry).await.map_err(unavailable)? && !entry.names.is_empty() {
+            if is_due && self.0.purge(&entry).await.map_err(unavailable)? && !entry.is_bin {
                 count(&mut total, &entry);
             }
         }

@@ -209,9 +209,12 @@ impl RecycleBins<'_> {
             return Ok(None);
         }
         self.state.futile_until.store(0, Ordering::Relaxed);
-        let disposal = match is_kept {
-            true => Disposal::Keep { bin: self.bin_of(dir).await?.map(|bin| bin.ino) },
-            false => Disposal::Prune,
+        let bin = if is_kept { self.bin_of(dir).await?.map(|bin| bin.ino) } else { None };
+        let disposal = match (is_kept, self.core.supports(Feature::SealedBins)) {
+            (true, true) => Disposal::KeepSealing { bin },
+            (true, false) => Disposal::Keep { bin },
+            (false, true) => Disposal::PruneSealing,
+            (false, false) => Disposal::Prune,
         };
         Ok(Some((index.ino, disposal)))
     }

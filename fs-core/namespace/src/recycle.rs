@@ -4,6 +4,9 @@
 //! slot. All bins are entries of the *index*, which is in the system directory. A deleted file moves to the bin of
 //! its directory. When a directory is deleted, its bin takes its name in the bin of its parent, so a deleted tree
 //! comes together again. Neither the index nor a bin is ever split.
+//!
+//! A bin with entries never admits more users. When its directory does, the bin is *sealed*: it keeps its permissions,
+//! and becomes a subdirectory of a new bin. The ordinary lookup then needs both the old and the new permissions.
 
 use crate::commands::remove::remove;
 use crate::inodes::{Reader, Step, Work};
@@ -25,6 +28,10 @@ pub const SETTINGS: &str = "recycle.settings";
 /// The system attribute of a bin that holds its [`Label`].
 pub const LABEL: &str = "recycle.label";
 
+/// The name of a sealed bin in its successor.
+const SEALED: &str = "~earlier";
+/// The bits of a mode that let a user list or search a directory.
+const REACHING_BITS: u16 = 0o555;
 const VERSION: u8 = 1;
 const DEPTH_MAX: usize = 65_536;
 /// The longest extension that stays at the end of a displaced name, with its period.
@@ -114,6 +121,21 @@ pub enum Disposal {
         /// Also fails if it is no directory and has changed after this time.
         unchanged_since: Time,
     },
+    /// As [`Disposal::Keep`], and seals a bin that would admit more users.
+    KeepSealing {
+        /// The bin, if the proposer saw one.
+        bin: Option<InodeId>,
+    },
+    /// As [`Disposal::Prune`], and seals likewise.
+    PruneSealing,
+}
+
+impl Disposal {
+    /// Whether it needs `Feature::SealedBins`.
+    #[must_use]
+    pub fn seals(self) -> bool {
+        matches!(self, Disposal::KeepSealing { .. } | Disposal::PruneSealing)
+    }
 }
 
 /// One of the names in this module.
@@ -230,8 +252,8 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
         return unlink(work);
     };
     let hint = match disposal {
-        Disposal::Keep { bin } => bin,
-        Disposal::Prune => match find(&work.read(), index, seen)? {
+        Disposal::Keep { bin } | Disposal::KeepSealing { bin } => bin,
+        Disposal::Prune | Disposal::PruneSealing => match find(&work.read(), index, seen)? {
             Some(own) if work.read().inode(own)?.size > 0 => None,
             _ => return unlink(work),
         },
@@ -243,7 +265,7 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
     let (reply, ino, mut kept) = match inode.kind {
         FileKind::Directory => {
             let reply = unlink(work)?;
-            let (ino, own) = detach(work, index, seen, &inode)?;
+            let (ino, own) = detach(work, index, seen, &inode, disposal.seals())?;
             (reply, ino, own)
         }
         FileKind::File | FileKind::Symlink if inode.links == 1 => {
@@ -255,7 +277,7 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
         }
         _ => return unlink(work),
     };
-    let (bin_ino, mut bin) = open(work, index, dir, hint)?;
+    let (bin_ino, mut bin) = open(work, index, dir, hint, disposal.seals())?;
     displace(work, bin_ino, &mut bin, name)?;
     work.add_entry(bin_ino, &mut bin, Entry { name: name.clone(), ino, kind: kept.kind })?;
     match &mut kept.body {
@@ -268,10 +290,10 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
     Ok(reply)
 }
 
-/// See [`crate::Action::RefreshBin`].
-pub(crate) fn refresh(work: &mut Work<'_>, index: InodeId, dir: InodeId) -> Step<Reply> {
+/// See [`crate::Action::RefreshBin`] and [`crate::Action::RefreshOrSealBin`].
+pub(crate) fn refresh(work: &mut Work<'_>, index: InodeId, dir: InodeId, seals: bool) -> Step<Reply> {
     if let Some(ino) = find(&work.read(), index, dir)? {
-        let (ino, mut bin) = open(work, index, dir, Some(ino))?;
+        let (ino, mut bin) = open(work, index, dir, Some(ino), seals)?;
         bin.touch(work.now);
         work.put_inode(ino, &bin);
     }
@@ -279,49 +301,105 @@ pub(crate) fn refresh(work: &mut Work<'_>, index: InodeId, dir: InodeId) -> Step
 }
 
 /// Finds or creates the bin of `dir`, with the directory's current permissions. The caller writes it.
-fn open(work: &mut Work<'_>, index: InodeId, dir: InodeId, hint: Option<InodeId>) -> Step<(InodeId, Inode)> {
+fn open(
+    work: &mut Work<'_>,
+    index: InodeId,
+    dir: InodeId,
+    hint: Option<InodeId>,
+    seals: bool,
+) -> Step<(InodeId, Inode)> {
     let model = work.read().directory(dir)?;
     let found = match hint {
         Some(bin) if parent(&work.read(), bin)? == Some(index) => hint,
         _ => find(&work.read(), index, dir)?,
     };
-    let (ino, mut bin) = match found {
-        Some(ino) => (ino, work.read().directory(ino)?),
-        None => {
-            let (ino, mut bin) = create(work, index, dir, &model)?;
-            work.set_system(ino, &mut bin, &name(LABEL)?, Some(Label { dir, deleted: 0 }.encode()))?;
-            let mut all = work.read().directory(index)?;
-            work.add_entry(index, &mut all, Entry { name: name_in_index(dir)?, ino, kind: bin.kind })?;
-            work.put_inode(index, &all);
-            (ino, bin)
+    let mut older = None;
+    if let Some(ino) = found {
+        let mut bin = work.read().directory(ino)?;
+        if !(seals && needs_seal(&work.read(), ino, &bin, dir, &model)?) {
+            mirror(work, ino, &mut bin, &model)?;
+            return Ok((ino, bin));
         }
-    };
+        older = take(work, index, dir)?;
+    }
+    let (ino, mut bin) = create(work, index, dir, &model)?;
+    work.set_system(ino, &mut bin, &name(LABEL)?, Some(Label { dir, deleted: 0 }.encode()))?;
+    let mut all = work.read().directory(index)?;
+    work.add_entry(index, &mut all, Entry { name: name_in_index(dir)?, ino, kind: bin.kind })?;
+    work.put_inode(index, &all);
     mirror(work, ino, &mut bin, &model)?;
+    if let Some(older) = older {
+        seal(work, older, ino, &mut bin)?;
+    }
     Ok((ino, bin))
 }
 
 /// Takes the bin of a deleted directory out of the index, or creates one, to stand for it. The caller writes it.
-fn detach(work: &mut Work<'_>, index: InodeId, dir: InodeId, model: &Inode) -> Step<(InodeId, Inode)> {
-    let mut all = work.read().directory(index)?;
-    let (ino, mut bin) = match work.find(index, &all, &name_in_index(dir)?)? {
-        Some((cookie, entry)) => {
-            work.remove_entry(index, &mut all, cookie, &entry)?;
-            work.put_inode(index, &all);
-            // Directories change their parents only under the lease of renames.
-            let key = keys::renames(work.fs);
-            let mut lease = work.read().record::<Renames>(&key)?.unwrap_or_default();
-            lease.count = lease.count.saturating_add(1);
-            work.put(&key, &lease);
-            (entry.ino, work.read().directory(entry.ino)?)
-        }
-        None => create(work, index, dir, model)?,
+fn detach(
+    work: &mut Work<'_>,
+    index: InodeId,
+    dir: InodeId,
+    model: &Inode,
+    seals: bool,
+) -> Step<(InodeId, Inode)> {
+    let own = take(work, index, dir)?;
+    let is_sealed = match &own {
+        Some((ino, bin)) => seals && needs_seal(&work.read(), *ino, bin, dir, model)?,
+        None => false,
+    };
+    let ((ino, mut bin), older) = match own {
+        Some(own) if !is_sealed => (own, None),
+        older => (create(work, index, dir, model)?, older),
     };
     mirror(work, ino, &mut bin, model)?;
+    if let Some(older) = older {
+        seal(work, older, ino, &mut bin)?;
+    }
     (bin.btime, bin.extension.flags) = (model.btime, model.extension.flags.without(Flags::PROTECTING));
     bin.touch(work.now);
     let label = Label { dir, deleted: work.now.seconds };
     work.set_system(ino, &mut bin, &name(LABEL)?, Some(label.encode()))?;
     Ok((ino, bin))
+}
+
+/// Takes the bin of `dir` out of the index, if it has one. The caller gives it a new parent.
+fn take(work: &mut Work<'_>, index: InodeId, dir: InodeId) -> Step<Option<(InodeId, Inode)>> {
+    let mut all = work.read().directory(index)?;
+    let Some((cookie, entry)) = work.find(index, &all, &name_in_index(dir)?)? else { return Ok(None) };
+    work.remove_entry(index, &mut all, cookie, &entry)?;
+    work.put_inode(index, &all);
+    // Directories change their parents only under the lease of renames.
+    let key = keys::renames(work.fs);
+    let mut lease = work.read().record::<Renames>(&key)?.unwrap_or_default();
+    lease.count = lease.count.saturating_add(1);
+    work.put(&key, &lease);
+    Ok(Some((entry.ino, work.read().directory(entry.ino)?)))
+}
+
+/// Whether the permissions of `model`, the directory `dir`, may show an entry of its bin to a further user.
+fn needs_seal(read: &Reader<'_>, ino: InodeId, bin: &Inode, dir: InodeId, model: &Inode) -> Step<bool> {
+    let admits_no_more = (bin.uid, bin.gid) == (model.uid, model.gid)
+        && bin.extension.acl == model.extension.acl
+        && model.mode.0 & !bin.mode.0 & REACHING_BITS == 0;
+    if admits_no_more || bin.size == 0 {
+        return Ok(false);
+    }
+    // A sealed bin protects itself, so changes without a deletion in between add no levels.
+    match read.entry(ino, bin.as_directory()?, &name(SEALED)?)? {
+        Some((_, only)) if bin.size == 1 => Ok(label(read, only.ino)?.is_none_or(|label| label.dir != dir)),
+        _ => Ok(true),
+    }
+}
+
+/// Makes the `older` bin the first entry of the new `bin`, which the caller writes.
+fn seal(work: &mut Work<'_>, older: (InodeId, Inode), ino: InodeId, bin: &mut Inode) -> Step<()> {
+    let (older_ino, mut older) = older;
+    work.add_entry(ino, bin, Entry { name: name(SEALED)?, ino: older_ino, kind: older.kind })?;
+    older.as_directory_mut()?.parent = ino;
+    older.touch(work.now);
+    work.join_project(older_ino, &mut older, bin.extension.project)?;
+    work.put_inode(older_ino, &older);
+    Ok(())
 }
 
 fn create(work: &mut Work<'_>, index: InodeId, dir: InodeId, model: &Inode) -> Step<(InodeId, Inode)> {

@@ -4,7 +4,7 @@
 use super::{RecycleBins, is_of_file_protocol};
 use namespace::queries::directory;
 use namespace::{Action, Exists, recycle};
-use types::{Attr, Cred, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
+use types::{Attr, Cred, Feature, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
 use vfs::{Ctx, Open, OpenTarget};
 
 impl RecycleBins<'_> {
@@ -30,6 +30,7 @@ impl RecycleBins<'_> {
     }
 
     /// Gives `bin` the permissions and the project that its directory has now. Returns whether it had others.
+    /// The directory may then have a new bin, with `bin` sealed in it.
     ///
     /// # Errors
     /// [`FsError::Stale`] if either has been removed, and any error of the shards.
@@ -40,7 +41,10 @@ impl RecycleBins<'_> {
             return Ok(false);
         }
         let (index, _) = self.in_use(dir.fs).await?.ok_or(FsError::Stale)?;
-        let action = Action::RefreshBin { index: index.ino, dir: dir.ino };
+        let action = match self.core.supports(Feature::SealedBins) {
+            true => Action::RefreshOrSealBin { index: index.ino, dir: dir.ino },
+            false => Action::RefreshBin { index: index.ino, dir: dir.ino },
+        };
         self.core.propose_as(Cred::root(), dir.fs, action).await.map(|_| true)
     }
 
@@ -63,8 +67,14 @@ impl RecycleBins<'_> {
         }
         let Some(bin) = self.bin_of(dir).await? else { return Ok(None) };
         // A crash may have come between a change of the directory's permissions and that of the bin's.
-        let refreshed = self.refresh(dir, bin).await;
-        match refreshed.and(Box::pin(self.core.attr(bin)).await) {
+        let current = match self.refresh(dir, bin).await {
+            Ok(true) => self.bin_of(dir).await?,
+            Ok(false) => Some(bin),
+            Err(FsError::Stale) => None,
+            Err(error) => return Err(error),
+        };
+        let Some(bin) = current else { return Ok(None) };
+        match Box::pin(self.core.attr(bin)).await {
             Err(FsError::Stale) => Ok(None),
             found => Ok(Some((recycle::name(RECYCLE_BIN_NAME)?, found?))),
         }

@@ -25,8 +25,14 @@ pub struct BinEntry {
     pub deleted: Time,
     /// The directory whose bin it is in.
     pub origin: FileId,
-    /// Its path in that bin; empty for the bin itself.
+    /// Its path in that bin, without the sealed bins on the way; empty for the bin itself.
     pub names: Vec<Name>,
+    /// The file that has each of these names.
+    pub files: Vec<FileId>,
+    /// For a directory, the directory whose deleted entries it has taken.
+    stands_for: Option<InodeId>,
+    /// Whether it is a whole bin, sealed or not. A sealed bin has the path of the directory that holds it.
+    pub is_bin: bool,
 }
 
 impl BinEntry {
@@ -98,15 +104,24 @@ impl BinWalk {
                 None => FileId { ino: label.ok_or(FsError::Io)?.dir, ..level.dir },
             };
             let deleted = label.map_or(attr.ctime, |label| Time { seconds: label.deleted, nanoseconds: 0 });
-            let entry = BinEntry { dir: level.dir, name, attr, deleted, origin, names: Vec::new() };
+            let stands_for = label.map(|label| label.dir);
+            let is_bin = level
+                .entry
+                .as_ref()
+                .is_none_or(|above| stands_for.is_some() && above.stands_for == stands_for);
+            let (names, files) = (Vec::new(), Vec::new());
+            let entry =
+                BinEntry { dir: level.dir, name, attr, deleted, origin, names, files, stands_for, is_bin };
             if entry.attr.kind != FileKind::Directory {
                 break entry;
             }
             self.levels.push(Level::new(entry.attr.file, Some(entry)));
         };
         let above = self.levels.iter().filter_map(|level| level.entry.as_ref());
-        let names = above.chain([&found]).skip(1).map(|entry| entry.name.clone()).collect();
-        found.names = names;
+        let path = above.chain([&found]).filter(|entry| !entry.is_bin);
+        let (names, files): (Vec<Name>, Vec<FileId>) =
+            path.map(|entry| (entry.name.clone(), entry.attr.file)).unzip();
+        (found.names, found.files) = (names, files);
         Ok(Some(found))
     }
 }

@@ -39,6 +39,63 @@ fn a_purge_spares_a_tree_that_has_been_restored() {
     assert!(matches!(apply(&mut map, purge), Ok(Reply::Removed { removed, .. }) if removed.links == 0));
 }
 
+fn chmod(map: &mut MemoryMap, ino: InodeId, mode: u16) {
+    let set = SetAttr { mode: Some(Mode(mode)), ..SetAttr::default() };
+    apply(map, Action::SetAttr { ino, set, may_write: false, if_ctime: None }).unwrap();
+}
+
+fn walk(map: &MemoryMap, uid: u32, from: InodeId, path: &str) -> Option<InodeId> {
+    path.split('/').try_fold(from, |ino, part| {
+        let found =
+            queries::directory::lookup(map, &Cred::user(uid, uid), FileId { fs: FS, ino }, &name(part));
+        found.ok().map(|(ino, _)| ino)
+    })
+}
+
+#[test]
+fn an_entry_needs_the_permissions_of_its_deletion_and_the_present_ones() {
+    const SEALING: Disposal = Disposal::KeepSealing { bin: None };
+    // A refresh, a further deletion or the deletion of the directory may be the first to see the change.
+    for first in ["refresh", "deletion", "rmdir"] {
+        let (mut map, root) = (filesystem(), InodeId::ROOT);
+        let index = made(apply(&mut map, create(name("index"), NodeSpec::Directory)));
+        let tree = made(apply(&mut map, create(name("tree"), NodeSpec::Directory)));
+        let delete = |map: &mut MemoryMap, text: &str| {
+            let file = made(apply(map, create(name(text), NodeSpec::File)));
+            apply(map, rename(root, tree, text)).unwrap();
+            apply(map, removal(index, tree, text, file, SEALING)).unwrap();
+            file
+        };
+        let refresh =
+            |map: &mut MemoryMap| apply(map, Action::RefreshOrSealBin { index, dir: tree }).unwrap();
+        chmod(&mut map, tree, 0o700);
+        let secret = delete(&mut map, "secret");
+        chmod(&mut map, tree, 0o755);
+        if first == "refresh" {
+            for mode in [0o711, 0o755] {
+                chmod(&mut map, tree, mode);
+                refresh(&mut map);
+            }
+        }
+        if first != "rmdir" {
+            let later = delete(&mut map, "later");
+            chmod(&mut map, tree, 0o700);
+            refresh(&mut map);
+            assert_eq!(
+                [0, 7].map(|uid| walk(&map, uid, bin(&map, index, tree), "later")),
+                [Some(later), None]
+            );
+            chmod(&mut map, tree, 0o755);
+        }
+        apply(&mut map, removal(index, root, "tree", tree, SEALING)).unwrap();
+        let of_root = bin(&map, index, root);
+        apply(&mut map, rename(of_root, root, "tree")).unwrap();
+        let restored = found(&map, &name("tree")).unwrap();
+        let path = if first == "rmdir" { "~earlier/secret" } else { "~earlier/~earlier/secret" };
+        assert_eq!([0, 7].map(|uid| walk(&map, uid, restored, path)), [Some(secret), None], "{first}");
+    }
+}
+
 #[test]
 fn a_retry_gets_the_first_reply_and_deletes_nothing_more() {
     let (mut map, dir) = (filesystem(), InodeId::ROOT);

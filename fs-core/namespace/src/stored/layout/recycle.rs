@@ -21,5 +21,7 @@ enums! {
         0 => Keep { bin: Option<InodeId> },
         1 => Prune,
         2 => Purge { unchanged_since: Time },
+        3 => KeepSealing { bin: Option<InodeId> },
+        4 => PruneSealing,
     }
 }

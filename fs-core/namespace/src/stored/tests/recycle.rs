@@ -11,10 +11,17 @@ fn the_recycle_bin_is_frozen() {
     let recycle =
         Recycle { dir, name: name("a").unwrap(), directory: true, seen, keep: false, index, disposal };
     assert_eq!(Action::Recycle(recycle.clone()).required_version(), 7);
+    let sealing = Action::Recycle(Recycle { disposal: Disposal::PruneSealing, ..recycle.clone() });
     frozen(Action::Recycle(recycle), "d8010701610108000901");
     frozen(Action::RefreshBin { index, dir }, "d9010907");
     frozen(Disposal::Keep { bin: Some(seen) }, "000108");
     frozen(Disposal::Purge { unchanged_since: Time { seconds: 1, nanoseconds: 3 } }, "020203");
+    frozen(Disposal::KeepSealing { bin: Some(seen) }, "030108");
+    frozen(Disposal::PruneSealing, "04");
+    frozen(Action::RefreshOrSealBin { index, dir }, "da010907");
+    for action in [sealing, Action::RefreshOrSealBin { index, dir }] {
+        assert_eq!(action.required_version(), 13);
+    }
     let settings = BinSettings { enabled: true, keep_seconds: 5 };
     assert_eq!(settings.encode(), b"\x01\x01\0\0\0\0\0\0\0\x05"[..]);
     let label = Label { dir, deleted: 5 };
