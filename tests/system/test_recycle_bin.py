@@ -102,6 +102,7 @@ class BinCase(Case):
         (home / "a/b/link").symlink_to("nowhere")
         os.chown(home / "a", 7, 8)
         os.setxattr(home / "a/1", "user.note", b"kept")
+        os.setxattr(home / "a", "user.note", b"kept too")
         before = tree(home)
         for restore in [lambda: (self.top / BIN / "tree").rename(home), lambda: self.bin("restore", "/tree/")]:
             shutil.rmtree(home)
@@ -110,6 +111,7 @@ class BinCase(Case):
             restore()
             self.assertEqual(tree(home), before)
         self.assertEqual(os.getxattr(home / "a/1", "user.note"), b"kept")
+        self.assertEqual(os.getxattr(home / "a", "user.note"), b"kept too")
 
     def check_smb(self):
         home, private = self.directory("office"), self.directory("office/private", 0o755)

@@ -8,6 +8,8 @@
 //! A bin with entries never admits more users. When its directory does, the bin is *sealed*: it keeps its permissions,
 //! and becomes a subdirectory of a new bin. The ordinary lookup then needs both the old and the new permissions.
 
+pub(crate) mod attributes;
+
 use crate::commands::remove::remove;
 use crate::inodes::{Reader, Step, Work};
 use crate::keys;
@@ -121,12 +123,13 @@ pub enum Disposal {
         /// Also fails if it is no directory and has changed after this time.
         unchanged_since: Time,
     },
-    /// As [`Disposal::Keep`], and seals a bin that would admit more users.
+    /// As [`Disposal::Keep`], and seals a bin that would admit more users. A directory keeps its extended
+    /// attributes and streams.
     KeepSealing {
         /// The bin, if the proposer saw one.
         bin: Option<InodeId>,
     },
-    /// As [`Disposal::Prune`], and seals likewise.
+    /// As [`Disposal::Prune`], with the same additions.
     PruneSealing,
 }
 
@@ -262,9 +265,11 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
             return if is_due { unlink(work) } else { Err(FsError::Busy.into()) };
         }
     };
-    let (reply, ino, mut kept) = match inode.kind {
+    let hands_over = disposal.seals() && inode.kind == FileKind::Directory && inode.xattrs > 0 && !keep;
+    let (mut reply, ino, mut kept) = match inode.kind {
         FileKind::Directory => {
-            let reply = unlink(work)?;
+            // As an orphan, it keeps its attributes until they are handed over.
+            let reply = remove(work, place, dir, name, directory, seen, keep || hands_over)?;
             let (ino, own) = detach(work, index, seen, &inode, disposal.seals())?;
             (reply, ino, own)
         }
@@ -287,6 +292,10 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
     work.join_project(ino, &mut kept, bin.extension.project)?;
     work.put_inode(ino, &kept);
     work.put_inode(bin_ino, &bin);
+    if hands_over && let Reply::Removed { removed, .. } = &mut reply {
+        removed.kept = false;
+        removed.drain = attributes::hand_over(work, place.of(dir).slot(), seen, ino)?;
+    }
     Ok(reply)
 }
 
@@ -344,6 +353,8 @@ fn detach(
 ) -> Step<(InodeId, Inode)> {
     let own = take(work, index, dir)?;
     let is_sealed = match &own {
+        // Attributes that a client has given the bin, beside its label, could collide with the directory's.
+        Some((_, bin)) if seals && bin.xattrs > 1 && model.xattrs > 0 => true,
         Some((ino, bin)) => seals && needs_seal(&work.read(), *ino, bin, dir, model)?,
         None => false,
     };

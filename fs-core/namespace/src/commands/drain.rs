@@ -6,6 +6,7 @@ use crate::inodes::{Step, Work};
 use crate::keys;
 use crate::outcome::{Failure, Reply};
 use crate::records::{Inode, Intent};
+use crate::recycle::attributes;
 use types::InodeId;
 
 /// Extended attributes removed in one step.
@@ -24,7 +25,8 @@ pub(crate) fn drop_orphan(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
 
 /// One step of what is left to be done about `ino`.
 pub(crate) fn drain(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
-    Ok(Reply::Drained { more: stream::drain_step(work, ino)? || step(work, ino)? })
+    let more = attributes::drain_step(work, ino)? || stream::drain_step(work, ino)? || step(work, ino)?;
+    Ok(Reply::Drained { more })
 }
 
 /// Does one step; says whether another is needed.

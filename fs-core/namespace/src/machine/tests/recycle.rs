@@ -97,6 +97,37 @@ fn an_entry_needs_the_permissions_of_its_deletion_and_the_present_ones() {
 }
 
 #[test]
+fn a_deleted_directory_keeps_its_attributes_and_streams() {
+    // The deletion moves few, and the drain moves many.
+    for count in [1_usize, 70] {
+        let (mut map, root) = (filesystem(), InodeId::ROOT);
+        let index = made(apply(&mut map, create(name("index"), NodeSpec::Directory)));
+        let ino = made(apply(&mut map, create(name("tree"), NodeSpec::Directory)));
+        for number in 0..count {
+            let text = format!("user.{number}");
+            made(apply(&mut map, Action::CreateStream { ino, name: name(&text) }));
+            let (name, value) = (XattrName::new(text.clone().into_bytes()).unwrap(), Some(Bytes::from(text)));
+            apply(&mut map, Action::SetXattr { ino, name, value, must_exist: None }).unwrap();
+        }
+        let describe = |map: &MemoryMap, ino: InodeId| {
+            let (file, cred) = (FileId { fs: FS, ino }, Cred::root());
+            let names = queries::xattr::list(map, &cred, file).unwrap();
+            let values: Vec<_> =
+                names.iter().map(|name| queries::xattr::get(map, &cred, file, name).unwrap()).collect();
+            (names, values, queries::stream::list(map, file, None).unwrap())
+        };
+        let before = describe(&map, ino);
+        assert_eq!((before.0.len(), before.2.len()), (count, count));
+        apply(&mut map, removal(index, root, "tree", ino, Disposal::KeepSealing { bin: None })).unwrap();
+        let heir = walk(&map, 0, bin(&map, index, root), "tree").unwrap();
+        assert_eq!(describe(&map, heir) == before, count == 1);
+        while apply(&mut map, Action::Drain { ino }).unwrap() == (Reply::Drained { more: true }) {}
+        assert_eq!(describe(&map, heir), before);
+        assert_eq!(map.get(&keys::inode(FileId { fs: FS, ino })).unwrap(), None);
+    }
+}
+
+#[test]
 fn a_retry_gets_the_first_reply_and_deletes_nothing_more() {
     let (mut map, dir) = (filesystem(), InodeId::ROOT);
     let index = made(apply(&mut map, create(name("index"), NodeSpec::Directory)));
