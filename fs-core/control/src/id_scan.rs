@@ -1,7 +1,8 @@
 //! The document `id-scan`, which says whether the files are yet to be scanned for the ids of deleted accounts.
 //!
 //! Before cluster version 8, a deleted user or group left no record, and its id could be given out again. No cluster
-//! knows its first version, so each that is upgraded scans its files once. A new cluster has no such document.
+//! knows its first version, so each that is upgraded scans its files once, unless it has never had a local account.
+//! A new cluster has no such document.
 
 use crate::documents::Documents;
 use crate::snapshot;

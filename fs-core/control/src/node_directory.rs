@@ -24,12 +24,13 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";
 /// The state files of a single node, which joining makes obsolete.
-const SINGLE_NODE_FILES: [&str; 16] = [
+const SINGLE_NODE_FILES: [&str; 17] = [
     "head-session",
     "authority",
     "mount-tokens",
     "replications",
     "replicas",
+    crate::id_scan::DOCUMENT,
     "cluster-map",
     "exports",
     "s3-keys",

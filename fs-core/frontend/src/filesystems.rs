@@ -2,7 +2,8 @@
 
 use crate::{Frontend, propose};
 use env::Random;
-use namespace::queries::{accounts, highest_id};
+use map::OrderedMap;
+use namespace::queries::{Answer, accounts, highest_id};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -11,6 +12,21 @@ use types::{FsError, FsId, Slot};
 /// Inodes in one step of a scan for ids, and the pause that leaves the processor to clients.
 const SCAN_STEP: usize = 1024;
 const SCAN_PAUSE: Duration = Duration::from_millis(2);
+const SCAN_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Waits for a shard that has no owner, so that a fail-over does not make a long scan begin again.
+async fn scan_step<T>(
+    frontend: &Frontend,
+    query: impl Fn(&dyn OrderedMap) -> Answer<T> + Copy,
+) -> Result<T, FsError> {
+    loop {
+        match frontend.query_stale(query).await {
+            Err(FsError::Delay) => {}
+            done => return done,
+        }
+        tokio::time::sleep(SCAN_RETRY_PAUSE).await;
+    }
+}
 
 impl Frontend {
     /// Finds the filesystem `name`, or creates it with a root owned by the superuser.
@@ -64,13 +80,13 @@ impl Frontend {
     pub async fn highest_ids(&self, ids: Range<u32>) -> Result<Vec<(String, u32)>, FsError> {
         let (mut highest, mut next) = (BTreeMap::<FsId, Option<u32>>::new(), Some(Slot(0)));
         while let Some(from) = next
-            && let Some(slot) = self.query_stale(|map| accounts::used_slot(map, from)).await?
+            && let Some(slot) = scan_step(self, |map| accounts::used_slot(map, from)).await?
         {
-            for fs in self.query_stale(|map| accounts::filesystems_in(map, slot)).await? {
+            for fs in scan_step(self, |map| accounts::filesystems_in(map, slot)).await? {
                 let mut spans = highest_id::spans(fs, slot).to_vec();
                 while let Some(span) = spans.pop() {
                     let (found, rest) =
-                        self.query_stale(|map| highest_id::page(map, &span, &ids, SCAN_STEP)).await?;
+                        scan_step(self, |map| highest_id::page(map, &span, &ids, SCAN_STEP)).await?;
                     let known = highest.entry(fs).or_default();
                     *known = found.max(*known);
                     if let Some(rest) = rest {
@@ -82,7 +98,7 @@ impl Frontend {
             tokio::task::consume_budget().await;
             next = slot.0.checked_add(1).map(Slot);
         }
-        let all = self.query_stale(namespace::queries::inode::filesystems).await?;
+        let all = scan_step(self, namespace::queries::inode::filesystems).await?;
         Ok(all.into_iter().filter_map(|fs| Some((fs.name, (*highest.get(&fs.id)?)?))).collect())
     }
 

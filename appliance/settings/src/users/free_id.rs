@@ -23,6 +23,11 @@ impl UserStore {
         self.groups.update(raise).await
     }
 
+    /// The names of the node's documents with the users and the groups. Each is absent until its first change.
+    pub fn documents(&self) -> [String; 2] {
+        [self.rows.stored_name(), self.groups.stored_name()]
+    }
+
     /// The highest default id that a deleted user or group may have had.
     pub(super) fn highest_retired_id(&self) -> Option<u32> {
         self.groups.rows().iter().find(|row| row.retired).map(|row| row.gid)
