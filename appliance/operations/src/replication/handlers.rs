@@ -56,7 +56,7 @@ fn require_writable(site: &Site, name: &str, fs: FsId) -> Result<(), ControlErro
 
 /// Two sources with one token would replace each other's files in the replica, and both report success.
 fn require_unused_token(site: &Site, row: &SourceRow) -> Result<(), ControlError> {
-    match site.local.sources.rows().into_iter().find(|it| it.fs() != row.fs() && it.token == row.token) {
+    match site.local.sources.rows().into_iter().find(|it| it.fs() != row.fs() && it.shares_token_with(row)) {
         Some(other) => Err(conflict(format!(
             "{} uses this token: run `plexus replication accept` at the receiver for each filesystem",
             other.filesystem

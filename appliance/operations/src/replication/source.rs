@@ -284,11 +284,11 @@ async fn round(site: &Site, row: &SourceRow) -> Result<(), ControlError> {
     }
     outcome.map_err(refused)?;
     let (name, since) = (snapshot.name.clone(), snapshot.created.seconds);
-    let token = row.token.clone();
+    let (token, renewed) = (row.token.clone(), link.renewed_token());
     let confirm = move |old: Option<SourceRow>| -> Result<Option<SourceRow>, ControlError> {
         Ok(match old {
             Some(old) if old.token == token => {
-                Some(SourceRow { confirmed: Some(name.clone()), since, ..old })
+                Some(SourceRow { token: renewed.clone(), confirmed: Some(name.clone()), since, ..old })
             }
             other => other,
         })

@@ -5,6 +5,7 @@ use admin::errors::{conflict, invalid};
 use admin::{ControlError, ReplicaPolicy, SetReplication};
 use bytes::Bytes;
 use control::documents::Documents;
+use control::tokens::ReplicationToken;
 use env::SpawnOn;
 use heads::{Heads, TenantHeads};
 use node::cluster_node::{ClusterNode, Standalone};
@@ -51,6 +52,12 @@ impl SourceRow {
 
     pub(super) fn fs(&self) -> FsId {
         FsId(self.filesystem_id)
+    }
+
+    /// Whether both tokens are for one replica. Their trust anchors may differ.
+    pub(super) fn shares_token_with(&self, other: &SourceRow) -> bool {
+        let credentials = |row: &SourceRow| row.token.parse::<ReplicationToken>().ok().map(|token| token.0);
+        credentials(self).is_some_and(|own| Some(own) == credentials(other))
     }
 
     pub(super) fn change(&mut self, request: SetReplication) -> Result<(), ControlError> {

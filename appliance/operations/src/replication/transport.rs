@@ -5,7 +5,7 @@ use admin::ControlError;
 use admin::errors::{conflict, invalid};
 use bytes::Bytes;
 use control::tokens::ReplicationToken;
-use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration, Trust};
+use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration, SenderCredentials, Trust};
 use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,8 @@ pub(super) fn reply(outcome: Result<Bytes, String>) -> (Reply, Bytes) {
 /// The source's end.
 pub(super) struct Uplink {
     client: Client<Call, Reply>,
+    credentials: SenderCredentials,
+    trust: Trust,
     /// Bytes per second; 0 for no limit.
     bandwidth: u64,
     /// When the limit has allowed all requests so far.
@@ -82,19 +84,32 @@ impl Uplink {
         is_encrypted: bool,
         sent_bytes: Arc<AtomicU64>,
     ) -> Result<Uplink, ControlError> {
-        let token = row.token.parse::<ReplicationToken>().map_err(|error| invalid(error.to_string()))?;
-        let mut errors = Vec::new();
+        let ReplicationToken(credentials, anchor) =
+            row.token.parse::<ReplicationToken>().map_err(|error| invalid(error.to_string()))?;
+        let (trust, mut errors) = (Trust::new(anchor), Vec::new());
         for host in &row.to {
-            match timeout(CONNECT_TIMEOUT, greet(host, &token, is_encrypted)).await {
+            match timeout(CONNECT_TIMEOUT, greet(host, &credentials, &trust, is_encrypted)).await {
                 Ok(Ok(client)) => {
                     let paced_until = Mutex::new(Instant::now());
-                    return Ok(Uplink { client, bandwidth: row.bandwidth, paced_until, sent_bytes });
+                    return Ok(Uplink {
+                        client,
+                        credentials,
+                        trust,
+                        bandwidth: row.bandwidth,
+                        paced_until,
+                        sent_bytes,
+                    });
                 }
                 Ok(Err(why)) => errors.push(format!("{host}: {why}")),
                 Err(_) => errors.push(format!("{host}: no answer")),
             }
         }
         Err(conflict(format!("cannot replicate to {}", errors.join("; "))))
+    }
+
+    /// The token, with the newest trust anchor that the receiver has reported.
+    pub(super) fn renewed_token(&self) -> String {
+        ReplicationToken(self.credentials.clone(), self.trust.anchor()).to_string()
     }
 
     pub(super) async fn request(&self, request: Request, payload: Bytes) -> Result<Bytes, String> {
@@ -133,13 +148,14 @@ async fn exchange(
 
 async fn greet(
     host: &str,
-    token: &ReplicationToken,
+    credentials: &SenderCredentials,
+    trust: &Trust,
     is_encrypted: bool,
 ) -> Result<Client<Call, Reply>, String> {
     let mut last = "it has no address".to_owned();
     let hosts = [host.to_owned()];
     for address in client::resolve_hosts(&hosts, config::CLUSTER_PORT).await? {
-        match token.0.connect::<Call, Reply>(address, Trust::new(token.1), SERVICE, limits(32)).await {
+        match credentials.connect::<Call, Reply>(address, trust.clone(), SERVICE, limits(32)).await {
             Ok(client) => {
                 let hello = Call { key: None, request: Request::Hello { is_encrypted } };
                 exchange(&client, hello, Bytes::new(), CONNECT_TIMEOUT).await?;
@@ -212,5 +228,45 @@ impl Handler<Call, Reply> for Relay {
 
     fn gone(&self, peer: &Peer) {
         self.senders.lock().retain(|other| other.connection != peer.connection);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use control::authority::Authority;
+    use fabric::{Identity, Port};
+
+    struct Accepting;
+
+    impl Handler<Call, Reply> for Accepting {
+        async fn handle(&self, _: &Peer, _: Call, _: Bytes) -> (Reply, Bytes) {
+            reply(Ok(Bytes::new()))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_renewed_token_refuses_a_receiver_without_the_newest_anchor() {
+        let now = admin::unix_now();
+        let authority = Authority::create(&[1; 16], now).unwrap();
+        let identity = Identity::new(&authority.issue(1, now).unwrap()).unwrap();
+        let port = Port::new(identity.clone(), Arc::new(|_| true));
+        let _service =
+            port.register::<Call, Reply, Accepting>(SERVICE, Access::Senders, Arc::new(Accepting), limits(1));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let to = vec![listener.local_addr().unwrap().to_string()];
+        tokio::spawn(async move { port.serve(listener, std::future::pending()).await });
+
+        let token = ReplicationToken(authority.issue_for_sender(now).unwrap(), None).to_string();
+        let first = SourceRow { to, token, ..SourceRow::default() };
+        identity.set_anchor_keys([(1, [7; 32])].into());
+        let token = Uplink::connect(&first, false, Arc::default()).await.unwrap().renewed_token();
+        let renewed = SourceRow { token, ..first.clone() };
+        assert!(renewed.token != first.token && renewed.shares_token_with(&first));
+        assert!(Uplink::connect(&renewed, false, Arc::default()).await.is_ok());
+
+        identity.set_anchor_keys([].into());
+        let refusal = Uplink::connect(&renewed, false, Arc::default()).await.err().unwrap();
+        assert!(refusal.message.contains("cannot prove"), "{}", refusal.message);
     }
 }
