@@ -183,7 +183,7 @@ impl BinSweeper {
         while let Some(entry) = next_readable(&mut walk, &mut failures).await? {
             // An administrator may correct the time during a long pass.
             let Some(keep_seconds) = bins.keep_seconds(fs).await? else { break };
-            if entry.names.is_empty() {
+            if entry.is_bin {
                 // A directory's project changes without a request.
                 recycle::refresh(&self.shared, entry.origin, false).await;
                 self.try_purge(&entry, &mut failures).await?;
@@ -202,7 +202,7 @@ impl BinSweeper {
     fn gain(&self, shortage: Shortage, entry: &BinEntry) -> Option<u64> {
         let attr = &entry.attr;
         let is_linked = attr.kind != FileKind::Directory && attr.links > 1;
-        let frees = u64::from(!(is_linked || entry.names.is_empty() || attr.flags.has(Flags::PROTECTING)));
+        let frees = u64::from(!(is_linked || entry.is_bin || attr.flags.has(Flags::PROTECTING)));
         match shortage {
             Shortage::Data { .. } if attr.kind == FileKind::Directory => None,
             Shortage::Data { .. } => Some(frees * attr.used),
@@ -353,7 +353,7 @@ impl BinSweeper {
                 let is_due = age > youngest || (age == youngest && wanted > 0);
                 let Some(gain) = gain_of(&entry).filter(|_| is_due) else { continue };
                 let Some(is_purged) = logged(self.try_purge(&entry, &mut failures).await) else { break };
-                purged += u64::from(is_purged && !entry.names.is_empty());
+                purged += u64::from(is_purged && !entry.is_bin);
                 let sum = gained.entry(fs).or_default();
                 *sum = sum.saturating_add(gain * u64::from(is_purged));
                 if is_purged && age == youngest {

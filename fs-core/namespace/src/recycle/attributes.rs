@@ -12,9 +12,10 @@ use crate::records::{Inode, Intent};
 use bytes::Bytes;
 use types::{FileKind, InodeId, Slot};
 
-/// One step moves this many attributes and streams, and stops at the value that exceeds these bytes.
+/// One step moves this many attributes and streams, and stops at the value that exceeds these bytes. That value and
+/// the next may have 64 KiB each, a snapshot needs copies, and the deletion must still fit into a transaction.
 const STEP_RECORDS: usize = 32;
-const STEP_BYTES: usize = 32 << 10;
+const STEP_BYTES: usize = 4 << 10;
 /// An import's record describes one inode, and would let the import delete a directory that a user has restored.
 const IMPORT_RECORD: &[u8] = b"trusted.plexus.origin.1";
 
