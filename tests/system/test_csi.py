@@ -185,7 +185,7 @@ class StalledServers(DriverCase):
         wait_for(call.__name__, attempt)
         return results[0]
 
-    def check_late_write(self, node: Daemon, process: subprocess.Popen[bytes]) -> None:
+    def check_late_write(self, node: Daemon, process: subprocess.Popen[bytes], returns: bool = False) -> None:
         def overwrite(handle: bytes, data: str) -> list[bytearray]:
             return [xdr(22, handle), xdr(38, bytearray(16), 0, 0, 2, data)]
 
@@ -211,6 +211,10 @@ class StalledServers(DriverCase):
         self.retry(self.driver.detach, volume)
         self.retry(self.driver.attach, volume, OTHER_NODE, ONCE)
         self.retry(new.in_session, *overwrite(new_handle, "new"))
+        if returns:
+            self.retry(self.driver.detach, volume, OTHER_NODE)
+            self.retry(lambda: self.driver.attach(volume, access=ONCE))
+            self.plexus("export", "set", f"/{volume}", "--ports", "any")
         process.send_signal(signal.SIGCONT)
         # A heads process that has lost its node ends without a reply.
         with contextlib.suppress(ConnectionError):
@@ -230,6 +234,9 @@ class StalledServers(DriverCase):
 
     def test_a_stalled_node_does_not_write_for_a_detached_machine(self) -> None:
         self.check_late_write(self.nodes[1], self.nodes[1].process)
+
+    def test_a_stalled_node_does_not_write_for_an_address_that_is_attached_again(self) -> None:
+        self.check_late_write(self.nodes[1], self.nodes[1].process, returns=True)
 
 
 @long_run("kubernetes")

@@ -198,13 +198,13 @@ impl Loaded {
         let configured = Arc::new(Mutex::new(self.configured));
         let (current, rows) = (configured.clone(), Arc::downgrade(&self.rows));
         server.refresh_exports_with(move || Some(rows.upgrade()?.refreshed_revision()));
-        self.rows.publish_to(move |set| {
+        self.rows.publish_with_predecessor(move |set, before| {
             let mut lists = Lists { configured: current.lock().clone(), set: set.to_vec() };
             for reason in lists.drop_overlapped() {
                 tracing::warn!("an export of this node's configuration is not served: {reason}");
             }
             match lists.table() {
-                Ok(table) => server.set_exports(table),
+                Ok(table) => server.set_exports_after(table, before.revision, before.may_skip),
                 Err(error) => tracing::error!(%error, "exports not changed"),
             }
         });
@@ -215,7 +215,7 @@ impl Loaded {
 impl Exports {
     /// Puts the changes of other nodes in force.
     pub fn refresh(&self) {
-        self.rows.refresh();
+        self.rows.refreshed_revision();
     }
 
     fn lists(&self) -> Lists {

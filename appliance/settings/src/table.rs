@@ -42,12 +42,23 @@ enum Storage {
 }
 
 type Change<R> = Box<dyn FnMut(&mut Vec<R>) -> Result<(), ControlError> + Send>;
-type Publish<R> = Box<dyn Fn(&[R]) + Send + Sync>;
+type Publish<R> = Box<dyn Fn(&[R], Predecessor) + Send + Sync>;
+
+/// What is known of the rows that newly published ones replace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Predecessor {
+    /// A revision of the documents at which they were still in force.
+    pub(crate) revision: u64,
+    /// This node may have missed other rows in between.
+    pub(crate) may_skip: bool,
+}
 
 struct State<R> {
     /// The last version of the document that was read; 0 for none, and for a file.
     version: u64,
-    /// Why that version cannot be decoded. `rows` are then those of an earlier one.
+    /// The newest revision of the documents whose changes the rows are known to have.
+    revision: u64,
+    /// Why the version cannot be decoded. `rows` are then those of an earlier one.
     unreadable: Option<String>,
     rows: Vec<R>,
     publish: Option<Publish<R>>,
@@ -93,7 +104,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     }
 
     fn new(storage: Storage, format: Format<R>, rows: Vec<R>) -> Arc<Table<R>> {
-        let state = Mutex::new(State { version: 0, unreadable: None, rows, publish: None });
+        let state = Mutex::new(State { version: 0, revision: 0, unreadable: None, rows, publish: None });
         let table = Arc::new(Table { format, storage, state, changing: Arc::default() });
         registry::add(table.stored_name(), Arc::<Table<R>>::downgrade(&table));
         table
@@ -112,7 +123,15 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
 
     /// Passes all rows to `publish`, now and after each change. `publish` must not call this table.
     pub fn publish_to(&self, publish: impl Fn(&[R]) + Send + Sync + 'static) {
-        self.refresh();
+        self.publish_with_predecessor(move |rows, _| publish(rows));
+    }
+
+    /// Like [`Table::publish_to`], and also passes what the rows replace.
+    pub(crate) fn publish_with_predecessor(
+        &self,
+        publish: impl Fn(&[R], Predecessor) + Send + Sync + 'static,
+    ) {
+        self.refreshed_revision();
         self.state.lock().publish = Some(Box::new(publish));
         self.republish();
     }
@@ -143,24 +162,32 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     pub(crate) fn refreshed_revision(&self) -> u64 {
         let Storage::Cluster(documents) = &self.storage else { return 0 };
         let revision = *documents.changes().borrow();
-        self.refresh();
+        self.refresh_at(revision);
         revision
     }
 
     /// Publishes this node's copy of the document, if it is newer than the rows.
     pub fn refresh(&self) {
+        self.refresh_at(0);
+    }
+
+    /// This node has the documents of `revision`.
+    fn refresh_at(&self, revision: u64) {
         let Storage::Cluster(documents) = &self.storage else { return };
-        let Some(document) = documents.get(self.format.name) else { return };
+        let document = documents.get(self.format.name);
         let mut state = self.state.lock();
-        if document.version <= state.version {
-            return;
-        }
+        let known = state.revision;
+        state.revision = known.max(revision);
+        let Some(document) = document.filter(|it| it.version > state.version) else { return };
+        // A document's version is the revision that its change has made.
+        let predecessor = Predecessor { revision: known, may_skip: document.version > known + 1 };
         state.version = document.version;
+        state.revision = state.revision.max(document.version);
         let text = str::from_utf8(&document.content).map_err(|error| error.to_string());
         match text.and_then(|text| (self.format.decode)(self.format.name, text)) {
             Ok(rows) => {
                 (state.rows, state.unreadable) = (rows, None);
-                state.publish();
+                state.publish_after(predecessor);
             }
             // A file is read only when the table is opened, which then fails.
             Err(reason) if !self.is_replicated() => state.unreadable = Some(reason),
@@ -288,7 +315,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
 
     /// The newest version that this node has, with its rows.
     fn current(&self) -> Result<(u64, Vec<R>), TableError> {
-        self.refresh();
+        self.refreshed_revision();
         let state = self.state.lock();
         match &state.unreadable {
             None => Ok((state.version, state.rows.clone())),
@@ -310,8 +337,12 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
 
 impl<R> State<R> {
     fn publish(&self) {
+        self.publish_after(Predecessor { revision: self.revision, may_skip: false });
+    }
+
+    fn publish_after(&self, predecessor: Predecessor) {
         if let Some(publish) = &self.publish {
-            publish(&self.rows);
+            publish(&self.rows, predecessor);
         }
     }
 }
@@ -375,6 +406,24 @@ pub(crate) mod tests {
             Ok(())
         };
         table.update(push).await
+    }
+
+    #[tokio::test]
+    async fn a_node_knows_when_it_may_have_missed_a_change() {
+        let documents = Arc::default();
+        let [writer, reader] = [(); 2].map(|()| numbers(&documents).unwrap());
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let published = seen.clone();
+        reader.publish_with_predecessor(move |_, before| {
+            published.lock().push((before.revision, before.may_skip))
+        });
+        for changes in [1, 2, 1] {
+            for _ in 0..changes {
+                push(&writer, 1, 1).await.unwrap();
+            }
+            reader.refreshed_revision();
+        }
+        assert_eq!(*seen.lock(), [(0, false), (0, false), (1, true), (3, false)]);
     }
 
     #[tokio::test]

@@ -16,8 +16,12 @@ impl ClientId {
 
 /// A head's decision to serve a caller, which a change of the settings can withdraw.
 pub trait Admission: std::fmt::Debug + Send + Sync {
-    /// The head's revision of the cluster's documents, if the decision still holds under them.
+    /// The revision of the cluster's documents up to which the decision is known to have held without a break.
+    /// `None` if it does not hold now.
     fn confirm(&self) -> Option<u64>;
+
+    /// An owner has refused that revision as older than a fence. If it cannot rise, the decision no longer holds.
+    fn note_outdated(&self);
 }
 
 /// On whose behalf, and as which change of which client.

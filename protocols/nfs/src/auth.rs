@@ -35,6 +35,8 @@ pub(crate) struct Link {
     pub(crate) local: SocketAddr,
     pub(crate) service: Service,
     pub(crate) is_datagram: bool,
+    /// The generation of the exports in which the connection was opened.
+    pub(crate) generation: u64,
     /// The back channel.
     pub(crate) line: Arc<Line>,
 }
@@ -246,7 +248,7 @@ impl Shared {
             Sender::Kerberos(_) | Sender::Nobody => export.anonymous(),
         };
         Ok(FileRef {
-            admission: crate::admission::of(self, caller.peer, &export),
+            admission: crate::admission::of(self, &caller.link, &export),
             export,
             root,
             file,

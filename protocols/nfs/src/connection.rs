@@ -62,6 +62,7 @@ pub(crate) async fn run(
     stream: TcpStream,
     peer: SocketAddr,
     service: Service,
+    generation: u64,
     shutdown: Shutdown,
 ) {
     let Ok(local) = stream.local_addr() else { return };
@@ -73,7 +74,7 @@ pub(crate) async fn run(
     let line = Line::new(replies.downgrade());
     let broken = Arc::clone(&line.broken);
     let reader = BufReader::with_capacity(READ_AT_ONCE, reader);
-    let link = Link { peer: client, local, service, is_datagram: false, line: Arc::clone(&line) };
+    let link = Link { peer: client, local, service, is_datagram: false, generation, line: Arc::clone(&line) };
     let reading = read_requests(&shared, reader, &link, replies, &broken);
     let result = tokio::select! {
         result = reading => result,

@@ -1,5 +1,6 @@
 //! What is served to whom, and the pseudo directories that lead there (RFC 8881 section 7.3).
 
+use crate::admission::History;
 use crate::subtree::HandleKey;
 use serve::{Export, Squash};
 use std::net::IpAddr;
@@ -24,6 +25,7 @@ pub enum ExportError {
 #[derive(Clone, Debug, Default)]
 pub struct ExportTable {
     exports: Vec<Arc<Exported>>,
+    pub(crate) history: Arc<History>,
 }
 
 /// An export and what is known of it at run time.
@@ -110,7 +112,13 @@ impl ExportTable {
             }
             table.push(Arc::new(Exported { rules, id, parts, root: Mutex::new(None) }));
         }
-        Ok(ExportTable { exports: table })
+        Ok(ExportTable { exports: table, history: Arc::default() })
+    }
+
+    /// See [`crate::Server::set_exports_after`].
+    pub(crate) fn replace(&mut self, new: ExportTable, revision: u64, may_skip: bool) {
+        self.history = Arc::new(History::after(self, &new, revision, may_skip));
+        self.exports = new.exports;
     }
 
     /// The export that stands in file handles as `id`.

@@ -1,6 +1,6 @@
 //! The server: what all connections share.
 
-use crate::admission::Refresh;
+use crate::admission::{AcceptGeneration, Refresh};
 use crate::auth::Service;
 use crate::clients::{Bounds, Client, Clients, Ended};
 use crate::connection;
@@ -181,15 +181,23 @@ impl Server {
         let limits =
             Limits { connections: self.shared.config.connections, drain: DRAIN, ..Limits::default() };
         let shared = &self.shared;
+        let accepted = AcceptGeneration::new(shared);
         let connections = port.serve(limits, shutdown, |stream, peer, shutdown| {
             let is_own = stream.local_addr().is_ok_and(|local| !is_foreign(local.ip().to_canonical()));
-            let shared = Arc::clone(shared);
+            let (shared, generation) = (Arc::clone(shared), accepted.get());
             async move {
                 if is_own {
-                    connection::run(shared, stream, peer, Service::Nfs, shutdown).await;
+                    connection::run(shared, stream, peer, Service::Nfs, generation, shutdown).await;
                 }
             }
         });
+        let connections = async {
+            tokio::select! {
+                biased;
+                () = connections => {}
+                () = accepted.follow(shared) => {}
+            }
+        };
         tokio::select! {
             () = connections => {}
             () = shared.expire_forever() => {}
@@ -249,7 +257,13 @@ impl Server {
     /// Replaces the exports. Handles of exports that are gone become stale, and NFSv4 clients lose their state
     /// in the exports that no longer admit them.
     pub fn set_exports(&self, exports: ExportTable) {
-        self.shared.exports.send_replace(exports);
+        self.set_exports_after(exports, 0, false);
+    }
+
+    /// Like [`Server::set_exports`], for a server whose changes can be fenced. The former exports were still in force at
+    /// this `revision` of the cluster's documents. `may_skip`: there may have been others in between.
+    pub fn set_exports_after(&self, exports: ExportTable, revision: u64, may_skip: bool) {
+        self.shared.exports.send_modify(|table| table.replace(exports, revision, may_skip));
     }
 }
 

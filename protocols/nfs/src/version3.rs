@@ -1,5 +1,6 @@
 //! The sockets that NFSv3 needs besides the NFS listener: UDP for NLM and NSM, and rpcbind.
 
+use crate::admission::ALWAYS_CURRENT;
 use crate::auth::{Link, Service};
 use crate::line::Line;
 use crate::outlet::WeakOutlet;
@@ -60,7 +61,14 @@ impl Server {
                 Rpcbind::Own(listener, socket) => {
                     let limits = Limits { connections: RPCBIND_CONNECTIONS_MAX, ..Limits::default() };
                     let connections = serve::run(listener, limits, stopped.clone(), |stream, peer| {
-                        connection::run(Arc::clone(shared), stream, peer, service, stopped.clone())
+                        connection::run(
+                            Arc::clone(shared),
+                            stream,
+                            peer,
+                            service,
+                            ALWAYS_CURRENT,
+                            stopped.clone(),
+                        )
                     });
                     tokio::select! {
                         () = connections => {}
@@ -103,6 +111,7 @@ async fn serve_datagrams(shared: &Arc<Shared>, socket: UdpSocket, service: Servi
             local,
             service,
             is_datagram: true,
+            generation: ALWAYS_CURRENT,
             line: Arc::clone(&line),
         };
         let (shared, socket, call) =
