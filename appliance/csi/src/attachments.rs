@@ -11,7 +11,7 @@ use crate::{names, records, sealing};
 use reqwest::Method;
 use serde_json::json;
 use std::path::Path;
-use tonic::{Code, Result, Status};
+use tonic::{Result, Status};
 
 /// The directory of records that has a file for each attached node.
 pub(crate) fn directory(volume: &str) -> String {
@@ -109,14 +109,14 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
 }
 
 /// Waits until no late write of a detached node can take effect. A cluster without `Feature::Fences` cannot
-/// ensure that.
+/// ensure that, and Kubernetes does not say whether it detaches by force. So the detachment waits for the upgrade.
 async fn fence(api: &Api, volume: &str) -> Result<()> {
     match api.send(Method::POST, &format!("filesystems/{volume}/fence"), String::new()).await {
-        Err(error) if error.code() == Code::NotFound || error.message().contains("needs cluster version") => {
-            eprintln!("volume {volume} is detached without a fence: {}", error.message());
-            Ok(())
-        }
-        fenced => fenced.map(drop),
+        Err(error) if error.message().contains("there is no such route") => Err(Status::failed_precondition(
+            "this release of Plexus cannot fence a machine: upgrade the nodes",
+        )),
+        // The filesystem may have been deleted by hand.
+        reply => found(reply).map(drop),
     }
 }
 
