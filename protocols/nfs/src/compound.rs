@@ -221,9 +221,8 @@ fn is_remembered(args: &Args) -> bool {
         | Args::Write(_)
         | Args::Allocate(_)
         | Args::Deallocate(_)
+        | Args::Copy(_)
         | Args::Clone(_) => true,
-        // Without a count, the reply would depend on the present size of the source.
-        Args::Copy(copy) => copy.count != 0,
         _ => false,
     }
 }
@@ -444,13 +443,15 @@ impl Compound<'_> {
         if !is_remembered(&args) {
             return Err(Status::DeadSession);
         }
+        let is_uncounted = matches!(&args, Args::Copy(copy) if copy.count == 0);
         let reply = self.run_op(args).await.map_err(|status| match status {
             Status::Delay | UNCERTAIN => status,
             // What fails now had not been done then: it would not be looked at again.
             _ => Status::DeadSession,
         })?;
         self.answered = true;
-        Ok(reply)
+        // The length of that copy is not recorded, and a repetition could erase later writes.
+        if is_uncounted { Err(Status::Io) } else { Ok(reply) }
     }
 
     /// Remembers the reply in its slot.

@@ -91,6 +91,23 @@ impl Compound<'_> {
         Ok(Ctx { client, request: Some(request), again, impatient: true, ..file.ctx() })
     }
 
+    /// Whether an earlier try of this request may have taken effect.
+    pub(crate) fn is_repeated(&self) -> bool {
+        self.slot.as_ref().is_some_and(|slot| slot.doubtful || slot.session.is_former())
+    }
+
+    /// Writes, unless an earlier try of this request has done so.
+    pub(crate) async fn write_once(&self, ctx: &Ctx, request: vfs::Write) -> vfs::FsResult<vfs::WriteReply> {
+        if self.is_repeated() && !ctx.again {
+            let again = Ctx { again: true, ..ctx.clone() };
+            match self.vfs().write(&again, request.clone()).await {
+                Err(types::FsError::NotDone) => {}
+                first => return first,
+            }
+        }
+        self.vfs().write(ctx, request).await
+    }
+
     /// A directory as this request finds it.
     pub(crate) fn sight(&self, attr: &Attr) -> Result<Sight, Status> {
         let slot = self.slot.as_ref().ok_or(Status::OpNotInSession)?;

@@ -2,12 +2,17 @@
 
 use crate::compound::{Compound, FileRef, OrStatus};
 use crate::state::Need;
+use crate::status::UNCERTAIN;
+use bytes::Bytes;
 use nfs_wire::{CopyArgs, CopyOk, CopyRequirements, StableHow, Stateid, Status, WriteResponse};
 use types::{ByteRange, FsError, limits};
-use vfs::{CloneRange, Durability, OpenId, Read, Verifier, Write, WriteOffset};
+use vfs::{CloneRange, Durability, OpenId, Read, Verifier, Write, WriteOffset, WriteReply};
 
 /// Bytes that one COPY moves; the client asks again for the rest (section 15.2.3).
-const COPY_BYTES_MAX: u64 = 16 << 20;
+const COPY_BYTES_MAX: u64 = 16 * PIECE_BYTES;
+const PIECE_BYTES: u64 = limits::IO_BYTES_MAX as u64;
+/// The index of a piece is in the step of its identity, above the steps of the largest compound.
+const PIECE_SHIFT: u32 = 10;
 
 struct Ends {
     from: FileRef,
@@ -64,7 +69,9 @@ fn ends(c: &Compound<'_>, args: &CopyArgs) -> Result<Ends, Status> {
 async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<bool, Status> {
     let block = limits::BLOCK_BYTES as u64;
     let aligned = [args.src_offset, args.dst_offset, count].iter().all(|n| n.is_multiple_of(block));
-    if !aligned {
+    // Without a count, alignment depends on the size that the source had at the first try.
+    let may_have_cloned = args.count == 0 && c.gives_first_answers();
+    if !aligned && !may_have_cloned {
         return Ok(false);
     }
     let request = CloneRange {
@@ -78,46 +85,69 @@ async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u6
     };
     match c.vfs().clone_range(&c.change(&ends.to, 0)?, request).await {
         Ok(()) => Ok(true),
-        Err(FsError::NotSupported | FsError::Invalid) => Ok(false),
+        Err(FsError::NotSupported | FsError::Invalid | FsError::NotDone) => Ok(false),
         Err(error) => Err(crate::status::status(error)),
     }
 }
 
+/// Copies in pieces, each with an identity of its own. A short count reports the pieces that are done.
 async fn copy_bytes(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<CopyOk, Status> {
-    // The pieces have no identity of their own, so there is no first reply.
-    if c.gives_first_answers() {
-        return Err(Status::DeadSession);
-    }
-    let ctx = c.ctx(&ends.to)?;
-    let mut done: u64 = 0;
-    let mut verifier: Option<Verifier> = None;
+    let (mut done, mut last) = (0_u64, None);
     while done < count {
-        let length = (count - done).min(limits::IO_BYTES_MAX as u64) as u32;
-        let offset = args.src_offset + done;
-        let read = Read { file: ends.from.file, open: ends.from_open, offset, length };
-        let data = c.vfs().read(&ctx, read).await.or_status()?.data;
-        if data.is_empty() {
-            break;
+        let piece = ByteRange::new(done, (count - done).min(PIECE_BYTES));
+        match copy_piece(c, ends, args, piece, piece.end == count).await {
+            Ok(written) => (done, last) = (piece.end, Some(written)),
+            Err(status) => {
+                let is_undone =
+                    if c.is_repeated() { status == Status::DeadSession } else { status != UNCERTAIN };
+                if done == 0 || !is_undone {
+                    return Err(status);
+                }
+                break;
+            }
         }
-        let length = data.len() as u64;
-        let offset = WriteOffset::At(args.dst_offset + done);
-        let durability = Durability::Unstable;
-        let write = Write { file: ends.to.file, open: ends.to_open, offset, data, durability };
-        let written = c.vfs().write(&ctx, write).await.or_status()?;
-        done += length;
-        if *verifier.get_or_insert(written.verifier) != written.verifier {
-            // What was written before may be lost: the client has to begin again.
+    }
+    let (committed, verifier) = match last {
+        Some(WriteReply { durability: Durability::Unstable, verifier, .. }) => {
+            (StableHow::Unstable, verifier)
+        }
+        Some(WriteReply { verifier, .. }) => (StableHow::FileSync, verifier),
+        None if c.gives_first_answers() => return Err(Status::DeadSession),
+        None => {
+            let request = vfs::Commit { file: ends.to.file, range: ByteRange::new(args.dst_offset, 1) };
+            (StableHow::Unstable, c.vfs().commit(&c.ctx(&ends.to)?, request).await.or_status()?.verifier)
+        }
+    };
+    Ok(reply(done, committed, c.shared.write_verifier(verifier)))
+}
+
+/// Copies one piece, whose offset counts from the start of the copy.
+async fn copy_piece(
+    c: &Compound<'_>,
+    ends: &Ends,
+    args: &CopyArgs,
+    piece: ByteRange,
+    is_last: bool,
+) -> Result<WriteReply, Status> {
+    let mut ctx = c.change(&ends.to, 1)?;
+    if let Some(id) = &mut ctx.request {
+        id.step |= ((piece.offset / PIECE_BYTES) as u16) << PIECE_SHIFT;
+    }
+    let mut data = Bytes::new();
+    if !ctx.again {
+        let (offset, length) = (args.src_offset + piece.offset, piece.len() as u32);
+        let read = Read { file: ends.from.file, open: ends.from_open, offset, length };
+        data = c.vfs().read(&c.ctx(&ends.to)?, read).await.or_status()?.data;
+        // The source has shrunk. A piece is written whole or not at all, because its length is not recorded.
+        if data.len() as u64 != piece.len() {
             return Err(Status::Delay);
         }
     }
-    let verifier = match verifier {
-        Some(verifier) => verifier,
-        None => {
-            let request = vfs::Commit { file: ends.to.file, range: ByteRange::new(args.dst_offset, 1) };
-            c.vfs().commit(&ctx, request).await.or_status()?.verifier
-        }
-    };
-    Ok(reply(done, StableHow::Unstable, c.shared.write_verifier(verifier)))
+    // An owner remembers only the latest unstable write of a channel.
+    let durability = if is_last && !ctx.again { Durability::Unstable } else { Durability::File };
+    let offset = WriteOffset::At(args.dst_offset + piece.offset);
+    let write = Write { file: ends.to.file, open: ends.to_open, offset, data, durability };
+    c.write_once(&ctx, write).await.or_status()
 }
 
 fn reply(count: u64, committed: StableHow, verifier: Verifier) -> CopyOk {

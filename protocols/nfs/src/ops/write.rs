@@ -28,7 +28,7 @@ pub(super) async fn write(c: &mut Compound<'_>, args: WriteArgs) -> Result<Write
         client.state().table.retire_segments(file.file, &[Need::Write]);
         c.shared.fence_segments(client, file.file).await?;
     }
-    let written = c.vfs().write(&c.change(&file, 0)?, request).await;
+    let written = c.write_once(&c.change(&file, 0)?, request).await;
     if written.is_err() {
         delegations::refused(c, args.stateid);
     }

@@ -127,6 +127,47 @@ async fn what_was_not_done_is_not_done_in_a_former_session() {
 }
 
 #[tokio::test]
+async fn a_repeated_copy_reports_its_durable_pieces_and_erases_no_later_write() {
+    const MIB: u64 = 1 << 20;
+    for count in [MIB + 3, 0] {
+        let model = Arc::new(Model::new());
+        let first = start(&model, config(1)).await;
+        let (mut client, mut other) =
+            (Client::new(first.address, "a").await, Client::new(first.address, "b").await);
+        let ((from, _), (to, _)) = (client.open("from", "o").await, client.open("to", "o").await);
+        assert!(client.on(&from, write(Stateid::ANONYMOUS, MIB, b"end")).await.is_ok());
+        let copy = Args::Copy(CopyArgs {
+            src_stateid: Stateid::ANONYMOUS,
+            dst_stateid: Stateid::ANONYMOUS,
+            src_offset: 0,
+            dst_offset: 1,
+            count,
+            consecutive: true,
+            synchronous: true,
+            source_server: xdr::List::default(),
+        });
+        let ops = vec![putfh(&from), Args::Savefh(()), putfh(&to), copy];
+        let copied = |mut outcomes: Vec<Outcome>| match outcomes.pop().unwrap() {
+            Ok(Reply::Copy(copy)) => Ok(copy.response.count),
+            other => Err(other.unwrap_err()),
+        };
+        assert_eq!(copied(client.run(ops.clone()).await), Ok(MIB + 3));
+        assert!(other.on(&to, write(Stateid::ANONYMOUS, 1, b"new")).await.is_ok());
+        first.stop().await;
+        model.restart();
+        let second = start(&model, config(2)).await;
+        let mut client = client.reconnect(second.address).await;
+        // NFS4ERR_BADSESSION would make the client copy everything again.
+        assert_eq!(copied(client.again(ops).await), if count == 0 { Err(Status::Io) } else { Ok(MIB) });
+        let (ctx, name) = (Ctx::new(types::Cred::root()), Name::new(b"to".to_vec()).unwrap());
+        let file = model.lookup(&ctx, Lookup { dir: model.root(), name }).await.unwrap().attr.file;
+        let read = vfs::Read { file, open: None, offset: 1, length: 3 };
+        assert_eq!(model.read(&ctx, read).await.unwrap().data, "new");
+        second.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn a_reply_lost_twice_is_given_in_the_third_life() {
     let (model, second, mut client, first) = answered_in_a_former_life(vec![mkdir("made")]).await;
     let file = client.file.clone().unwrap();
