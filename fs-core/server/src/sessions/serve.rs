@@ -333,6 +333,14 @@ impl Handler<Call, Answer> for Service {
                 tracing::warn!(who = ?peer.who, "mount refused: its release is older than 0.12; upgrade its program");
                 Answer::Done(Err(FsError::NotSupported), None)
             }
+            // Such a mount may repeat a change whose reply was lost. It still sends what it has acknowledged.
+            Call::Request {
+                ctx,
+                request: Request::Write(_) | Request::Allocate(_) | Request::CloneRange(_),
+                remark: None,
+            } if !ctx.restores && !ctx.again && self.vfs.mount_list.is_old_client(ctx.client, peer) => {
+                Answer::Done(Err(FsError::ReadOnly), None)
+            }
             Call::Request { mut ctx, request, remark } => {
                 ctx.origin = Some(origin_of(peer));
                 let request = wire::join_request(&ctx, request, payload);

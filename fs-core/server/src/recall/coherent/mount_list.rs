@@ -22,7 +22,7 @@ pub struct MountClient {
 struct Connected {
     peer: Peer,
     since: Instant,
-    /// It has not sent [`rpc::wire::Call::Revision`] since its greeting.
+    /// It has not sent [`rpc::wire::Call::Revision`] on this connection.
     is_old: bool,
     /// Makes its service greet it as unknown, so that it restores its state.
     forget: Box<dyn FnOnce() + Send>,
@@ -36,7 +36,10 @@ pub(crate) struct MountList {
 impl MountList {
     pub(crate) fn connected(&self, client: ClientId, peer: &Peer, forget: impl FnOnce() + Send + 'static) {
         let (peer, forget) = (peer.clone(), Box::new(forget));
-        self.connected.lock().insert(client, Connected { peer, since: Instant::now(), is_old: true, forget });
+        let mut connected = self.connected.lock();
+        let is_old =
+            connected.get(&client).is_none_or(|it| it.is_old || it.peer.connection != peer.connection);
+        connected.insert(client, Connected { peer, since: Instant::now(), is_old, forget });
     }
 
     pub(crate) fn disconnected(&self, peer: &Peer) {
@@ -53,6 +56,14 @@ impl MountList {
     /// Whether the mount on this connection is of release 0.9 or earlier. Later ones greet as 0.12 does.
     pub(crate) fn is_old(&self, peer: &Peer) -> bool {
         self.connected.lock().values().any(|mount| mount.is_old && mount.peer.connection == peer.connection)
+    }
+
+    /// Like [`Self::is_old`], without a search.
+    pub(crate) fn is_old_client(&self, client: ClientId, peer: &Peer) -> bool {
+        self.connected
+            .lock()
+            .get(&client)
+            .is_some_and(|it| it.is_old && it.peer.connection == peer.connection)
     }
 }
 

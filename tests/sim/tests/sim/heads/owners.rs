@@ -464,6 +464,10 @@ async fn an_old_mount_is_refused_by_one_owner_and_by_several() {
     let mount = Call::Request { ctx: of(7), request, remark: None };
     call(hello).await;
     assert!(matches!(call(mount.clone()).await, Answer::Done(Err(FsError::NotSupported), _)));
+    let (file, durability) = (cluster.root, Durability::File);
+    let request = Request::from(Write { file, open: None, offset: At(0), data: Bytes::new(), durability });
+    let write = Call::Request { ctx: of(7), request, remark: None };
+    assert!(matches!(call(write).await, Answer::Done(Err(FsError::ReadOnly), _)));
     call(Call::Revision).await;
     assert!(matches!(call(mount).await, Answer::Done(Ok(_), _)));
     client.close();
