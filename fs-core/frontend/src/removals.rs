@@ -49,6 +49,9 @@ pub(crate) enum RemovalProgress {
     Gone,
     /// It has been removed for clients, but its stripes and some of its snapshots stay for its clones.
     Retired,
+    /// A restore is about to hide it. Its files are usable, but clients must hold no new unsynced writes. Needs
+    /// [`types::Feature::DrainedRestores`].
+    Draining,
 }
 
 /// All removals in progress. Bounded by the number of filesystems.
@@ -146,7 +149,16 @@ impl RemovalState {
         self.state(fs).is_none()
     }
 
+    /// Whether a restore may be about to replace its files.
+    pub(crate) fn is_draining(&self, fs: FsId) -> bool {
+        matches!(self.entry(fs), Some(RemovalProgress::Draining | RemovalProgress::Deciding))
+    }
+
     fn state(&self, fs: FsId) -> Option<RemovalProgress> {
+        self.entry(fs).filter(|state| *state != RemovalProgress::Draining)
+    }
+
+    fn entry(&self, fs: FsId) -> Option<RemovalProgress> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return None;
         }
@@ -178,7 +190,7 @@ impl RemovalState {
         let end = Instant::now() + TIMEOUT;
         loop {
             match self.state(fs) {
-                None => return Ok(()),
+                None | Some(RemovalProgress::Draining) => return Ok(()),
                 Some(RemovalProgress::Gone | RemovalProgress::Retired) => return Err(FsError::Stale),
                 Some(RemovalProgress::Deciding) if Instant::now() > end => return Err(FsError::Delay),
                 Some(RemovalProgress::Deciding) => Box::pin(tokio::time::sleep(PAUSE)).await,
@@ -204,7 +216,7 @@ impl HidingMap<'_> {
     fn hides(&self, key: &[u8]) -> Result<bool, MapError> {
         let Some(removals) = self.removals else { return Ok(false) };
         match keys::parse_fs(key).and_then(|fs| removals.state(fs)) {
-            None => Ok(false),
+            None | Some(RemovalProgress::Draining) => Ok(false),
             Some(RemovalProgress::Retired) => Ok(is_preserved(key) || is_of_copy(key)),
             Some(RemovalProgress::Gone) => Ok(true),
             Some(RemovalProgress::Deciding) => {

@@ -1,8 +1,10 @@
 //! Restoring a filesystem to a snapshot.
 //!
-//! The filesystem is hidden from clients and frozen in the shards, checked for objects under retention, and
-//! then the restore is decided. A crash before the decision abandons it, and after the decision the next run
-//! completes it. Clients get [`FsError::Delay`] meanwhile, and never see a state in between.
+//! First the filesystem is drained of the writes that clients could send or replay later. Then it is hidden from clients,
+//! frozen in the shards and checked for objects under retention, and the restore is decided.
+//!
+//! A crash before the decision abandons it, and after the decision the next run completes it. While the
+//! filesystem is hidden, clients get [`FsError::Delay`], and never see a state in between.
 
 use super::SnapshotInfo;
 use super::Snapshots;
@@ -20,12 +22,15 @@ use namespace::snapshots::queries::changed_keys;
 use namespace::snapshots::records::Restore;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use types::{FsError, FsId, Name, Time};
+use types::{Feature, FsError, FsId, Name, Time};
+use vfs::BoxFuture;
 
 /// Changed keys checked in one step.
 const KEYS: usize = 256;
 /// How long the filesystem stays frozen at least, so that commands prepared before are refused.
 const SETTLE: Duration = Duration::from_secs(1);
+
+type Recall = BoxFuture<'static, Result<(), FsError>>;
 
 /// Why a snapshot was not restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -77,6 +82,22 @@ impl Snapshots<'_> {
         name: &str,
         force: bool,
     ) -> Result<SnapshotInfo, RestoreError> {
+        self.restore_snapshot_after(fs, name, force, Box::pin(async { Ok(()) })).await
+    }
+
+    /// Like [`Self::restore_snapshot`]. With [`Feature::DrainedRestores`], it first runs `recall`, which must leave no client
+    /// with an unsynced write. All owners and their successors report [`Self::is_draining`] from before `recall` begins.
+    ///
+    /// # Errors
+    /// Also those of `recall`.
+    #[env::boxed]
+    pub async fn restore_snapshot_after(
+        &self,
+        fs: FsId,
+        name: &str,
+        force: bool,
+        recall: Recall,
+    ) -> Result<SnapshotInfo, RestoreError> {
         let (number, info) = self.snapshot(fs, name)?;
         self.writable(fs)?;
         let this = self.core.clone();
@@ -87,6 +108,7 @@ impl Snapshots<'_> {
             }
             // While an owner is absent, hiding the filesystem would only hold up its clients.
             this.peers().on_all_owners(Upkeep::AwaitReplays).await?;
+            this.snapshots().drain_clients(fs, recall).await?;
             this.snapshots().hide_for_restore(fs);
             let decided = this.snapshots().decide_restore(fs, number, force).await;
             let settled = this.snapshots().settle_restore(fs).await;
@@ -94,6 +116,28 @@ impl Snapshots<'_> {
             Ok(decided.and(settled.map_err(RestoreError::Fs)))
         });
         restoring.await?.map(|()| info)
+    }
+
+    /// Whether a restore is near, so that clients must neither buffer nor retain new writes to the filesystem.
+    #[must_use]
+    pub fn is_draining(self, fs: FsId) -> bool {
+        self.core.removals().is_draining(fs)
+    }
+
+    /// After a success, the filesystem stays draining until it is hidden.
+    async fn drain_clients(self, fs: FsId, recall: Recall) -> Result<(), FsError> {
+        if !self.core.supports(Feature::DrainedRestores) {
+            return Ok(());
+        }
+        self.core.removals().set(fs, Some(RemovalProgress::Draining));
+        let mut drained = self.core.peers().await_all_owners().await;
+        if drained.is_ok() {
+            drained = recall.await;
+        }
+        if drained.is_err() {
+            self.core.removals().end_hiding(fs, None).await;
+        }
+        drained
     }
 
     /// Makes all operations on the live files wait, as they do while the removal of a filesystem is undecided.

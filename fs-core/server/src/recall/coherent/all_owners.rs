@@ -1,7 +1,7 @@
 //! Recalls in a whole filesystem, which every owner carries out for its own files.
 
 use super::Coherent;
-use super::snapshots::nobody;
+use super::snapshots::{nobody, recall_unsynced};
 use frontend::{OwnerCall, Topic, retrying};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,8 @@ pub(super) enum Recall {
     CacheLeases(FsId),
     /// All of these, SMB leases, and the writes that clients would replay.
     Everything(FsId),
+    /// The right to buffer writes, and the writes that clients would replay. Needs [`types::Feature::DrainedRestores`].
+    Unsynced(FsId),
 }
 
 impl OwnerCall for Recall {
@@ -71,6 +73,7 @@ impl Coherent {
     async fn recall_own(&self, recall: Recall) -> Result<(), FsError> {
         match recall {
             Recall::BufferedWrites(fs) => self.fetch_own_buffered(fs).await?,
+            Recall::Unsynced(fs) => recall_unsynced(self, fs).await?,
             Recall::Delegations(fs) => self.take_back(fs).await,
             Recall::CacheLeases(fs) => self.gone(fs).await,
             Recall::Everything(fs) => {

@@ -77,6 +77,7 @@ impl Coherent {
         let _reported = super::open_leases::recall(self, ctx, is_exclusive.then_some(request.file))
             .await
             .map_err(|_| NotDelegated::Contended)?;
+        let is_in_use = move || is_in_use() || super::snapshots::is_draining(self, request.file.fs);
         let given = self.delegating.delegate(ctx, request, is_in_use).await?;
         let what = Leased::Attributes(request.file);
         if request.kind.is_alone() && self.leases.lock().lasts_for_others(self.now(), ctx.client, what) {

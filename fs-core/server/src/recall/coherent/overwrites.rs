@@ -144,6 +144,8 @@ impl Coherent {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone_for(ctx, writer, request.effects()).await?;
         debug_assert!(alone.using.is_some(), "a write runs only after the recall of delegations");
+        // The write is registered by now, so the recall of a restore that begins later finds it.
+        let may_retain = ctx.restores || !super::snapshots::is_draining(self, file.fs);
         let outcome = alone.make(|| self.inner.write(writer, request)).await;
         let mut reply = page_caches::unless_failed(self, ctx, file, outcome).await?;
         let (range, mut sequence) = (ByteRange::new(reply.offset, bytes), 0);
@@ -151,7 +153,7 @@ impl Coherent {
         if let Some(replacing) = alone.replacing.first().filter(|_| self.listeners.has(ctx.client)) {
             if reply.durability != Durability::Unstable {
                 replacing.done(ctx.client);
-            } else if let Some(retained) = self.unsynced.written(replacing, range) {
+            } else if may_retain && let Some(retained) = self.unsynced.written(replacing, range) {
                 sequence = retained;
             } else {
                 Box::pin(self.inner.commit(ctx, Commit { file, range })).await?;

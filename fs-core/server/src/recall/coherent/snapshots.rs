@@ -30,6 +30,31 @@ pub(super) fn nobody() -> Ctx {
     Ctx { client: NOBODY, ..Ctx::new(Cred::root()) }
 }
 
+/// Whether a restore is near. Writes are then made durable at once, and no delegation is granted.
+pub(super) fn is_draining(this: &Coherent, fs: FsId) -> bool {
+    this.frontend.as_ref().is_some_and(|frontend| frontend.snapshots().is_draining(fs))
+}
+
+/// Returns when no mount or head session can send or replay an acknowledged write to a filesystem that is draining.
+/// One that does not answer is fenced.
+pub(super) async fn recall_unsynced(this: &Coherent, fs: FsId) -> Result<(), FsError> {
+    let ctx = nobody();
+    this.all_are_back(&ctx).await?;
+    let mut files = this.delegating.files_in(fs);
+    files.retain(|file| this.delegating.is_buffered(NOBODY, *file));
+    let buffered: Vec<_> = files.into_iter().map(|file| (file, Need::Change)).collect();
+    this.delegating.clear(&ctx, &buffered).await?;
+    discard_retained(this, fs).await
+}
+
+async fn discard_retained(this: &Coherent, fs: FsId) -> Result<(), FsError> {
+    let ctx = nobody();
+    for file in this.unsynced.files_in(fs) {
+        this.replace(&ctx, &[(file, Need::Change)], Overwrite::Of(ByteRange::ALL)).await?;
+    }
+    Ok(())
+}
+
 impl Coherent {
     /// Has all clients send the writes that they have buffered under a delegation.
     ///
@@ -107,7 +132,9 @@ impl Coherent {
             this.recall_at_all_owners(Recall::Everything(fs)).await?;
             let bins = this.frontend()?.recycle_bins();
             let settings = bins.settings(fs).await.ok().flatten();
-            let restored = this.frontend()?.snapshots().restore_snapshot(fs, &name, force).await;
+            let server = this.clone();
+            let recall = Box::pin(async move { server.recall_at_all_owners(Recall::Unsynced(fs)).await });
+            let restored = this.frontend()?.snapshots().restore_snapshot_after(fs, &name, force, recall).await;
             // They are stored among the files, but a restore must not change a setting.
             if let Some(settings) = settings.filter(|_| restored.is_ok())
                 && let Err(error) = bins.set(fs, settings).await
@@ -143,10 +170,7 @@ impl Coherent {
             refreshes.push(page_caches::changed(self, &ctx, file, ByteRange::ALL));
         }
         join_all(refreshes).await;
-        for file in self.unsynced.files_in(fs) {
-            self.replace(&ctx, &[(file, Need::Change)], Overwrite::Of(ByteRange::ALL)).await?;
-        }
-        Ok(())
+        discard_retained(self, fs).await
     }
 
     /// Follows the snapshot schedules until the server is dropped.

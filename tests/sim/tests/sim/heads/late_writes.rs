@@ -1,11 +1,16 @@
 //! No write from before a fence or a restore lands after it.
 
+use crate::frontend::rig::read;
 use crate::heads::cluster::Cluster;
+use crate::heads::proxy::Link;
 use crate::heads::requests::*;
+use env::SeededRandom;
 use server::MountUser::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use types::FsError;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use types::{FileId, FsError};
 use vfs::WriteOffset::At;
 use vfs::*;
 
@@ -42,4 +47,42 @@ async fn a_head_gives_up_a_write_that_is_older_than_a_fence() {
     assert_eq!(node.vfs.write(&ctx, old).await, Err(FsError::Delay));
     assert!(connection.is_closed.load(Ordering::SeqCst));
     assert_eq!(file.read(&*node.vfs).await.unwrap(), "new");
+}
+
+#[tokio::test]
+async fn no_write_is_replayed_over_a_restore_that_a_crash_has_followed() {
+    let mut cluster = Cluster::start().await;
+    let (files, fs) = (cluster.all_files()[0].clone(), cluster.root.fs);
+    let server = cluster.coherent.lock().clone().unwrap();
+    let other = files.make_filesystem("other", &SeededRandom::new(99)).await.unwrap();
+    let node = cluster.node(100).await;
+    let file = open(&*node.vfs, 7, cluster.root, "file", NONE).await.unwrap();
+    let elsewhere = open(&*node.vfs, 7, FileId::root(other), "file", NONE).await.unwrap();
+    file.write(&*node.vfs, At(0), "old").await.unwrap();
+    for fs in [fs, other] {
+        server.create_snapshot(fs, "old", None).await.unwrap();
+    }
+
+    // A restore of the other filesystem holds this one up after its first recall.
+    let ((release, released), holder) = (oneshot::channel::<()>(), files.clone());
+    let recall = Box::pin(async move { released.await.map_err(|_| FsError::Busy) });
+    tokio::spawn(async move { holder.snapshots().restore_snapshot_after(other, "old", true, recall).await });
+    eventually("the other filesystem drains", async || files.snapshots().is_draining(other)).await;
+    assert_eq!(elsewhere.write(&*node.vfs, At(0), "any").await.unwrap().durability, Durability::File);
+    let restoring = tokio::spawn(async move { server.restore_snapshot(fs, "old", true).await });
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    file.write(&*node.vfs, At(0), "new").await.unwrap();
+    drop(release);
+
+    let is_frozen = || files.snapshots().list(fs).restoring.is_some();
+    eventually("the restore has begun", async || is_frozen() || restoring.is_finished()).await;
+    assert!(!files.snapshots().is_draining(other));
+    node.set(Link::Down);
+    eventually("the restore is complete", async || !is_frozen()).await;
+    cluster.running = Some(100);
+    cluster.fail_over().await;
+    node.set(Link::Up);
+    // This waits for the session's recovery.
+    node.vfs.getattr(&of(7), GetAttr { file: file.id }).await.unwrap();
+    assert_eq!(read(cluster.files(), file.id, 0, 3).await, "old");
 }
