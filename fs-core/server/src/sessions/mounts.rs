@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use store::Store;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use types::FsError;
 use vfs::{ClientId, Ctx};
 
@@ -34,7 +34,9 @@ pub(crate) const HEAD_RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const SILENT_HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a head session is waited for while its node answers heartbeats.
 const RUNNING_HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between checks that their processes are alive.
+/// How long requests wait for a mount that has exited to be unregistered.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between checks that the processes of mounts are alive.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) type Mounts = BTreeMap<ClientId, Option<Process>>;
@@ -57,14 +59,14 @@ struct Passed {
     is_written: bool,
 }
 
-/// The mounts that requests wait for after a restart, and the file that lists mounts for the next run.
+/// The mounts that requests wait for after a restart, and their list for the next run.
 pub struct MountRegistry {
     store: Store,
     heads: Mutex<HeadSessions>,
     is_running: Box<dyn Fn(ClientId) -> bool + Send + Sync>,
     /// How long absent head sessions are waited for after the latest one has connected.
     pub(crate) head_timeout: Duration,
-    /// Mounts that are connected or may reconnect. Locked while the file is written.
+    /// Mounts that are connected or may reconnect. Locked while the list is stored.
     known: Arc<AsyncMutex<Mounts>>,
     missing: Mutex<Mounts>,
     passed: Mutex<BTreeMap<ClientId, Passed>>,
@@ -328,7 +330,8 @@ impl MountRegistry {
             // A live mount may be replaying right now. It is notified of the fence when it finishes.
             let written = match lives {
                 true => self.pass_if(client, || self.may_return(client)).await,
-                false => self.leave(client).await,
+                // A dead mount replays nothing, so requests need not wait for a list that cannot be stored now.
+                false => timeout(LEAVE_TIMEOUT, self.leave(client)).await.unwrap_or(Ok(())),
             };
             let was_missing = self.came_back(client);
             if let Err(error) = written {

@@ -17,7 +17,7 @@ use vfs::{ClientId, Ctx, ForgetRequests, Vfs};
 
 /// Exists while mounts may hold cache leases, which the next run must wait out.
 const TRUSTED_FILE: &str = "trusted";
-/// Lists the mounts, so that the next run waits for them.
+/// Lists the mounts that the next run waits for, with their processes.
 const MOUNTS_FILE: &str = "mounts";
 /// Lists the delegations.
 const DELEGATED_FILE: &str = "delegated";
@@ -67,9 +67,9 @@ impl Coherent {
         let boot = fs::read_to_string(BOOT_FILE).unwrap_or_else(|_| "-".to_owned());
         let former = LeaseMarker::open(data.join(TRUSTED_FILE))?;
         let delegated = DelegationFile::open(data.join(DELEGATED_FILE), boot.trim())?;
-        let mounts = MountRegistry::open(data.join(MOUNTS_FILE))?;
-        let mounts = mounts.with_liveness(move |client| client == session).after(handover);
         let records = ClientRecords(Frontend::clone(&files));
+        let mounts = MountRegistry::of_standalone(data.join(MOUNTS_FILE), Some(records.clone()))?;
+        let mounts = mounts.with_liveness(move |client| client == session).after(handover);
         handover.clients.iter().for_each(|client| records.exempt(*client));
         if let Some(ended) = replace_session(&data.join(SESSION_FILE), session) {
             env::spawn(delete_replies(files.clone(), ended));

@@ -10,7 +10,7 @@ impl MountRegistry {
     pub fn after(mut self, handover: &Handover) -> MountRegistry {
         self.missing.get_mut().extend(handover.session.map(|session| (session, None)));
         self.heads.get_mut().all.extend(handover.session);
-        // The node has become a cluster, whose list has none of them yet.
+        // The node has become a cluster, whose list may have none of them yet.
         if let (Store::Replicated(_), Some(known)) = (&self.store, Arc::get_mut(&mut self.known)) {
             self.missing.get_mut().extend(&handover.mounts);
             known.get_mut().extend(&handover.mounts);
@@ -25,6 +25,10 @@ impl MountRegistry {
 
     /// The mounts that the next run would wait for.
     pub(crate) async fn known(&self) -> Mounts {
+        if self.store.standalone_records().is_some() {
+            // A save never ends once the shards have stopped. The next tenure reads the stored list anyway.
+            return self.known.try_lock().map(|known| known.clone()).unwrap_or_default();
+        }
         self.known.lock().await.clone()
     }
 }

@@ -1,4 +1,7 @@
-//! Loads and stores the registry: in a file on a standalone node, and with the shard group in a cluster.
+//! Loads and stores the registry, which is in the metadata of its shard group.
+//!
+//! A standalone node also writes a file, which adds the processes of the mounts. Without `Feature::StoredMounts`, that
+//! file alone is the registry.
 //!
 //! The file has the line `plexus-mounts 1`, then one line per mount: its client ID as 32 hexadecimal digits
 //! and, if its process is on this machine, the process ID and the start time that the kernel reports.
@@ -11,7 +14,7 @@ use crate::recall::lease_marker::off_runtime;
 use env::durable;
 use frontend::{ClientRecords, Frontend, SessionList};
 use std::collections::BTreeSet;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -20,11 +23,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
+use types::Feature;
 use vfs::ClientId;
 
 const FIRST_LINE: &str = "plexus-mounts 1";
 const CLUSTER_FIRST_LINE: &str = "plexus-sessions 1";
-/// Delay before a failed save of a cluster's registry is retried.
+/// Delay before a failed save is retried.
 const SAVE_RETRY: Duration = Duration::from_millis(250);
 
 /// Durably stores the text of a cluster's registry where the next owner finds it. It must fail for an owner
@@ -34,17 +38,31 @@ pub type SaveMounts =
 
 /// Where the registry is stored.
 pub(super) enum Store {
-    File(PathBuf),
+    /// The file, and the node's metadata unless the backend has none.
+    Standalone(PathBuf, Option<ClientRecords>),
     Replicated(SaveMounts),
 }
 
+impl Store {
+    /// The records in which a standalone node has its list.
+    pub(super) fn standalone_records(&self) -> Option<&ClientRecords> {
+        let Store::Standalone(_, records) = self else { return None };
+        records.as_ref().filter(|records| records.0.supports(Feature::StoredMounts))
+    }
+}
+
 impl MountRegistry {
-    /// Reads `path`. Call just before this run starts to serve.
+    /// The registry of a backend without metadata, in the file `path`. Call just before this run starts to serve.
     ///
     /// # Errors
     /// The file cannot be read, or has an unknown version.
     pub fn open(path: PathBuf) -> io::Result<MountRegistry> {
-        let known = match std::fs::read_to_string(&path) {
+        MountRegistry::of_standalone(path, None)
+    }
+
+    /// Like [`Self::open`]. If `records` have a list, the file only adds the processes.
+    pub(crate) fn of_standalone(path: PathBuf, records: Option<ClientRecords>) -> io::Result<MountRegistry> {
+        let mut known = match std::fs::read_to_string(&path) {
             Ok(text) => parse(&text).ok_or_else(|| {
                 io::Error::new(
                     ErrorKind::InvalidData,
@@ -54,7 +72,11 @@ impl MountRegistry {
             Err(error) if error.kind() == ErrorKind::NotFound => Mounts::new(),
             Err(error) => return Err(error),
         };
-        let registry = MountRegistry::new(Store::File(path), known, BTreeSet::new());
+        let store = Store::Standalone(path, records);
+        if let Some(list) = store.standalone_records().and_then(ClientRecords::sessions) {
+            known = list.into_keys().map(|mount| (mount, known.get(&mount).copied().flatten())).collect();
+        }
+        let registry = MountRegistry::new(store, known, BTreeSet::new());
         registry.start();
         Ok(registry)
     }
@@ -109,8 +131,20 @@ impl MountRegistry {
 
     pub(super) async fn write(&self, known: OwnedMutexGuard<Mounts>) -> io::Result<()> {
         // The lock moves into a task, because the caller may be cancelled.
-        match &self.store {
-            Store::File(path) => {
+        match (&self.store, self.store.standalone_records().cloned()) {
+            (Store::Standalone(path, _), Some(records)) => {
+                let (path, text) = (path.clone(), content(&known));
+                let list: SessionList = known.keys().map(|mount| (*mount, false)).collect();
+                let saving = env::spawn(async move {
+                    if let Err(error) = off_runtime(move || durable::replace(&path, text.as_bytes())).await {
+                        tracing::warn!(%error, "cannot record the processes of mounts: the next run may wait for one that has ended");
+                    }
+                    until_stored(|| records.store_sessions(list.clone())).await;
+                    drop(known);
+                });
+                saving.await.map_err(io::Error::other)
+            }
+            (Store::Standalone(path, _), None) => {
                 let path = path.clone();
                 off_runtime(move || {
                     durable::replace(&path, content(&known).as_bytes()).inspect_err(|_| {
@@ -121,10 +155,10 @@ impl MountRegistry {
                 })
                 .await
             }
-            Store::Replicated(save) => {
+            (Store::Replicated(save), _) => {
                 let (save, text) = (save.clone(), cluster_content(&known, &self.heads.lock().all));
                 let saving = env::spawn(async move {
-                    save_until_stored(&save, &text).await;
+                    until_stored(|| save(text.clone())).await;
                     drop(known);
                 });
                 saving.await.map_err(io::Error::other)
@@ -139,11 +173,11 @@ fn text_of(list: &SessionList) -> String {
 }
 
 /// Never gives up: a fence that the next owner does not know would let a session replay over newer data.
-async fn save_until_stored(save: &SaveMounts, text: &str) {
+async fn until_stored<E: Display, F: Future<Output = Result<(), E>>>(save: impl Fn() -> F) {
     let mut has_warned = false;
-    while let Err(error) = save(text.to_owned()).await {
+    while let Err(error) = save().await {
         if !std::mem::replace(&mut has_warned, true) {
-            tracing::warn!(%error, "cannot store the cluster's list of sessions: retrying");
+            tracing::warn!(%error, "cannot store the list of sessions: retrying");
         }
         tokio::time::sleep(SAVE_RETRY).await;
     }

@@ -1,7 +1,9 @@
 //! The head session of a standalone node outlives tenures, and no restart waits for it.
 
+use crate::frontend::rig::read;
 use crate::heads::cluster::{Cluster, LOCAL_SESSION};
 use crate::heads::delegations::Holder;
+use crate::heads::proxy::Link;
 use crate::heads::requests::*;
 use tempfile::TempDir;
 use types::FsError;
@@ -27,6 +29,30 @@ async fn a_restart_waits_for_no_client_of_its_own_servers() {
     node.vfs.abandon();
     cluster.fail_over().await;
     assert_eq!(cluster.files().reclaiming(), [ClientId(1)]);
+}
+
+#[tokio::test]
+async fn a_mount_that_was_given_up_cannot_replay_although_the_data_directory_lists_it() {
+    let (mut cluster, data) = start().await;
+    let mount = cluster.registered_mount(7).await;
+    let (path, root) = (data.path().join("mounts"), cluster.root);
+    let listing = std::fs::read(&path).unwrap();
+    let created = open(&*mount.vfs, 7, root, "file", NONE).await.unwrap();
+    created.write(&*mount.vfs, At(0), "old").await.unwrap();
+    mount.vfs.settle(created.id, created.open).await.unwrap();
+    mount.set(Link::Down);
+    let node = cluster.node(LOCAL_SESSION).await;
+    let file = open(&*node.vfs, 8, root, "file", NONE).await.unwrap();
+    file.write(&*node.vfs, At(0), "new").await.unwrap();
+    file.commit(&*node.vfs).await;
+    node.vfs.abandon();
+    // As if the directory had refused every write since.
+    std::fs::write(&path, listing).unwrap();
+    cluster.fail_over().await;
+    mount.set(Link::Up);
+    // This waits for the mount's recovery.
+    mount.vfs.getattr(&of(7), GetAttr { file: file.id }).await.unwrap();
+    assert_eq!(read(cluster.files(), file.id, 0, 3).await, "new");
 }
 
 #[tokio::test]
