@@ -444,14 +444,16 @@ impl Compound<'_> {
             return Err(Status::DeadSession);
         }
         let is_uncounted = matches!(&args, Args::Copy(copy) if copy.count == 0);
-        let reply = self.run_op(args).await.map_err(|status| match status {
-            Status::Delay | UNCERTAIN => status,
+        let outcome = self.run_op(args).await;
+        match outcome {
+            Err(Status::Delay | UNCERTAIN) => {}
+            Ok(_) => self.answered = true,
+            // That copy has taken effect, and the client must not repeat it.
+            Err(Status::Io) if is_uncounted => self.answered = true,
             // What fails now had not been done then: it would not be looked at again.
-            _ => Status::DeadSession,
-        })?;
-        self.answered = true;
-        // The length of that copy is not recorded, and a repetition could erase later writes.
-        if is_uncounted { Err(Status::Io) } else { Ok(reply) }
+            Err(_) => return Err(Status::DeadSession),
+        }
+        outcome
     }
 
     /// Remembers the reply in its slot.

@@ -101,11 +101,38 @@ impl Compound<'_> {
         if self.is_repeated() && !ctx.again {
             let again = Ctx { again: true, ..ctx.clone() };
             match self.vfs().write(&again, request.clone()).await {
-                Err(types::FsError::NotDone) => {}
+                Err(FsError::NotDone) => {}
                 first => return first,
             }
         }
         self.vfs().write(ctx, request).await
+    }
+
+    /// The offset in `file` that earlier tries have reached with change number `step`, or `u64::MAX` if they have
+    /// completed it. `None` if they have changed nothing.
+    pub(crate) async fn progress(&self, file: &FileRef, step: u16) -> Result<Option<u64>, Status> {
+        if !self.is_repeated() {
+            return Ok(None);
+        }
+        let again = Ctx { again: true, ..self.change(file, step)? };
+        match self.vfs().query_progress(&again, vfs::QueryProgress { file: file.file }).await {
+            Ok(progress) => Ok(Some(progress.reached)),
+            Err(FsError::NotDone) => Ok(None),
+            Err(error) => Err(status(error)),
+        }
+    }
+
+    /// Reserves or frees the part of a range that earlier tries of this request have not reached.
+    pub(crate) async fn allocate_once(
+        &self,
+        file: &FileRef,
+        mut request: vfs::Allocate,
+    ) -> Result<(), Status> {
+        request.range.offset = request.range.offset.max(self.progress(file, 0).await?.unwrap_or(0));
+        if request.range.offset >= request.range.end {
+            return Ok(());
+        }
+        self.vfs().allocate(&self.change(file, 0)?, request).await.or_status()
     }
 
     /// A directory as this request finds it.

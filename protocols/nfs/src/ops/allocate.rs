@@ -1,6 +1,6 @@
 //! ALLOCATE (RFC 7862 section 15.1).
 
-use crate::compound::{Compound, OrStatus};
+use crate::compound::Compound;
 use crate::state::Need;
 use nfs_wire::{AllocateArgs, Status};
 use types::{ByteRange, limits};
@@ -17,5 +17,5 @@ pub(super) async fn allocate(c: &mut Compound<'_>, args: AllocateArgs) -> Result
         return Err(Status::FBig);
     }
     let request = Allocate { file: file.file, open, range, how: AllocateHow::Reserve };
-    c.vfs().allocate(&c.change(&file, 0)?, request).await.or_status()
+    c.allocate_once(&file, request).await
 }

@@ -31,14 +31,18 @@ pub(super) async fn clone(c: &mut Compound<'_>, args: CloneArgs) -> Result<(), S
             return Err(Status::Inval);
         }
     }
+    let done = match c.progress(&to, 0).await? {
+        Some(u64::MAX) => return Ok(()),
+        reached => reached.unwrap_or(0).saturating_sub(args.dst_offset),
+    };
     let request = CloneRange {
         from: from.file,
         from_open,
-        from_offset: args.src_offset,
+        from_offset: args.src_offset.saturating_add(done),
         to: to.file,
         to_open,
-        to_offset: args.dst_offset,
-        length: args.count,
+        to_offset: args.dst_offset + done,
+        length: args.count.saturating_sub(done),
     };
     c.vfs().clone_range(&c.change(&to, 0)?, request).await.or_status()
 }

@@ -13,6 +13,8 @@ const COPY_BYTES_MAX: u64 = 16 * PIECE_BYTES;
 const PIECE_BYTES: u64 = limits::IO_BYTES_MAX as u64;
 /// The index of a piece is in the step of its identity, above the steps of the largest compound.
 const PIECE_SHIFT: u32 = 10;
+const CLONE_STEP: u16 = 0;
+const PIECE_STEP: u16 = 1;
 
 struct Ends {
     from: FileRef,
@@ -40,10 +42,21 @@ pub(super) async fn copy(c: &mut Compound<'_>, args: CopyArgs) -> Result<CopyOk,
     if ends.from.file == ends.to.file && source.overlaps(&ByteRange::new(args.dst_offset, count)) {
         return Err(Status::Inval);
     }
-    if count > 0 && clone_instead(c, &ends, &args, count).await? {
-        let request = vfs::Commit { file: ends.to.file, range: ByteRange::new(args.dst_offset, count) };
+    let cloned_to = c.progress(&ends.to, CLONE_STEP).await?;
+    let has_begun = cloned_to.is_some() || c.progress(&ends.to, PIECE_STEP).await?.is_some();
+    // The source's size at the first try is not recorded, and a repetition could erase later writes.
+    if has_begun && args.count == 0 {
+        return Err(Status::Io);
+    }
+    let cloned = match cloned_to {
+        Some(reached) => reached.saturating_sub(args.dst_offset).min(shareable(&args, count)),
+        None if has_begun => 0,
+        None => clone_instead(c, &ends, &args, shareable(&args, count)).await?,
+    };
+    if cloned > 0 {
+        let request = vfs::Commit { file: ends.to.file, range: ByteRange::new(args.dst_offset, cloned) };
         let verifier = c.vfs().commit(&c.ctx(&ends.to)?, request).await.or_status()?.verifier;
-        return Ok(reply(count, StableHow::FileSync, c.shared.write_verifier(verifier)));
+        return Ok(reply(cloned, StableHow::FileSync, c.shared.write_verifier(verifier)));
     }
     copy_bytes(c, &ends, &args, count.min(COPY_BYTES_MAX)).await
 }
@@ -65,14 +78,22 @@ fn ends(c: &Compound<'_>, args: &CopyArgs) -> Result<Ends, Status> {
     Ok(Ends { from, from_open, to, to_open })
 }
 
-/// Shares the bytes when their place allows it.
-async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<bool, Status> {
+/// How many of the `count` bytes can be shared. A copy of several pieces shares its whole blocks, and the client asks
+/// again for the rest.
+fn shareable(args: &CopyArgs, count: u64) -> u64 {
     let block = limits::BLOCK_BYTES as u64;
-    let aligned = [args.src_offset, args.dst_offset, count].iter().all(|n| n.is_multiple_of(block));
-    // Without a count, alignment depends on the size that the source had at the first try.
-    let may_have_cloned = args.count == 0 && c.gives_first_answers();
-    if !aligned && !may_have_cloned {
-        return Ok(false);
+    let length = if count > PIECE_BYTES { count - count % block } else { count };
+    if [args.src_offset, args.dst_offset, length].iter().all(|n| n.is_multiple_of(block)) {
+        length
+    } else {
+        0
+    }
+}
+
+/// Returns how many bytes it has shared: all, or none.
+async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<u64, Status> {
+    if count == 0 {
+        return Ok(0);
     }
     let request = CloneRange {
         from: ends.from.file,
@@ -83,9 +104,9 @@ async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u6
         to_offset: args.dst_offset,
         length: count,
     };
-    match c.vfs().clone_range(&c.change(&ends.to, 0)?, request).await {
-        Ok(()) => Ok(true),
-        Err(FsError::NotSupported | FsError::Invalid | FsError::NotDone) => Ok(false),
+    match c.vfs().clone_range(&c.change(&ends.to, CLONE_STEP)?, request).await {
+        Ok(()) => Ok(count),
+        Err(FsError::NotSupported | FsError::Invalid | FsError::NotDone) => Ok(0),
         Err(error) => Err(crate::status::status(error)),
     }
 }
@@ -129,7 +150,7 @@ async fn copy_piece(
     piece: ByteRange,
     is_last: bool,
 ) -> Result<WriteReply, Status> {
-    let mut ctx = c.change(&ends.to, 1)?;
+    let mut ctx = c.change(&ends.to, PIECE_STEP)?;
     if let Some(id) = &mut ctx.request {
         id.step |= ((piece.offset / PIECE_BYTES) as u16) << PIECE_SHIFT;
     }
@@ -143,7 +164,7 @@ async fn copy_piece(
             return Err(Status::Delay);
         }
     }
-    // An owner remembers only the latest unstable write of a channel.
+    // An owner remembers only the latest unstable write of a channel, and a piece must not outlive an earlier one.
     let durability = if is_last && !ctx.again { Durability::Unstable } else { Durability::File };
     let offset = WriteOffset::At(args.dst_offset + piece.offset);
     let write = Write { file: ends.to.file, open: ends.to_open, offset, data, durability };

@@ -1,6 +1,6 @@
 //! DEALLOCATE (RFC 7862 section 15.4).
 
-use crate::compound::{Compound, OrStatus};
+use crate::compound::Compound;
 use crate::state::Need;
 use nfs_wire::{AllocateArgs, Status};
 use types::ByteRange;
@@ -14,5 +14,5 @@ pub(super) async fn deallocate(c: &mut Compound<'_>, args: AllocateArgs) -> Resu
     }
     let range = ByteRange::new(args.offset, args.length);
     let request = Allocate { file: file.file, open, range, how: AllocateHow::Punch };
-    c.vfs().allocate(&c.change(&file, 0)?, request).await.or_status()
+    c.allocate_once(&file, request).await
 }

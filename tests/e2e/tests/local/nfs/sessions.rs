@@ -85,6 +85,40 @@ async fn what_may_have_been_done_is_asked_for_again_and_answered_as_the_first_ti
 }
 
 #[tokio::test]
+async fn a_change_of_a_range_is_not_sent_again_after_an_unknown_outcome() {
+    const MIB: u64 = 1 << 20;
+    let (src_stateid, dst_stateid) = (Stateid::ANONYMOUS, Stateid::ANONYMOUS);
+    let range = || AllocateArgs { stateid: dst_stateid, offset: 0, length: MIB };
+    let clone = CloneArgs { src_stateid, dst_stateid, src_offset: 0, dst_offset: 0, count: 0 };
+    let copy = CopyArgs {
+        src_stateid,
+        dst_stateid,
+        src_offset: 0,
+        dst_offset: 0,
+        count: MIB + 3,
+        consecutive: true,
+        synchronous: true,
+        source_server: xdr::List::default(),
+    };
+    for change in [Args::Allocate(range()), Args::Deallocate(range()), Args::Clone(clone), Args::Copy(copy)] {
+        let model = Arc::new(Model::new());
+        let server = start(&model, config(1)).await;
+        let mut client = Client::new(server.address, "a").await;
+        let ((from, _), (to, _)) = (client.open("from", "o").await, client.open("to", "o").await);
+        assert!(client.on(&from, write(src_stateid, MIB, b"end")).await.is_ok());
+        let ops = vec![putfh(&from), Args::Savefh(()), putfh(&to), change];
+        // A second attempt would lose its reply too.
+        model.lose_replies(&[FsError::Uncertain; 2]);
+        assert_eq!(client.run(ops.clone()).await, [Err(Status::Delay)]);
+        match client.run(ops).await.pop().unwrap() {
+            Ok(Reply::Copy(copied)) => assert_eq!(copied.response.count, MIB, "the whole blocks are shared"),
+            outcome => assert!(outcome.is_ok(), "{outcome:?}"),
+        }
+        server.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn sequence_rules_are_kept() {
     let server = serve_empty().await;
     let mut client = Client::new(server.address, "a").await;
