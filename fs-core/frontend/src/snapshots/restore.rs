@@ -108,7 +108,9 @@ impl Snapshots<'_> {
             }
             // While an owner is absent, hiding the filesystem would only hold up its clients.
             this.peers().on_all_owners(Upkeep::AwaitReplays).await?;
-            this.snapshots().drain_clients(fs, recall).await?;
+            if let Err(refusal) = this.snapshots().drain_clients(fs, force, recall).await {
+                return Ok(Err(refusal));
+            }
             this.snapshots().hide_for_restore(fs);
             let decided = this.snapshots().decide_restore(fs, number, force).await;
             let settled = this.snapshots().settle_restore(fs).await;
@@ -125,9 +127,13 @@ impl Snapshots<'_> {
     }
 
     /// After a success, the filesystem stays draining until it is hidden.
-    async fn drain_clients(self, fs: FsId, recall: Recall) -> Result<(), FsError> {
+    async fn drain_clients(self, fs: FsId, force: bool, recall: Recall) -> Result<(), RestoreError> {
         if !self.core.supports(Feature::DrainedRestores) {
             return Ok(());
+        }
+        // The recall costs a silent mount its buffered writes, so a restore that its opens refuse must not get that far.
+        if !force && let open @ 1.. = self.core.peers().sum_over_owners(Upkeep::CountOpens(fs)).await? {
+            return Err(RestoreError::Open(usize::try_from(open).unwrap_or(usize::MAX)));
         }
         self.core.removals().set(fs, Some(RemovalProgress::Draining));
         let mut drained = self.core.peers().await_all_owners().await;
@@ -137,7 +143,7 @@ impl Snapshots<'_> {
         if drained.is_err() {
             self.core.removals().end_hiding(fs, None).await;
         }
-        drained
+        drained.map_err(RestoreError::Fs)
     }
 
     /// Makes all operations on the live files wait, as they do while the removal of a filesystem is undecided.

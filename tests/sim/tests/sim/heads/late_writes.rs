@@ -5,6 +5,7 @@ use crate::heads::cluster::Cluster;
 use crate::heads::proxy::Link;
 use crate::heads::requests::*;
 use env::SeededRandom;
+use frontend::RestoreError;
 use server::MountUser::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,6 +64,10 @@ async fn no_write_is_replayed_over_a_restore_that_a_crash_has_followed() {
         server.create_snapshot(fs, "old", None).await.unwrap();
     }
 
+    let fencing = Box::pin(async { Err(FsError::Io) });
+    let refused = files.snapshots().restore_snapshot_after(fs, "old", false, fencing).await;
+    assert_eq!(refused, Err(RestoreError::Open(1)), "the refusal comes before the recall");
+
     // A restore of the other filesystem holds this one up after its first recall.
     let ((release, released), holder) = (oneshot::channel::<()>(), files.clone());
     let recall = Box::pin(async move { released.await.map_err(|_| FsError::Busy) });
@@ -76,7 +81,7 @@ async fn no_write_is_replayed_over_a_restore_that_a_crash_has_followed() {
 
     let is_frozen = || files.snapshots().list(fs).restoring.is_some();
     eventually("the restore has begun", async || is_frozen() || restoring.is_finished()).await;
-    assert!(!files.snapshots().is_draining(other));
+    assert!(!files.snapshots().is_draining(other), "a failed restore ends its draining");
     node.set(Link::Down);
     eventually("the restore is complete", async || !is_frozen()).await;
     cluster.running = Some(100);
