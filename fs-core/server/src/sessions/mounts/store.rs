@@ -136,10 +136,10 @@ impl MountRegistry {
                 let (path, text) = (path.clone(), content(&known));
                 let list: SessionList = known.keys().map(|mount| (*mount, false)).collect();
                 let saving = env::spawn(async move {
+                    until_stored(|| records.store_sessions(list.clone())).await;
                     if let Err(error) = off_runtime(move || durable::replace(&path, text.as_bytes())).await {
                         tracing::warn!(%error, "cannot record the processes of mounts: the next run may wait for one that has ended");
                     }
-                    until_stored(|| records.store_sessions(list.clone())).await;
                     drop(known);
                 });
                 saving.await.map_err(io::Error::other)

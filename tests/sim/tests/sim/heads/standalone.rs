@@ -36,6 +36,7 @@ async fn a_mount_that_was_given_up_cannot_replay_although_the_data_directory_lis
     let (mut cluster, data) = start().await;
     let mount = cluster.registered_mount(7).await;
     let (path, root) = (data.path().join("mounts"), cluster.root);
+    eventually("the file lists the mount", async || path.exists()).await;
     let listing = std::fs::read(&path).unwrap();
     let created = open(&*mount.vfs, 7, root, "file", NONE).await.unwrap();
     created.write(&*mount.vfs, At(0), "old").await.unwrap();
