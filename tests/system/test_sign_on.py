@@ -357,6 +357,7 @@ class Upgrade(Case):
             self.assertIn("needs cluster version 8", old.plexus(*command, status=1))
         self.assertIn(b"needs cluster version 8", old.request("POST", "/v1/restore", new.get("/v1/backup")).body)
         self.assertNotRegex(" ".join(old.get("/v1/backup")["content"]["tables"]), "oidc|s3-roles")
+        self.assertEqual(old.request("POST", "/v1/filesystems/default/fence").status, 200, "a fence stores nothing")
         old.plexus("upgrade", "finish")
         for command in commands:
             old.plexus(*command)

@@ -108,8 +108,8 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
     Ok(())
 }
 
-/// Waits until no late write of a detached node can take effect. A cluster without `Feature::Fences` cannot
-/// ensure that, and Kubernetes does not say whether it detaches by force. So the detachment waits for the upgrade.
+/// Waits until no late write of a detached node can take effect. Kubernetes does not say whether it detaches by force,
+/// so no detachment passes without a fence. Only servers of earlier releases refuse one.
 async fn fence(api: &Api, volume: &str) -> Result<()> {
     match api.send(Method::POST, &format!("filesystems/{volume}/fence"), String::new()).await {
         Err(error) if error.message().contains("there is no such route") => Err(Status::failed_precondition(

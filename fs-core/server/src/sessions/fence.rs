@@ -15,7 +15,7 @@ use vfs::FsResult;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Needs [`types::Feature::Fences`].
+/// Nothing of it is stored, and all nodes that can run beside this one answer it, at any cluster version.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Fence {
     fs: FsId,
