@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
@@ -144,13 +145,18 @@ class ThreeOwners(Volumes):
 
 
 class RetryingClient(Client):
-    """A SEQUENCE that is refused during a fail-over does not use up its sequence ID."""
+    """A SEQUENCE that is refused during a fail-over does not use up its sequence ID, and a fence can close the connection."""
 
     SEQ_MISORDERED = 10063
 
     def in_session(self, *operations):
         try:
             return super().in_session(*operations)
+        except ConnectionError:
+            self.close()
+            self.socket = socket.create_connection(("127.0.0.1", self.port), 120)
+            self.slot_sequence -= 1
+            return self.in_session(*operations)
         except Failed as error:
             if error.args != ("nfs", self.SEQ_MISORDERED):
                 raise
