@@ -115,7 +115,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Says that all batches are durable and nothing is in flight, and makes that durable.
+    /// Appends a mark which proves that all earlier batches were durable, and makes it durable.
     pub(crate) async fn append_clean(&mut self, living: &dyn Living) -> Result<(), BlockError> {
         if !self.has_room(0) {
             self.turn(living).await?;

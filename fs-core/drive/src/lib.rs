@@ -26,3 +26,7 @@ pub use chunk::{ChunkInfo, ChunkKey, Incarnation, Shape};
 pub use directory::{Devices, DriveDirectory, DriveIdentity, IdentityError};
 pub use service::{ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, Purpose, WriteChunk, Writer};
 pub use store::{ChunkStore, SplitGate};
+
+/// How long after a sync the log and the chunk journal store a mark that proves it. With the mark's own sync, that
+/// takes 100 ms. Until then, a damaged last record cannot be told from a torn one.
+const MARK_DELAY: std::time::Duration = std::time::Duration::from_millis(90);

@@ -25,7 +25,7 @@ pub(crate) struct Recovered {
     pub(crate) fences: BTreeMap<u64, u64>,
     /// Sequence numbers below this have been given to chunks that count.
     pub(crate) sequence: u64,
-    /// Chunks put by the last batch, which may not have been durable; empty after a clean close.
+    /// Chunks put by the last batch, which may not have been durable; empty if a mark follows it.
     pub(crate) tail: Vec<ChunkKey>,
 }
 

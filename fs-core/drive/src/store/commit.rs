@@ -1,7 +1,10 @@
 //! The committer: takes all changes that wait, writes them into the journal, and makes them and the
 //! data they name durable with the sync that goes with that.
+//!
+//! Each batch proves that the one before it was durable. When no batch follows, the committer appends a mark instead.
 
 use super::{Shared, State};
+use crate::MARK_DELAY;
 use crate::chunk::{ChunkHeader, ChunkKey};
 use crate::index::{Located, PagedIndex};
 use crate::journal::{BATCH_RECORDS_MAX, Journal, Living, Record};
@@ -10,6 +13,7 @@ use env::BlockError;
 use env::block::IoFuture;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
 
 /// Changes taken into one batch, as long as their records stay within [`BATCH_RECORDS_MAX`].
 const BATCH_CHANGES_MAX: usize = 256;
@@ -37,6 +41,7 @@ pub(super) struct Commit {
 /// Runs until the store is closed and all its writes have ended.
 pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mpsc::Receiver<Commit>) {
     let mut held: Option<Commit> = None;
+    let (mut needs_mark, mut mark_due) = (false, std::pin::pin!(sleep(MARK_DELAY)));
     loop {
         trim(&shared.index).await;
         let Some(first) = (match held.take() {
@@ -45,6 +50,11 @@ pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mp
                 biased;
                 commit = queue.recv() => commit,
                 () = shared.index.squeezed.notified() => continue,
+                () = mark_due.as_mut(), if needs_mark => {
+                    needs_mark = !mark(&shared, &mut journal).await;
+                    mark_due.as_mut().reset(Instant::now() + MARK_DELAY);
+                    continue;
+                }
             },
         }) else {
             break;
@@ -62,12 +72,33 @@ pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mp
             records += weight;
             batch.push(next);
         }
-        commit(&shared, &mut journal, batch).await;
+        if commit(&shared, &mut journal, batch).await {
+            needs_mark = true;
+            mark_due.as_mut().reset(Instant::now() + MARK_DELAY);
+        }
     }
     let failed = shared.state.lock().failed.is_some();
     if !failed && let Err(error) = journal.append_clean(&*shared).await {
         tracing::warn!(drive = shared.layout.drive.0, %error, "the drive could not be closed cleanly");
     }
+}
+
+/// Marks the last batch as durable. Returns false if that has to be tried again later.
+async fn mark(shared: &Shared, journal: &mut Journal) -> bool {
+    {
+        let state = shared.state.lock();
+        if state.failed.is_some() {
+            return true;
+        }
+        // The batch of these chunks will serve as the mark, and must not wait for one.
+        if !state.writing.is_empty() {
+            return false;
+        }
+    }
+    if let Err(error) = journal.append_clean(shared).await {
+        fail(shared, &mut shared.state.lock(), &error);
+    }
+    true
 }
 
 async fn trim(index: &Arc<PagedIndex>) {
@@ -130,7 +161,8 @@ impl Living for Shared {
     }
 }
 
-async fn commit(shared: &Shared, journal: &mut Journal, batch: Vec<Commit>) {
+/// Returns whether the batch had records for the journal.
+async fn commit(shared: &Shared, journal: &mut Journal, batch: Vec<Commit>) -> bool {
     load(shared, &batch).await;
     let mut records = Vec::new();
     let mut replaces = false;
@@ -152,7 +184,7 @@ async fn commit(shared: &Shared, journal: &mut Journal, batch: Vec<Commit>) {
         }
     }
     if accepted.is_empty() {
-        return;
+        return false;
     }
     let result = persist(shared, journal, &records, replaces).await;
     let mut state = shared.state.lock();
@@ -167,6 +199,7 @@ async fn commit(shared: &Shared, journal: &mut Journal, batch: Vec<Commit>) {
         // On failure units stay taken and keys stay "writing": the drive takes no more writes anyway.
         let _ = reply.send(applied.map_err(DriveError::from));
     }
+    !records.is_empty()
 }
 
 /// Decides about one change and adds its records.

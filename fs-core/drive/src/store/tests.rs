@@ -1,6 +1,7 @@
 //! The chunk store on a simulated device: plain use, faults, and power cuts everywhere.
 
 mod crash;
+mod mark;
 mod points;
 mod split;
 

@@ -9,6 +9,8 @@ async fn any_two_drives_may_die_and_come_back() {
     for (id, length) in [(1, 500), (2, 70_000), (3, 300_000), (4, 16 * 1024)] {
         places.push(bench.write(id, length).await);
     }
+    // A drive that dies while it marks its journal would take no more writes.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let mut id = 100;
     for a in 0..6 {
         for b in a + 1..6 {
@@ -23,7 +25,7 @@ async fn any_two_drives_may_die_and_come_back() {
             let on: Vec<u32> = narrow.cells(&bench.map).unwrap().iter().map(|c| c.drive.0).collect();
             assert!(!on.contains(&(a as u32)) && !on.contains(&(b as u32)), "{on:?}");
             [a, b].iter().for_each(|&n| bench.disks[n].set_faults(|f| f.dead = false));
-            tokio::time::advance(Duration::from_secs(6)).await;
+            tokio::time::sleep(Duration::from_secs(6)).await;
             bench.check(&narrow).await;
         }
     }
@@ -48,7 +50,7 @@ async fn a_drive_that_fails_under_a_write_costs_nothing_but_time() {
         assert!(!on.contains(&n), "{on:?}");
         bench.check(&place).await;
         bench.disks[n as usize].set_faults(|f| f.dead = false);
-        tokio::time::advance(Duration::from_secs(6)).await;
+        tokio::time::sleep(Duration::from_secs(6)).await;
     }
     assert!(bench.stripes.counters().rewritten > 0);
     // What the failed attempts left behind is gone.
