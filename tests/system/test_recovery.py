@@ -4,6 +4,7 @@ import json
 import os
 import random
 import shutil
+import struct
 import subprocess
 import threading
 import time
@@ -57,6 +58,13 @@ def listen_at(node, address):
 def tear_tail(node):
     with max(node.data.glob("drive-0/**/*.raftlog")).open("ab") as file:
         file.write(b"a torn record")
+
+
+def is_marked(node):
+    """Whether the synced mark has reached the end of the log."""
+    newest = max(node.data.glob("drive-0/**/*.raftlog"))
+    mark = newest.with_name("synced").read_bytes()
+    return bool(mark) and struct.unpack_from(">QQ", mark, 1) >= (int(newest.stem), len(newest.read_bytes().rstrip(b"\0")))
 
 
 def damage_last_record(node):
@@ -190,6 +198,7 @@ class LostEntries(RecoveryCase):
         behind.kill()
         self.create_filesystem(complete, "acknowledged")
         complete.kill()
+        wait_for("the synced mark", lambda: is_marked(doubtful))
         doubtful.kill()
         lose(doubtful)
         behind.start()
@@ -202,7 +211,7 @@ class LostEntries(RecoveryCase):
         wait_for("the complete log", lambda: "complete again" in log(self.nodes[1]))
 
     def test_a_dropped_tail_abstains_and_a_power_cut_of_all_does_not_deadlock(self):
-        complete, _, behind = self.cluster()
+        complete, doubtful, behind = self.cluster()
         self.lose_entries(damage_last_record)
         behind.kill()
         for node in [complete, behind]:
@@ -210,6 +219,20 @@ class LostEntries(RecoveryCase):
             node.start()
         self.assert_nothing_is_lost()
         self.assertTrue(all(ABSTAINS in log(node) for node in self.nodes))
+
+    def test_the_only_voter_does_not_start_until_its_loss_is_accepted(self):
+        node = self.daemon("", "node-1", "64M")
+        self.create_filesystem(node, "kept")
+        node.plexus("cluster", "create")
+        self.create_filesystem(node, "last")
+        node.process.terminate()
+        node.process.wait(TIMEOUT_SECONDS)
+        damage_last_record(node)
+        self.assertIn("plexusd accept-loss", node.refusal())
+        subprocess.run([*node.command(), "accept-loss"], capture_output=True, check=True)
+        node.start()
+        self.create_filesystem(node, "later")
+        self.assertIn("kept", node.plexus("filesystem", "list"))
 
     @long_run("recovery")
     def test_a_voter_that_has_lost_a_synced_record_waits_longer_than_after_a_torn_one(self):

@@ -25,6 +25,8 @@ pub(crate) enum Command {
     Config,
     /// Serves NFS, SMB and S3 for the node at heads.socket; --data names a directory of its own.
     Heads,
+    /// Lets a stopped daemon start although its metadata log has lost records. Their changes are given up.
+    AcceptLoss,
     /// Prints the OpenAPI document of the HTTP API.
     Openapi,
     /// Prints the man page, for the packages.

@@ -67,6 +67,9 @@ fn main() -> ExitCode {
         print!("{}", config::describe(&config));
         return ExitCode::SUCCESS;
     }
+    if let Some(Command::AcceptLoss) = arguments.command {
+        return accept_loss(&config.data);
+    }
     if let Err(error) = telemetry::init() {
         eprintln!("plexusd: {error}");
         return ExitCode::from(USAGE);
@@ -90,6 +93,20 @@ fn main() -> ExitCode {
             let usage = error.is::<config::ConfigError>()
                 || error.downcast_ref().is_some_and(ExportsError::is_of_configuration);
             if usage { ExitCode::from(USAGE) } else { ExitCode::FAILURE }
+        }
+    }
+}
+
+fn accept_loss(data_dir: &std::path::Path) -> ExitCode {
+    match node::lost_records::accept(data_dir) {
+        Ok(losses) => {
+            losses.iter().for_each(|loss| println!("accepted: {loss}"));
+            println!("start plexusd, and then run `plexus fsck`");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("plexusd: {error}");
+            ExitCode::FAILURE
         }
     }
 }

@@ -11,6 +11,8 @@ mod engine;
 #[cfg(test)]
 mod faults;
 mod giving_way;
+#[cfg(test)]
+mod losses;
 mod open;
 #[cfg(test)]
 mod points;
@@ -60,6 +62,9 @@ pub enum LogError {
     /// What was read is not what was written.
     #[error("the log is damaged: {0}")]
     Damaged(String),
+    /// The log ends before its synced mark. It opens again after [`DriveLog::accept_loss`].
+    #[error("the log has lost durable records: {0}")]
+    Lost(String),
     /// The system has no thread to read with; later it may.
     #[error("the log cannot be read now: {0}")]
     Unreadable(String),

@@ -50,7 +50,7 @@ pub use member::{Member, ShardView, UnderWay};
 pub use pending_transactions::PendingTransactions;
 pub use raft::{
     RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, erase_replica, force_sole_voter, keep_one_log,
-    raft_sender,
+    raft_sender, skip_lost_entries,
 };
 pub use recoverable::is_recoverable;
 pub use remote::{

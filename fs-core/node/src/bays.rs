@@ -84,6 +84,19 @@ impl Inspected {
     pub(crate) fn damage(&self) -> Vec<String> {
         self.parts.as_ref().map(|(stores, _)| stores.damage()).unwrap_or_default()
     }
+
+    /// Whether its log ends before its synced mark. That is part of [`Inspected::damage`].
+    pub(crate) fn has_lost_records(&self) -> bool {
+        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_lost_records())
+    }
+
+    /// Opens its log without the lost records, so that the log is not replaced. Blocks on the disk.
+    pub(crate) fn accept_loss(mut self) -> Inspected {
+        if let Ok((stores, _)) = &mut self.parts {
+            stores.accept_loss();
+        }
+        self
+    }
 }
 
 fn incarnation(chunks: &ChunkStore, since: u64) -> u128 {
@@ -287,6 +300,11 @@ pub enum BayError {
     /// A replica is damaged and too few others are intact.
     #[error("{0}; too few intact replicas are left to repair it, and the damaged files are unchanged")]
     Unrepairable(String),
+    /// A log has lost durable records, and too few other replicas are intact.
+    #[error(
+        "{0}; too few intact replicas are left to repair it; bring back missing drives, or run `plexusd accept-loss` to start without those changes"
+    )]
+    LostRecords(String),
 }
 
 /// The id of the drive that follows `last` in its bay; `None` after 42,948 generations.

@@ -104,12 +104,14 @@ impl From<types::NeedsUpgrade> for NodeError {
 }
 
 impl NodeError {
-    /// Whether the node can serve in spite of it. Another daemon's drive, or a newer format, is no such error.
+    /// Whether the node can serve in spite of it. Another daemon's drive, a newer format and the loss of
+    /// the only copy of log records are no such errors.
     fn is_of_one_drive(&self) -> bool {
         match self {
             NodeError::Bay(BayError::Identity(
                 IdentityError::InUse { .. } | IdentityError::Version { .. },
             )) => false,
+            NodeError::Bay(BayError::LostRecords(_)) => false,
             error => matches!(error, NodeError::Bay(_)),
         }
     }

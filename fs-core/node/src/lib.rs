@@ -11,6 +11,7 @@ pub mod bays;
 pub mod cluster_node;
 pub mod drives;
 pub mod headrooms;
+pub mod lost_records;
 pub mod lost_stripes;
 pub mod platform;
 pub mod replica_monitor;

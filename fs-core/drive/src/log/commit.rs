@@ -77,6 +77,7 @@ pub(super) async fn run(
                     done(Err(LogError::Closed));
                 }
             }
+            store.close();
             drop(store);
             let _ = done.send(());
             return;

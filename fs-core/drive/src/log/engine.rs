@@ -2,7 +2,7 @@
 
 use super::record::{self, CUT_KEY, FLOOR_KEY, LogRecord, Mark, NOWHERE};
 use super::shard::{LogBounds, LogWrite};
-use super::synced::SyncedEnd;
+use super::synced::MarkWriter;
 use super::watched::{Failed, Watched};
 use super::{BODY_BYTES_MAX, LogError};
 use bytes::Bytes;
@@ -12,7 +12,6 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::ShardId;
 
@@ -34,6 +33,8 @@ pub(super) trait Store: Send + Sync {
     fn bytes(&self) -> u64;
     /// Creates, renames and deletes no file from now on.
     fn freeze(&self) {}
+    /// Called after the last write. Blocks on the disk.
+    fn close(&self) {}
 }
 
 /// Tells the engine where a record keeps its index.
@@ -47,9 +48,10 @@ impl MessageExt for Records {
 }
 
 pub(super) struct Files<F: FileSystem> {
+    /// Dropped before the engine, which holds the directory's lock.
+    marks: MarkWriter,
     engine: Engine<Watched<F>>,
     failed: Failed,
-    synced: Arc<SyncedEnd>,
     /// Odd while files are freed.
     purges: AtomicU64,
 }
@@ -99,11 +101,12 @@ impl<F: FileSystem> Files<F> {
         self.mark(shard, mark).is_ok_and(|it| it.is_some_and(|it| !it.is_empty()))
     }
 
-    /// Records in each shard of a cluster's voter `why` it may lack entries. The graver reason stays.
-    pub(super) fn mark_voters_incomplete(&self, why: &'static [u8]) -> Result<(), String> {
+    /// Records `why` the shards may lack entries: a proven loss in all shards, and a dropped tail only in those of a
+    /// cluster's voter. The graver reason stays.
+    pub(super) fn mark_incomplete(&self, why: &'static [u8]) -> Result<(), String> {
         let unmarked = |shard: &ShardId| {
-            self.has_mark(*shard, Mark::Voter)
-                && (why == Mark::REVERTED || !self.has_mark(*shard, Mark::Incomplete))
+            why == Mark::REVERTED
+                || (self.has_mark(*shard, Mark::Voter) && !self.has_mark(*shard, Mark::Incomplete))
         };
         let write =
             |shard| (shard, LogWrite { marks: vec![(Mark::Incomplete, why.into())], ..LogWrite::default() });
@@ -114,8 +117,8 @@ impl<F: FileSystem> Files<F> {
         self.write_now(&writes)?.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())
     }
 
-    pub(super) fn new(engine: Engine<Watched<F>>, failed: Failed, synced: Arc<SyncedEnd>) -> Files<F> {
-        Files { engine, failed, synced, purges: AtomicU64::new(0) }
+    pub(super) fn new(engine: Engine<Watched<F>>, failed: Failed, marks: MarkWriter) -> Files<F> {
+        Files { marks, engine, failed, purges: AtomicU64::new(0) }
     }
 
     fn tail(&self, shard: ShardId) -> Tail {
@@ -156,9 +159,6 @@ impl<F: FileSystem> Files<F> {
         }
         if !batch.is_empty() {
             self.guarded(|| self.engine.write(&mut batch, true))?;
-            if writes.iter().any(|(shard, _)| self.has_mark(*shard, Mark::Voter)) {
-                self.synced.store();
-            }
         }
         Ok(results)
     }
@@ -214,7 +214,7 @@ impl<F: FileSystem> Files<F> {
         Ok(records)
     }
 
-    /// Runs what may write; a panic of the engine is an error that stays.
+    /// Runs `work`, which must sync all that it writes. A panic of the engine is an error that stays.
     fn guarded<T>(&self, work: impl FnOnce() -> raft_engine::Result<T>) -> Result<T, String> {
         let done = match catch_unwind(AssertUnwindSafe(work)) {
             Ok(Ok(done)) => Ok(done),
@@ -223,7 +223,7 @@ impl<F: FileSystem> Files<F> {
         };
         match self.failed.reason() {
             Some(reason) => Err(reason),
-            None => done,
+            None => done.inspect(|_| self.marks.note_sync()),
         }
     }
 }
@@ -345,6 +345,10 @@ impl<F: FileSystem> Store for Files<F> {
 
     fn freeze(&self) {
         self.failed.set("the log is closed".to_owned());
+    }
+
+    fn close(&self) {
+        self.marks.close();
     }
 }
 

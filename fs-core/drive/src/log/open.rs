@@ -4,7 +4,7 @@ use super::commit::{self, Pressures, QUEUE, Request};
 use super::engine::{Files, Store};
 use super::giving_way::GivingWay;
 use super::shard::ShardLog;
-use super::synced::SyncedEnd;
+use super::synced::{self, Ends, MarkWriter, QUEUES};
 use super::watched::{Failed, Watched};
 use super::{LogError, LogOptions, Mark, verify};
 use crate::headroom::Headroom;
@@ -20,6 +20,8 @@ use types::ShardId;
 
 /// Exists from before the engine drops a record until the voter's shards have been marked.
 const DROPPING_FILE: &str = "dropping";
+/// A synced mark gets this name when its loss is accepted, and keeps it until the shards have been marked.
+const LOST_FILE: &str = "lost";
 
 /// The log of one drive. Its thread ends when this and all [`ShardLog`]s are gone, or on
 /// [`DriveLog::close`].
@@ -31,12 +33,35 @@ pub struct DriveLog {
 
 impl DriveLog {
     /// Opens or creates the log in `dir` and recovers it: a torn tail is cut off. It may also be a
-    /// damaged last record, so a cluster's voter gets [`super::Mark::Incomplete`]. Blocks on the disk.
+    /// damaged record beyond the synced mark, so a cluster's voter gets [`super::Mark::Incomplete`]. Blocks on the disk.
     ///
     /// # Errors
-    /// [`LogError::Open`] says why not; another process may have it. After [`LogError::Damaged`] no file was changed.
+    /// [`LogError::Open`] says why not; another process may have it. After [`LogError::Damaged`] and
+    /// [`LogError::Lost`] no file was changed.
     pub fn open(dir: &Path, options: LogOptions) -> Result<DriveLog, LogError> {
         DriveLog::open_on(dir, options, Arc::new(DefaultFileSystem))
+    }
+
+    /// Verifies the log in `dir`, and changes nothing. Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`DriveLog::open`].
+    pub fn verify(dir: &Path) -> Result<(), LogError> {
+        inspect(dir, LogOptions::default(), &DefaultFileSystem)?.check()
+    }
+
+    /// Lets the closed log in `dir` open without the records that it has lost. Its shards then get
+    /// [`Mark::REVERTED`]. Blocks on the disk.
+    ///
+    /// # Errors
+    /// [`LogError::Open`] or [`LogError::Damaged`].
+    pub fn accept_loss(dir: &Path) -> Result<(), LogError> {
+        for (queue, _) in inspect(dir, LogOptions::default(), &DefaultFileSystem)?.losses {
+            fs::rename(dir.join(synced::FILES[queue]), dir.join(LOST_FILE))
+                .and_then(|()| sync_dir(dir))
+                .map_err(|error| cannot_open(dir, error.to_string()))?;
+        }
+        Ok(())
     }
 
     /// [`DriveLog::open`]; what it is short of it takes from `headroom`.
@@ -58,7 +83,7 @@ impl DriveLog {
         options: LogOptions,
         files: Arc<F>,
     ) -> Result<DriveLog, LogError> {
-        let fail = |reason: String| LogError::Open { dir: dir.display().to_string(), reason };
+        let fail = |reason: String| cannot_open(dir, reason);
         let config = Config {
             dir: dir.to_str().ok_or_else(|| fail("its path is not UTF-8".to_owned()))?.to_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
@@ -70,27 +95,21 @@ impl DriveLog {
             ..Config::default()
         };
         fs::create_dir_all(dir).map_err(|e| fail(e.to_string()))?;
-        let listed = list(dir).map_err(|e| fail(e.to_string()))?;
-        // What is written behind a record that is only in the system's memory would be lost with it.
-        for last in listed.iter().filter_map(|queue| queue.iter().max()) {
-            env::durable::forget_cached(last).map_err(|e| fail(e.to_string()))?;
-        }
-        let dropping = dir.join(DROPPING_FILE);
-        let [appended, rewritten] = &listed;
-        let (is_torn, end) = verify::queue(&*files, appended, options.file_bytes)?;
-        verify::queue(&*files, rewritten, options.file_bytes)?;
-        let drops_record = is_torn || dropping.exists();
-        let synced = Arc::new(SyncedEnd::new(dir));
-        let has_lost_record = synced.read().is_some_and(|durable| end < durable);
+        let found = inspect(dir, options, &*files)?;
+        found.check()?;
+        let (dropping, lost) = (dir.join(DROPPING_FILE), dir.join(LOST_FILE));
+        let drops_record = found.is_torn || dropping.exists();
+        let has_lost_record = lost.try_exists().map_err(|e| fail(e.to_string()))?;
         // The log must also open on a full file system.
         if drops_record && let Err(error) = fs::File::create(&dropping).and_then(|_| sync_dir(dir)) {
             tracing::warn!(%error, "cannot note that the log's last record is being dropped");
         }
-        let failed = Failed::default();
-        let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat(), synced.clone()));
+        let (failed, ends) = (Failed::default(), Arc::new(Ends::default()));
+        let watched = Arc::new(Watched::new(files, failed.clone(), found.files, ends.clone()));
         let engine = catch_unwind(AssertUnwindSafe(|| Engine::open_with_file_system(config, watched)))
             .map_err(|_| fail("the log engine panicked in recovery".to_owned()))?
             .map_err(|e| fail(e.to_string()))?;
+        let marks = MarkWriter::start(dir, ends).map_err(|e| fail(e.to_string()))?;
         // The engine syncs the folder when it begins a further file, not for the first one.
         for dir in [Some(dir), dir.parent()].into_iter().flatten() {
             sync_dir(dir).map_err(|e| fail(e.to_string()))?;
@@ -98,15 +117,15 @@ impl DriveLog {
         if let Some(reason) = failed.reason() {
             return Err(fail(reason));
         }
-        let store = Arc::new(Files::new(engine, failed, synced.clone()));
+        let store = Arc::new(Files::new(engine, failed, marks));
         if has_lost_record {
             tracing::error!(dir = %dir.display(), "the log has lost a record that was durable; check the drive");
-            store.mark_voters_incomplete(Mark::REVERTED).map_err(fail)?;
-            synced.remove().map_err(|e| fail(e.to_string()))?;
+            store.mark_incomplete(Mark::REVERTED).map_err(fail)?;
+            fs::remove_file(&lost).and_then(|()| sync_dir(dir)).map_err(|e| fail(e.to_string()))?;
         }
         store.forget_purged().map_err(fail)?;
         if drops_record {
-            store.mark_voters_incomplete(Mark::TAIL_DROPPED).map_err(fail)?;
+            store.mark_incomplete(Mark::TAIL_DROPPED).map_err(fail)?;
             // If it stays, the voter compares its log once more.
             let _ = fs::remove_file(&dropping);
         }
@@ -165,13 +184,57 @@ impl DriveLog {
     }
 }
 
+fn cannot_open(dir: &Path, reason: String) -> LogError {
+    LogError::Open { dir: dir.display().to_string(), reason }
+}
+
+/// The state of a log's files before the engine opens them.
+struct Found {
+    files: Vec<PathBuf>,
+    /// The engine will drop a record.
+    is_torn: bool,
+    /// The queues that end before their marks, each with a message.
+    losses: Vec<(usize, String)>,
+}
+
+impl Found {
+    fn check(&self) -> Result<(), LogError> {
+        self.losses.first().map_or(Ok(()), |(_, message)| Err(LogError::Lost(message.clone())))
+    }
+}
+
+fn inspect<F: FileSystem>(dir: &Path, options: LogOptions, files: &F) -> Result<Found, LogError> {
+    // Read first, so that a log which another process is writing cannot seem to end before them.
+    let marks = [0, 1].map(|queue| synced::read(dir, queue));
+    let listed = list(dir).map_err(|e| cannot_open(dir, e.to_string()))?;
+    let mut found = Found { files: listed.concat(), is_torn: false, losses: Vec::new() };
+    for (queue, (paths, mark)) in listed.iter().zip(marks).enumerate() {
+        // What is written behind a record that is only in the system's memory would be lost with it.
+        if let Some(last) = paths.iter().max() {
+            env::durable::forget_cached(last).map_err(|e| cannot_open(dir, e.to_string()))?;
+        }
+        let (is_torn, end) = verify::queue(files, paths, options.file_bytes)?;
+        found.is_torn |= is_torn;
+        if let Some((number, offset)) = mark.filter(|mark| end < *mark) {
+            let file = dir.join(format!("{number:016}.{}", QUEUES[queue]));
+            let message = if end.0 == number {
+                format!("{} ends at byte {}, but was synced up to byte {offset}", file.display(), end.1)
+            } else {
+                format!("{} is missing", file.display())
+            };
+            found.losses.push((queue, message));
+        }
+    }
+    Ok(found)
+}
+
 /// The files of each of the engine's two queues.
 fn list(dir: &Path) -> std::io::Result<[Vec<PathBuf>; 2]> {
     let files = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
     let of = |queue: &str| {
         files.iter().filter(|file| file.extension().is_some_and(|it| it == queue)).cloned().collect()
     };
-    Ok(["raftlog", "rewrite"].map(of))
+    Ok(QUEUES.map(of))
 }
 
 fn sync_dir(dir: &Path) -> std::io::Result<()> {

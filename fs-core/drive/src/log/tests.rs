@@ -331,6 +331,8 @@ async fn a_voter_tells_a_damaged_last_record_from_a_torn_one() {
         if !was_synced {
             std::fs::write(&synced, before_last).unwrap();
         }
+        assert_eq!(matches!(DriveLog::verify(dir.path()), Err(LogError::Lost(_))), was_synced);
+        DriveLog::accept_loss(dir.path()).unwrap();
         let drive = DriveLog::open(dir.path(), SMALL).unwrap();
         assert_eq!(drive.shard(ShardId(1)).mark(Mark::Incomplete).unwrap().as_deref(), Some(expected));
     }

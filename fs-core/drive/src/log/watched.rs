@@ -13,7 +13,7 @@
 //! Files are used again, and what was in them has often left the system's memory. Where a record ends within a block, the system would
 //! read the rest of that block from the drive first. So the last block of a record is written whole.
 
-use super::synced::SyncedEnd;
+use super::synced::{Ends, QUEUES};
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
@@ -46,17 +46,12 @@ pub(super) struct Watched<F> {
     failed: Failed,
     /// Files that are there, and that the engine has not opened yet.
     unseen: Mutex<Vec<PathBuf>>,
-    synced: Arc<SyncedEnd>,
+    ends: Arc<Ends>,
 }
 
 impl<F> Watched<F> {
-    pub(super) fn new(
-        inner: Arc<F>,
-        failed: Failed,
-        listed: Vec<PathBuf>,
-        synced: Arc<SyncedEnd>,
-    ) -> Watched<F> {
-        Watched { inner, failed, unseen: Mutex::new(listed), synced }
+    pub(super) fn new(inner: Arc<F>, failed: Failed, listed: Vec<PathBuf>, ends: Arc<Ends>) -> Watched<F> {
+        Watched { inner, failed, unseen: Mutex::new(listed), ends }
     }
 
     fn has_seen_all(&self) -> Result<()> {
@@ -69,14 +64,14 @@ impl<F> Watched<F> {
     }
 }
 
-/// The number of a file to which new records are appended.
-fn append_number(path: &Path) -> Option<u64> {
-    path.extension().filter(|it| *it == "raftlog")?;
-    path.file_stem()?.to_str()?.parse().ok()
+/// The index in [`QUEUES`] of a file's queue, and the file's number.
+fn file_id(path: &Path) -> Option<(usize, u64)> {
+    let queue = QUEUES.iter().position(|queue| path.extension().is_some_and(|it| it == *queue))?;
+    Some((queue, path.file_stem()?.to_str()?.parse().ok()?))
 }
 
 pub(super) struct WatchedHandle<H> {
-    append_number: Option<u64>,
+    file_id: Option<(usize, u64)>,
     inner: Arc<H>,
     failed: Failed,
     /// A read of this file.
@@ -92,8 +87,8 @@ pub(super) struct WatchedWriter<W> {
     inner: W,
     /// Bytes that the file has.
     size: usize,
-    append_number: Option<u64>,
-    synced: Arc<SyncedEnd>,
+    file_id: Option<(usize, u64)>,
+    ends: Arc<Ends>,
 }
 
 impl<H: Handle> Handle for WatchedHandle<H> {
@@ -144,8 +139,9 @@ impl<W: Write + Seek> Write for WatchedWriter<W> {
     fn write_all(&mut self, buf: &[u8]) -> Result<()> {
         let begin = self.inner.stream_position()? as usize;
         let end = begin + buf.len();
-        if let Some(number) = self.append_number {
-            self.synced.note_write((number, end as u64));
+        // A file's header is no record, and the engine does not always sync it.
+        if let Some((queue, number)) = self.file_id.filter(|_| begin > 0) {
+            self.ends.note_write(queue, (number, end as u64));
         }
         let last_block = (end / BLOCK_BYTES * BLOCK_BYTES).max(begin);
         let block_end = end.next_multiple_of(BLOCK_BYTES);
@@ -209,16 +205,16 @@ impl<F: FileSystem> FileSystem for Watched<F> {
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
         self.may_change()?;
-        let append_number = append_number(path.as_ref());
+        let file_id = file_id(path.as_ref());
         let inner = Arc::new(self.inner.create(path)?);
-        Ok(WatchedHandle { append_number, inner, failed: self.failed.clone(), unread: Failed::default() })
+        Ok(WatchedHandle { file_id, inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<Self::Handle> {
         self.unseen.lock().retain(|file| file != path.as_ref());
-        let append_number = append_number(path.as_ref());
+        let file_id = file_id(path.as_ref());
         let inner = Arc::new(self.inner.open(path, perm)?);
-        Ok(WatchedHandle { append_number, inner, failed: self.failed.clone(), unread: Failed::default() })
+        Ok(WatchedHandle { file_id, inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
@@ -244,8 +240,8 @@ impl<F: FileSystem> FileSystem for Watched<F> {
         Ok(WatchedWriter {
             inner: self.inner.new_writer(handle.inner.clone())?,
             size,
-            append_number: handle.append_number,
-            synced: self.synced.clone(),
+            file_id: handle.file_id,
+            ends: self.ends.clone(),
         })
     }
 }

@@ -74,21 +74,33 @@ impl Stores {
 
     /// Any error but damage keeps the whole drive out of service.
     fn is_usable(&self) -> bool {
-        matches!(self.log, Ok(_) | Err(LogError::Damaged(_)))
+        matches!(self.log, Ok(_) | Err(LogError::Damaged(_) | LogError::Lost(_)))
             && matches!(self.map, Ok(_) | Err(MapOpenError::Damaged { .. }))
     }
 
     /// The damage found, with file and place.
     pub(super) fn damage(&self) -> Vec<String> {
-        let log = self.log.as_ref().err().filter(|error| matches!(error, LogError::Damaged(_)));
+        let log =
+            self.log.as_ref().err().filter(|error| matches!(error, LogError::Damaged(_) | LogError::Lost(_)));
         let map = self.map.as_ref().err().filter(|error| matches!(error, MapOpenError::Damaged { .. }));
         log.map(ToString::to_string).into_iter().chain(map.map(ToString::to_string)).collect()
+    }
+
+    /// Whether the log ends before its synced mark.
+    pub(super) fn has_lost_records(&self) -> bool {
+        matches!(self.log, Err(LogError::Lost(_)))
+    }
+
+    /// Opens the log without the records that it has lost. Blocks on the disk.
+    pub(super) fn accept_loss(&mut self) {
+        self.log = DriveLog::accept_loss(&self.path.join("log"))
+            .and_then(|()| self.platform.open_log(&self.directory, self.options.0));
     }
 
     /// Both, with an empty one in the place of a damaged one. Blocks on the disk.
     pub(super) fn repaired(self) -> Result<(DriveLog, DriveMap), String> {
         let log = match self.log {
-            Err(LogError::Damaged(_)) => {
+            Err(LogError::Damaged(_) | LogError::Lost(_)) => {
                 quarantine(&self.path.join("log"))?;
                 self.platform.open_log(&self.directory, self.options.0)
             }

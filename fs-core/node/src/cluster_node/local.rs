@@ -5,12 +5,13 @@
 //! an empty one.
 
 pub(super) mod drive_replicas;
+mod lost_records;
 pub(super) mod standalone;
 pub(super) mod voters;
 
 use super::wire::DriveReport;
 use super::{ClusterNode, NodeError, groups};
-use crate::bays::{Bay, DriveSettings, FailedDrive, OpenDrive};
+use crate::bays::{Bay, BayError, DriveSettings, FailedDrive, OpenDrive};
 use crate::drives::{DriveManager, DriveSet, out_of_service};
 use control::node_directory::{NodeDirectory, NodeState};
 use control::topology::drive_replicas::DriveReplicas;
@@ -160,7 +161,10 @@ impl ClusterNode {
         let goal = voters::Goal::read(self, &topology).await?;
         voters::close_outdated(self, &goal).await?;
         for (number, &drive) in (0..).zip(&record.drives) {
-            results.push(self.converge_bay(&mut running, &topology, number, drive).await);
+            match self.converge_bay(&mut running, &topology, number, drive).await {
+                Err(error @ NodeError::Bay(BayError::LostRecords(_))) => return Err(error),
+                result => results.push(result),
+            }
         }
         if !self.awaits_cluster_key() {
             results.push(voters::open_missing(self, &mut running.voters, &goal).await);
@@ -315,7 +319,8 @@ impl ClusterNode {
             settings.clear(number, |old| drive_number(old) == drive_number(drive) && old < drive).await?;
             settings.create(number, drive).await?
         } else {
-            settings.activate(settings.inspect(number, drive, false).await?, false).await?
+            let inspected = settings.inspect(number, drive, false).await?;
+            settings.activate(lost_records::resolve(self, inspected).await?, false).await?
         };
         if is_new {
             self.save(|state| state.formatted.extend([(number, drive)])).await?;

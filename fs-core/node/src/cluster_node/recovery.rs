@@ -12,14 +12,14 @@ pub(super) mod separate;
 
 use super::claims::EPOCH_DOCUMENT;
 use super::{ClusterNode, NodeError, topology_of, witness};
-use crate::shards::Shards;
+use crate::shards::{ShardHandle, Shards};
 use control::owners::{GROUPS_DOCUMENT, GroupTable, SHARED_OWNERS_MAX};
 use control::record_file;
 use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
 use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
 use control::topology::{self, Layout, Topology, Voter, node_of_drive};
 use env::Clock;
-use metadata::{Course, LeaderShard, Locking, Member, ShardProgress, Tenure};
+use metadata::{Course, LeaderShard, Locking, Member, ShardProgress};
 use namespace::quotas::QuotaAction;
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::reconcile::{self, Findings};
@@ -361,36 +361,45 @@ async fn reconcile_shards<F: Future<Output = Result<BTreeMap<FsId, Findings>, No
     Ok(())
 }
 
-/// Call when a tenure has resolved all transactions, before it gives out any id.
-pub(super) async fn finish(
+fn handle_of(set: &Shards, id: ShardId) -> Result<&ShardHandle, NodeError> {
+    let found = set.members().find(|(member, _)| *member == id);
+    found.map(|(_, shard)| shard).ok_or_else(|| failed(&"this node does not lead it"))
+}
+
+/// Skips the ids that lost log entries may have given out, and reconciles the shards. This node must own all of them.
+pub(super) async fn skip_ids_and_reconcile(
     node: &ClusterNode,
-    tenure: &Tenure,
     set: &Shards,
     slots: &SlotTable,
 ) -> Result<(), NodeError> {
-    if node.recovery.get().is_none() {
-        return Ok(());
-    }
     let (mut shards, mut floor) = (Vec::new(), 0_u64);
     for (first, _, id) in slots.runs() {
-        let shard = tenure.member(id).ok_or_else(|| failed(&"this node does not lead it"))?;
-        let least =
-            namespace::id_floor::plan(&shard.view(Locking::Nobody)?, first).map_err(|why| failed(&why))?;
+        let shard = handle_of(set, id)?.clone();
+        let least = namespace::id_floor::plan(&shard.local_view()?, first).map_err(|why| failed(&why))?;
         floor = floor.max(least);
         shards.push((first, shard));
     }
-    for (slot, shard) in shards {
-        for command in skip_commands(node, slot, floor)? {
-            check_skipped(&shard.submit(command, false).await?)?;
+    if node.supports(Feature::Recovery) {
+        for (slot, shard) in shards {
+            for command in skip_commands(node, slot, floor)? {
+                check_skipped(&shard.submit(command, false).await?)?;
+            }
         }
     }
     let ask = |id: ShardId, first: Slot, filesystems: Vec<FsId>| async move {
-        let shard = tenure.member(id).ok_or_else(|| failed(&"this node does not lead it"))?;
-        let view = shard.view(Locking::Nobody)?;
+        let view = handle_of(set, id)?.local_view()?;
         let found = node.blocking(move || reconcile::survey(&view, first, filesystems)).await;
         found.map_err(NodeError::failed)?.map_err(|why| failed(&why))
     };
-    reconcile_shards(node, set, slots, ask).await?;
+    reconcile_shards(node, set, slots, ask).await
+}
+
+/// Call when a tenure has resolved all transactions, before it gives out any id.
+pub(super) async fn finish(node: &ClusterNode, set: &Shards, slots: &SlotTable) -> Result<(), NodeError> {
+    if node.recovery.get().is_none() {
+        return Ok(());
+    }
+    skip_ids_and_reconcile(node, set, slots).await?;
     let path = node.directory.path.join(FILE);
     if path.exists() {
         std::fs::remove_file(&path).map_err(NodeError::failed)?;

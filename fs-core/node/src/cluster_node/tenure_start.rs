@@ -3,6 +3,7 @@
 use super::claims::{Claim, Registrar};
 use super::owner_links::Links;
 use super::{ClusterNode, NodeError, fitness, group_reports, groups, splits};
+use crate::lost_records;
 use crate::shards::{ShardHandle, Shards};
 use control::owners::GroupTable;
 use control::topology::node_of_voter;
@@ -77,8 +78,14 @@ pub(super) async fn start(
     if group != 0 {
         tasks.spawn_boxed(super::upgrade::follow_switch(node.clone(), shards.clone()));
     }
+    if lost_records::is_accepted(&node.settings.data_dir) {
+        if owners.is_alone() {
+            super::recovery::skip_ids_and_reconcile(node, &shards, slots).await?;
+        }
+        lost_records::finish(&node.settings.data_dir).map_err(NodeError::failed)?;
+    }
     if let Some(registrar) = registrar.as_ref().filter(|_| owners.is_alone()) {
-        super::recovery::finish(node, tenure, &shards, slots).await?;
+        super::recovery::finish(node, &shards, slots).await?;
         // A new cluster gets its groups before it has clients.
         if epoch < FOUNDING_EPOCH && registrar.regroup(tenure, true).await? {
             return Err(make_way(tenure).await);

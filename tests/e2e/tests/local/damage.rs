@@ -131,6 +131,61 @@ fn wait_until_repaired(daemon: &Daemon) -> admin::Status {
         .unwrap_or_else(|| panic!("{:?}: {}", daemon.status(), daemon.log()))
 }
 
+/// Restarts a stopped daemon, and then removes that run's records from the log of drive 0. Returns the log's file.
+fn lose_last_run(daemon: &mut Daemon) -> PathBuf {
+    let log = daemon.data().join("drive-0/log/0000000000000001.raftlog");
+    let length = fs::read(&log).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    daemon.revive().unwrap();
+    run(async {
+        let (vfs, dir) = attach(&daemon.data()).await.unwrap();
+        make(&vfs, dir, "later").await.unwrap();
+    });
+    assert!(daemon.stop().unwrap().success());
+    File::options().write(true).open(&log).unwrap().set_len(length as u64).unwrap();
+    log
+}
+
+#[test]
+fn one_drive_with_a_shortened_log_starts_only_after_the_loss_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "1", "none");
+    let data = daemon.data();
+    let accept = || {
+        let mut command = std::process::Command::new(harness::program("plexusd").unwrap());
+        command.arg("--data").arg(&data).arg("accept-loss").output().unwrap()
+    };
+    assert_eq!(accept().status.code(), Some(1), "nothing is lost yet");
+    let log = lose_last_run(&mut daemon);
+    for _ in 0..2 {
+        fs::write(daemon.log_file(), b"").unwrap();
+        let refusal = daemon.revive().expect_err("started in spite of a loss").to_string();
+        assert!(refusal.contains(log.to_str().unwrap()) && refusal.contains("accept-loss"), "{refusal}");
+    }
+    let accepted = accept();
+    assert!(accepted.status.success(), "{accepted:?}");
+    // The clean stop has left the stores ahead of the shortened log.
+    daemon.revive().unwrap();
+    must_have_files(&daemon);
+    let checked = daemon.plexus(&["fsck"]).unwrap();
+    assert!(checked.status.success(), "{checked:?}");
+    assert!(!data.join("loss-accepted").exists());
+    daemon.kill().unwrap();
+    daemon.revive().unwrap();
+    must_have_files(&daemon);
+}
+
+#[test]
+fn with_parity_a_shortened_log_is_refilled() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "3", "2+1");
+    let log = lose_last_run(&mut daemon);
+    daemon.revive().unwrap();
+    let status = wait_until_repaired(&daemon);
+    let fault = &status.drive_faults[0];
+    assert!(fault.drive == 0 && fault.reason.contains(log.to_str().unwrap()), "{fault:?}");
+    must_have_files(&daemon);
+}
+
 /// The tree of drive 0 with the largest table, and that table.
 fn largest_table(data: &Path) -> (PathBuf, PathBuf) {
     let trees = children(&data.join("drive-0/map").join(TABLES));

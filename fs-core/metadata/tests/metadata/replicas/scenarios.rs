@@ -3,7 +3,7 @@
 use crate::replicas::cluster::{Cluster, Drive, Pause};
 use crate::replicas::journal::{PERSIST_COMMANDS, append, configs, length, read};
 use bytes::Bytes;
-use drive::log::{LogOptions, Mark};
+use drive::log::{LogOptions, LogWrite, Mark};
 use futures_util::FutureExt;
 use metadata::{MetadataError, Shard, Tenure};
 use std::collections::BTreeSet;
@@ -419,6 +419,52 @@ fn a_single_founder_grows_and_is_then_removed() {
     cluster.crash(next.0);
     let last = cluster.tenure();
     assert_holds(&cluster, &last, 5);
+}
+
+/// Leaves the log of a stopped voter as it is opened after the loss of `count` entries before its synced mark.
+fn lose_entries(drive: &Drive, count: u64) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let opened = drive.log.open(LogOptions::default(), &env::sim::workers(drive.random.clone())).unwrap();
+        let log = opened.shard(ShardId(0));
+        let cut_from = Some(log.bounds().unwrap().last + 1 - count);
+        let marks = vec![(Mark::Incomplete, Bytes::from_static(Mark::REVERTED))];
+        log.write_durably(LogWrite { cut_from, marks, ..LogWrite::default() }).await.unwrap();
+    });
+}
+
+#[test]
+fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
+    for (count, absent) in (1..=2).flat_map(|count| (0..4).map(move |absent| (count, absent))) {
+        let mut cluster = Cluster::started(3, 1);
+        let owner = cluster.tenure();
+        until_current(&mut cluster, &owner, &[1, 2, 3]);
+        let [damaged, behind] = others(&cluster, owner.0)[..] else { panic!() };
+        cluster.crash(behind);
+        write(&mut cluster, &owner, 0..2);
+        cluster.crash(owner.0);
+        cluster.crash(damaged);
+        lose_entries(&cluster.drives[&damaged], count);
+        let is_absent = |voter: &u64| absent & (if *voter == behind { 1 } else { 2 }) != 0;
+        let (late, early): (Vec<u64>, Vec<u64>) = [owner.0, behind].into_iter().partition(is_absent);
+        for voter in early.into_iter().chain([damaged]) {
+            cluster.start(voter, false).unwrap();
+        }
+        if !late.is_empty() {
+            let ask = |voter: u64| {
+                let set = cluster.set(voter);
+                cluster.spawn(voter, async move { drop(set.tenure(0).await) })
+            };
+            let asked: Vec<_> = cluster.running().into_iter().map(ask).collect();
+            // Longer than a voter waits after a torn tail.
+            cluster.wait(55 * SECOND);
+            assert!(asked.iter().all(|task| !task.is_finished()), "{count} lost, {late:?} absent");
+            asked.iter().for_each(|task| task.abort());
+        }
+        late.into_iter().for_each(|voter| cluster.start(voter, false).unwrap());
+        let next = cluster.tenure();
+        assert_holds(&cluster, &next, 2);
+    }
 }
 
 #[test]

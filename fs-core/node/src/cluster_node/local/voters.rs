@@ -252,6 +252,9 @@ impl Opening<'_> {
         let mut shards = self
             .shard_configs(state, &placed, &layout.slots)
             .ok_or_else(|| drive_replicas::out_of_service(voter))?;
+        if crate::lost_records::is_accepted(&node.settings.data_dir) {
+            metadata::skip_lost_entries(&shards).await?;
+        }
         if placed.is_released {
             drive_replicas::keep_own(node, voter, &placed, &mut shards).await?;
         }

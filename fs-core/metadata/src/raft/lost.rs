@@ -1,0 +1,60 @@
+//! Makes a log that has lost records fit its stores again, after an administrator has accepted the loss.
+
+use super::encode;
+use super::mark::Mark as Marker;
+use super::types::{LogId, Vote};
+use crate::log_replicas::complete_mark;
+use crate::{LogReplica, MetadataError, ShardConfig, StoreReplica};
+use drive::log::{LogWrite, Mark};
+use types::ShardId;
+
+/// Purges the log replicas of each closed shard up to its most advanced store. A store may have applied entries that
+/// the log has lost, and the lost records may have purged entries whose files are gone. Repeating it changes nothing.
+/// Blocks on the disk.
+///
+/// # Errors
+/// Those of the logs.
+#[env::boxed]
+pub async fn skip_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataError> {
+    for config in shards {
+        let applied = config.stores.iter().filter_map(|store| last_applied(config.id, store)).max();
+        let Some(applied) = applied else { continue };
+        for replica in &config.log_replicas {
+            let write = catching_up(config, replica, applied)?;
+            replica.log.write_durably(write).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The last entry that is durable in a complete store.
+fn last_applied(shard: ShardId, store: &StoreReplica) -> Option<LogId> {
+    let map = store.map.newest(shard).ok()??;
+    map.persist().ok()?;
+    let marker = Marker::decode(&map.mark().ok()??).ok()?;
+    marker.progress.at().filter(|_| marker.is_whole && marker.incarnation == store.incarnation)
+}
+
+/// The write after which `replica` continues from the entry `applied`.
+fn catching_up(
+    config: &ShardConfig,
+    replica: &LogReplica,
+    applied: LogId,
+) -> Result<LogWrite, MetadataError> {
+    let (log, term, mut write) = (&replica.log, applied.leader_id.term, LogWrite::default());
+    let read = |mark| log.mark(mark).map(|value| value.filter(|value| !value.is_empty()));
+    if read(Mark::Purged)?.map(encode::read_id).transpose()? < Some(applied) {
+        let continues = log.bounds().is_some_and(|bounds| bounds.first > applied.index)
+            || log.read(applied.index, applied.index + 1, 1)?.iter().any(|record| record.term == term);
+        write.purge_to = Some(if continues { applied.index } else { u64::MAX - 1 });
+        write.marks.push((Mark::Purged, encode::id(&applied)));
+    }
+    if read(Mark::Vote)?.map(encode::read_vote).transpose()?.is_none_or(|vote| vote.leader_id().term < term) {
+        write.marks.push((Mark::Vote, encode::vote(&Vote::new(term, config.voter))));
+    }
+    // One of several replicas that lacks this mark is refilled from the others.
+    if config.log_count == 1 && read(Mark::Home)?.is_none() {
+        write.marks.push(complete_mark(replica));
+    }
+    Ok(write)
+}

@@ -1,0 +1,59 @@
+//! An administrator's acceptance of log records that are lost and have no other copy.
+//!
+//! The file `loss-accepted` stays until the next start has made the logs fit the stores, and has skipped the ids that
+//! the lost records may have given out.
+
+use drive::log::{DriveLog, LogError};
+use env::durable;
+use std::io;
+use std::path::Path;
+
+const FILE: &str = "loss-accepted";
+
+/// Accepts the losses in the logs of a stopped daemon, and returns a description of each. Blocks on the disks.
+///
+/// # Errors
+/// The daemon is running, no log has lost records, or a file cannot be changed.
+pub fn accept(data_dir: &Path) -> Result<Vec<String>, String> {
+    let failed = |error: io::Error| format!("{}: {error}", data_dir.display());
+    let Some(_lock) = durable::lock(&data_dir.join("lock")).map_err(failed)? else {
+        return Err(format!("{} is in use; stop plexusd first", data_dir.display()));
+    };
+    let mut losses = Vec::new();
+    for entry in std::fs::read_dir(data_dir).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        let (name, log) = (entry.file_name(), entry.path().join("log"));
+        let bay = name.to_str().and_then(|name| name.strip_prefix("drive-"));
+        if bay.is_some_and(|bay| bay.parse::<u16>().is_ok())
+            && let Err(loss @ LogError::Lost(_)) = DriveLog::verify(&log)
+        {
+            losses.push((log, loss.to_string()));
+        }
+    }
+    if losses.is_empty() {
+        return Err(format!(
+            "no log in {} ends before its synced mark; nothing was changed",
+            data_dir.display()
+        ));
+    }
+    losses.sort();
+    durable::replace(&data_dir.join(FILE), &[]).map_err(failed)?;
+    for (log, _) in &losses {
+        DriveLog::accept_loss(log).map_err(|error| error.to_string())?;
+    }
+    Ok(losses.into_iter().map(|(_, loss)| loss).collect())
+}
+
+/// Whether a loss has been accepted, and no tenure has dealt with it yet.
+pub(crate) fn is_accepted(data_dir: &Path) -> bool {
+    data_dir.join(FILE).exists()
+}
+
+/// Records that a tenure has dealt with the accepted loss.
+pub(crate) fn finish(data_dir: &Path) -> io::Result<()> {
+    let path = data_dir.join(FILE);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => durable::sync_parent(&path),
+    }
+}
