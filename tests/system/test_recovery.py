@@ -213,12 +213,14 @@ class LostEntries(RecoveryCase):
     def test_a_dropped_tail_abstains_and_a_power_cut_of_all_does_not_deadlock(self):
         complete, doubtful, behind = self.cluster()
         self.lose_entries(damage_last_record)
+        wait_for("the alert", lambda: "log_incomplete" in doubtful.alerts())
         behind.kill()
         for node in [complete, behind]:
             tear_tail(node)
             node.start()
         self.assert_nothing_is_lost()
         self.assertTrue(all(ABSTAINS in log(node) for node in self.nodes))
+        wait_for("the end of the alert", lambda: "log_incomplete" not in doubtful.alerts())
 
     def test_the_only_voter_does_not_start_until_its_loss_is_accepted(self):
         node = self.daemon("", "node-1", "64M")

@@ -42,6 +42,7 @@ pub(super) const KINDS: &[&str] = &[
     "key_file",
     "key_server",
     "lifecycle_failed",
+    "log_incomplete",
     "metadata_inconsistent",
     "nearly_full",
     "no_owner",

@@ -170,6 +170,13 @@ fn local_alerts(state: &State) -> Vec<Alert> {
         );
     }
     if let Some(node) = node {
+        if node.has_incomplete_log() {
+            let subject = format!("node {}", node.id());
+            let message = format!(
+                "the voter on {subject} has lost log records, and abstains until the other voters have supplied them; start those, or see `plexus cluster recover`"
+            );
+            alerts.push(conditions::alert("log_incomplete", &subject, true, message));
+        }
         let (cluster, own) = (node.clock().now(), env::SystemClock::new().now());
         let nanoseconds = i64::from(own.nanoseconds) - i64::from(cluster.nanoseconds);
         alerts.extend(conditions::clock(
