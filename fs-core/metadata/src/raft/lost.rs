@@ -35,7 +35,7 @@ fn last_applied(shard: ShardId, store: &StoreReplica) -> Option<LogId> {
     marker.progress.at().filter(|_| marker.is_whole && marker.incarnation == store.incarnation)
 }
 
-/// The write after which `replica` continues from the entry `applied`.
+/// The write after which `replica` continues from the entry `applied`. Entries beyond a hole cannot be applied, and go.
 fn catching_up(
     config: &ShardConfig,
     replica: &LogReplica,
@@ -44,7 +44,7 @@ fn catching_up(
     let (log, term, mut write) = (&replica.log, applied.leader_id.term, LogWrite::default());
     let read = |mark| log.mark(mark).map(|value| value.filter(|value| !value.is_empty()));
     if read(Mark::Purged)?.map(encode::read_id).transpose()? < Some(applied) {
-        let continues = log.bounds().is_some_and(|bounds| bounds.first > applied.index)
+        let continues = log.bounds().is_some_and(|bounds| bounds.first == applied.index + 1)
             || log.read(applied.index, applied.index + 1, 1)?.iter().any(|record| record.term == term);
         write.purge_to = Some(if continues { applied.index } else { u64::MAX - 1 });
         write.marks.push((Mark::Purged, encode::id(&applied)));

@@ -261,7 +261,7 @@ pub(super) fn pending_term(node: &ClusterNode, voter: Voter) -> Option<u64> {
 /// Call before a tenure reads the control shard. The documents that heartbeats have spread may be newer than
 /// the shard's, or older.
 pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -> Result<(), NodeError> {
-    let Some(recovery) = node.recovery.get() else { return Ok(()) };
+    let Some(recovery) = node.recovery.get() else { return restore_lost_documents(node, shard).await };
     let stored = Snapshot::read(&shard.view(Locking::Nobody)?).map_err(NodeError::failed)?;
     let own = Snapshot::clone(&node.snapshot.read());
     let mut newest = stored.filter(|stored| stored.revision > own.revision).unwrap_or(own);
@@ -295,6 +295,27 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
     node.install(newest);
     for command in commands {
         shard.submit(command.encode(), false).await?;
+    }
+    Ok(())
+}
+
+/// After an accepted loss of log records, the control shard may be behind this node's documents. It would then refuse
+/// every change of them, such as the next owner's epoch.
+async fn restore_lost_documents(node: &ClusterNode, shard: &LeaderShard) -> Result<(), NodeError> {
+    if !crate::lost_records::is_accepted(&node.settings.data_dir) || !node.supports(Feature::Recovery) {
+        return Ok(());
+    }
+    let own = node.snapshot.read().clone();
+    restore_if_behind(shard, &own).await
+}
+
+/// Writes the documents of `own` into the control shard, if they are newer than the shard's.
+async fn restore_if_behind(shard: &LeaderShard, own: &Snapshot) -> Result<(), NodeError> {
+    let stored = Snapshot::read(&shard.view(Locking::Nobody)?).map_err(NodeError::failed)?;
+    if stored.is_none_or(|stored| stored.revision < own.revision) {
+        for command in own.restore_commands() {
+            shard.submit(command.encode(), false).await?;
+        }
     }
     Ok(())
 }

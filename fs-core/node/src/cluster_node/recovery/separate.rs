@@ -16,7 +16,7 @@ use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
 use control::snapshot::{self, Snapshot};
 use control::topology::groups::GroupVoters;
 use control::topology::{self, Topology, Voter, node_of_voter};
-use metadata::{Course, LeaderShard, Locking, Member, ShardProgress, Tenure};
+use metadata::{Course, LeaderShard, ShardProgress, Tenure};
 use placement::BLOCK_SLOTS;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::sleep;
@@ -157,13 +157,7 @@ pub(in crate::cluster_node) async fn restore_documents(
     if !is_pending(&node.topology()) || tenure.generation() != groups::generation(node) {
         return Ok(());
     }
-    let stored = Snapshot::read(&shard.view(Locking::Nobody)?).map_err(NodeError::failed)?;
-    if stored.is_none_or(|stored| stored.revision < own.revision) {
-        for command in own.restore_commands() {
-            shard.submit(command.encode(), false).await?;
-        }
-    }
-    Ok(())
+    super::restore_if_behind(shard, &own).await
 }
 
 /// Call when an owner offers its shards to the others, before it gives out any id.
