@@ -93,7 +93,8 @@ impl Rule {
 /// The subject as alerts have it. Other commands name a node or drive by its bare id, which would match no alert.
 fn full_subject(kind: &str, subject: String) -> Result<String, ControlError> {
     let noun = match kind {
-        "clock_jump" | "clock_skew" | "node_down" | "node_flapping" | "packet_loss" | "port_down" => "node",
+        "clock_jump" | "clock_skew" | "log_incomplete" | "node_down" | "node_flapping" | "packet_loss"
+        | "port_down" => "node",
         _ if kind.starts_with("drive_") => "drive",
         _ => return Ok(subject),
     };
