@@ -68,6 +68,8 @@ async fn a_drive_that_fails_under_a_write_costs_nothing_but_time() {
 async fn damage_is_never_returned_always_repaired_and_counted() {
     let bench = Bench::new(1, 6, "4+2", 16 << 20).await;
     let place = bench.write(1, 200_000).await;
+    // These stores stay open beside the later ones, so they must have marked their journals.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     for round in 0..3u64 {
         // Two chunks, differently each time: data, header, and both ends.
         for (n, index) in [(round as usize) % 6, (round as usize + 3) % 6].into_iter().enumerate() {
