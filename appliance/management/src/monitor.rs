@@ -173,7 +173,7 @@ fn local_alerts(state: &State) -> Vec<Alert> {
         if node.has_incomplete_log() {
             let subject = format!("node {}", node.id());
             let message = format!(
-                "the voter on {subject} has lost log records, and abstains until the other voters have supplied them; start those, or see `plexus cluster recover`"
+                "the voter on {subject} has lost log records, and abstains until the other voters have supplied them; start those, or if there are none, see `plexus cluster recover`"
             );
             alerts.push(conditions::alert("log_incomplete", &subject, true, message));
         }

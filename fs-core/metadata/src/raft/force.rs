@@ -1,7 +1,7 @@
 //! Makes a voter the only one of its shards without a quorum, when the majority is lost for good.
 
 use super::types::{Entry, Membership, Vote, log_id};
-use super::{encode, prepare};
+use super::{accept_lost_entries, encode, prepare};
 use crate::replica_status::StatusTable;
 use crate::{MetadataError, ShardConfig, log_quorum, log_replicas};
 use drive::log::{LogWrite, Mark};
@@ -9,7 +9,8 @@ use openraft::EntryPayload;
 use std::sync::Arc;
 
 /// Appends a membership of this voter alone to each closed shard, in `term`, which must be above all that the
-/// voter has seen. Everything in its logs then gets committed. Repeating it changes nothing.
+/// voter has seen. Everything in its logs then gets committed, and what they have lost is given up. Repeating it
+/// changes nothing.
 ///
 /// # Errors
 /// [`MetadataError::Damaged`] if a log is not this voter's; those of the log.
@@ -36,5 +37,5 @@ pub async fn force_sole_voter(shards: &[ShardConfig], term: u64) -> Result<(), M
         log.write_durably(LogWrite { entries: vec![encode::record(&entry)?], marks, ..LogWrite::default() })
             .await?;
     }
-    Ok(())
+    accept_lost_entries(shards).await
 }

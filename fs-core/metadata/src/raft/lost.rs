@@ -1,10 +1,11 @@
-//! Makes a log that has lost records fit its stores again, after an administrator has accepted the loss.
+//! Makes a log that has lost records fit its stores again, and records that an administrator has accepted the loss.
 
 use super::encode;
 use super::mark::Mark as Marker;
 use super::types::{LogId, Vote};
 use crate::log_replicas::complete_mark;
 use crate::{LogReplica, MetadataError, ShardConfig, StoreReplica};
+use bytes::Bytes;
 use drive::log::{LogWrite, Mark};
 use types::ShardId;
 
@@ -22,6 +23,24 @@ pub async fn skip_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataErr
         for replica in &config.log_replicas {
             let write = catching_up(config, replica, applied)?;
             replica.log.write_durably(write).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Lets the only voter of the closed `shards` lead without the entries that it has lost. The caller must skip the ids that
+/// those may have given out, and no learner that may have applied them must remain. Repeating it changes nothing.
+///
+/// # Errors
+/// Those of the logs.
+#[env::boxed]
+pub async fn accept_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataError> {
+    for config in shards {
+        for replica in &config.log_replicas {
+            if replica.log.mark(Mark::Incomplete).is_ok_and(|why| why.as_deref() == Some(Mark::REVERTED)) {
+                let marks = vec![(Mark::Incomplete, Bytes::new())];
+                replica.log.write_durably(LogWrite { marks, ..LogWrite::default() }).await?;
+            }
         }
     }
     Ok(())

@@ -48,6 +48,10 @@ pub(crate) async fn prepare(
     // A voter that has run is never erased, even if the caller crashed before it could record the run.
     if is_own {
         recover_transfer(config).await?;
+        if log.mark(Mark::Incomplete)?.as_deref() == Some(Mark::REVERTED) {
+            // With a store that is ahead of its log the voter could not open, and there may be none to replace it.
+            super::skip_lost_entries(std::slice::from_ref(config)).await?;
+        }
         if log.mark(Mark::Voter)?.is_none() {
             log.write_durably(LogWrite { marks: vec![(Mark::Voter, id)], ..LogWrite::default() }).await?;
         }

@@ -2,13 +2,18 @@
 //!
 //! Voters answer a survey also while they abstain. So a cluster whose voters have all dropped a torn tail in a
 //! power loss goes on as soon as they reach each other.
+//!
+//! The only voter of a shard has no other log to compare with. If it was opened with a proven loss, it is *stranded*: it
+//! abstains until a former learner supplies the entries, or [`crate::accept_lost_entries`] gives them up.
 
 use super::{ReplicaSet, Voter, gather};
 use crate::MetadataError;
-use crate::raft::Replica;
+use crate::raft::wire::ShardState;
+use crate::raft::{Members, Replica};
 use env::SpawnOn;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,6 +82,12 @@ impl ReplicaSet {
 /// Closes gaps whenever there are any. Returns only if the log fails.
 pub(super) async fn run(voter: Arc<Voter>) {
     let has_gap = || voter.replicas().any(|replica| replica.has_gap());
+    let mut opened_with_loss = voter.replicas().any(|replica| replica.is_reverted());
+    if voter.replicas().any(|replica| is_alone_with_loss(&voter, replica)) {
+        tracing::error!(
+            "the log has lost durable records, and this node was the only voter of some shards; unless another node supplies the records, run `plexus cluster recover` to go on without those changes"
+        );
+    }
     loop {
         while !has_gap() {
             voter.gap_opened.notified().await;
@@ -85,24 +96,46 @@ pub(super) async fn run(voter: Arc<Voter>) {
             "this voter may have lost log entries; it abstains until it has compared its log with the other voters'"
         );
         while has_gap() {
-            if let Err(error) = compare(&voter).await {
+            if let Err(error) = compare(&voter, opened_with_loss).await {
                 return voter.stop(error);
             }
             tokio::time::sleep(SURVEY_PAUSE).await;
         }
+        opened_with_loss = false;
         tracing::info!("this voter's log is complete again");
     }
 }
 
-async fn compare(voter: &Voter) -> Result<(), MetadataError> {
-    let voters = voter.replicas().flat_map(|replica| replica.members().voters());
-    let peers = voters.filter(|id| *id != voter.id).collect();
+fn is_alone_with_loss(voter: &Voter, replica: &Replica) -> bool {
+    replica.is_reverted() && !replica.may_lead() && replica.members().is_quorum(|id| id == voter.id)
+}
+
+/// Whether the lost entries have made voters of the learners, and `peers` include a member of each of their quorums. Such
+/// a voter has all that was committed before. A mere learner may lack the last entries, which were committed without it.
+fn learners_can_supply(replica: &Replica, peers: &BTreeMap<u64, ShardState>) -> bool {
+    let nodes = replica.members().nodes;
+    let has_become_voter = |id: &u64| peers.get(id).is_some_and(|it| it.is_voter && it.last > replica.last());
+    nodes.iter().any(has_become_voter)
+        && !Members { configs: vec![nodes.clone()], nodes }.is_quorum(|id| !peers.contains_key(&id))
+}
+
+async fn compare(voter: &Voter, opened_with_loss: bool) -> Result<(), MetadataError> {
+    let is_stranded = |replica: &Replica| opened_with_loss && is_alone_with_loss(voter, replica);
+    let mut peers = BTreeSet::new();
+    for replica in voter.replicas() {
+        let members = replica.members();
+        peers.extend(if is_stranded(replica) { members.nodes } else { members.voters() });
+    }
+    peers.remove(&voter.id);
     let survey = gather::survey(voter, peers).await;
     let _only_one = voter.marking.lock().await;
     let mut narrowing = Vec::new();
     for replica in voter.replicas() {
-        let states = survey.iter().filter(|(_, state)| state.shard == replica.shard);
-        narrowing.push(replica.narrow_gap(states.copied().collect(), voter.now()));
+        let states: BTreeMap<u64, ShardState> =
+            survey.iter().filter(|(_, state)| state.shard == replica.shard).copied().collect();
+        if !is_stranded(replica) || learners_can_supply(replica, &states) {
+            narrowing.push(replica.narrow_gap(states, voter.now()));
+        }
     }
     try_join_all(narrowing).await.map(drop)
 }

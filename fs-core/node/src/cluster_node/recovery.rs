@@ -91,7 +91,12 @@ impl ClusterNode {
         };
         // While voters are replaced, the shards may also need those that retire.
         let all: Vec<_> = layout.voters.iter().chain(&layout.retiring).collect();
-        if 2 * all.iter().copied().filter(voting).count() > all.len() || survivors.len() >= all.len() {
+        let has_majority =
+            2 * all.iter().copied().filter(voting).count() > all.len() || survivors.len() >= all.len();
+        // The only voter cannot get lost entries back, although all voters answer.
+        let answers = |voter: &Voter| survivors.contains_key(&topology::node_of_voter(voter.id));
+        let is_stranded = matches!(&layout.voters[..], [only] if answers(only) && !voting(&only));
+        if has_majority && !is_stranded {
             return refuse(
                 "a majority of the voters works, so the cluster needs no recovery; an election can take a minute",
             );

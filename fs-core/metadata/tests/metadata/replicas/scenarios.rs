@@ -433,6 +433,19 @@ fn lose_entries(drive: &Drive, count: u64) {
     });
 }
 
+/// Whether no voter gets a tenure, for longer than a voter waits after a torn tail.
+fn has_no_owner(cluster: &mut Cluster) -> bool {
+    let ask = |voter: u64| {
+        let set = cluster.set(voter);
+        cluster.spawn(voter, async move { drop(set.tenure(0).await) })
+    };
+    let asked: Vec<_> = cluster.running().into_iter().map(ask).collect();
+    cluster.wait(55 * SECOND);
+    let is_waiting = asked.iter().all(|task| !task.is_finished());
+    asked.iter().for_each(|task| task.abort());
+    is_waiting
+}
+
 #[test]
 fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
     for (count, absent) in (1..=2).flat_map(|count| (0..4).map(move |absent| (count, absent))) {
@@ -451,20 +464,79 @@ fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
             cluster.start(voter, false).unwrap();
         }
         if !late.is_empty() {
-            let ask = |voter: u64| {
-                let set = cluster.set(voter);
-                cluster.spawn(voter, async move { drop(set.tenure(0).await) })
-            };
-            let asked: Vec<_> = cluster.running().into_iter().map(ask).collect();
-            // Longer than a voter waits after a torn tail.
-            cluster.wait(55 * SECOND);
-            assert!(asked.iter().all(|task| !task.is_finished()), "{count} lost, {late:?} absent");
-            asked.iter().for_each(|task| task.abort());
+            assert!(has_no_owner(&mut cluster), "{count} lost, {late:?} absent");
         }
         late.into_iter().for_each(|voter| cluster.start(voter, false).unwrap());
         let next = cluster.tenure();
         assert_holds(&cluster, &next, 2);
     }
+}
+
+/// Cuts the power of voter 1, whose store has synced nothing yet.
+fn crash_before_store_sync(cluster: &mut Cluster) {
+    cluster.crash(1);
+    cluster.drives.get_mut(&1).unwrap().stores = Drive::new(1).stores;
+}
+
+/// What `cluster recover` does to the stopped voter 1.
+fn recover(drive: &Drive) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let workers = env::sim::workers(drive.random.clone());
+        let log = drive.log.open(LogOptions::default(), &workers).unwrap();
+        let shards = configs(1, 1, (&log, &drive.stores.open().unwrap()), &workers);
+        metadata::force_sole_voter(&shards, 1000).await.unwrap();
+    });
+}
+
+#[test]
+fn after_a_proven_loss_the_only_voter_waits_for_a_recovery() {
+    for is_store_ahead in [false, true] {
+        let mut cluster = Cluster::started(1, 1);
+        let founder = cluster.tenure();
+        cluster.start(2, true).unwrap();
+        // Voter 3 never answers, so voter 2 stays a learner.
+        assert!(set_voters(&mut cluster, &founder, &[1, 2, 3]).is_err());
+        write(&mut cluster, &founder, 0..3);
+        drop(founder);
+        if is_store_ahead {
+            cluster.close(1).unwrap();
+        } else {
+            crash_before_store_sync(&mut cluster);
+        }
+        lose_entries(&cluster.drives[&1], 1);
+        // The loss outlasts a restart.
+        for _ in 0..2 {
+            cluster.start(1, false).unwrap();
+            assert!(has_no_owner(&mut cluster));
+            assert!(cluster.set(1).progress()[0].is_reverted);
+            cluster.crash(1);
+        }
+        recover(&cluster.drives[&1]);
+        cluster.start(1, false).unwrap();
+        let next = cluster.tenure_among(&[1]);
+        assert!(!cluster.set(1).progress()[0].is_reverted);
+        assert_holds(&cluster, &next, if is_store_ahead { 3 } else { 2 });
+    }
+}
+
+#[test]
+fn after_a_proven_loss_a_learner_that_has_become_a_voter_supplies_the_entries() {
+    let mut cluster = Cluster::started(1, 1);
+    let founder = cluster.tenure();
+    cluster.start(2, true).unwrap();
+    set_voters(&mut cluster, &founder, &[1, 2]).unwrap();
+    write(&mut cluster, &founder, 0..2);
+    crash_before_store_sync(&mut cluster);
+    cluster.crash(2);
+    // These include the joint and the final membership, so the founder takes itself for the only voter.
+    lose_entries(&cluster.drives[&1], 4);
+    cluster.start(1, false).unwrap();
+    assert!(has_no_owner(&mut cluster));
+    cluster.start(2, false).unwrap();
+    let next = cluster.tenure();
+    assert_holds(&cluster, &next, 2);
+    assert!(cluster.until(|cluster| !cluster.set(1).progress()[0].is_reverted));
 }
 
 #[test]

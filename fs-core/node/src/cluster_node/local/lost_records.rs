@@ -19,7 +19,8 @@ impl ClusterNode {
 /// Prepares a drive for service. If its log has lost records:
 ///
 /// - One of several replicas on this node's drives stays damaged, and is refilled from the others.
-/// - A voter with peers keeps the shortened log, and abstains until it has compared it with theirs.
+/// - A voter with peers keeps the shortened log, and abstains until it has compared it with theirs. If they are
+///   all learners, it waits for a recovery.
 /// - Without another copy, this fails with [`BayError::LostRecords`].
 pub(super) async fn resolve(node: &ClusterNode, inspected: Inspected) -> Result<Inspected, NodeError> {
     if !inspected.has_lost_records() {
@@ -60,8 +61,8 @@ fn log_directories(node: &ClusterNode, topology: &Topology, replicas: &DriveRepl
     logs
 }
 
-/// Whether the shards of `assignment` have another voter.
-fn has_peers(topology: &Topology, assignment: &Assignment) -> bool {
+/// Whether the shards of `assignment` have another voter, which may still be a learner.
+pub(super) fn has_peers(topology: &Topology, assignment: &Assignment) -> bool {
     match (&assignment.purpose, &topology.groups) {
         (Purpose::Group(index), Some(layout)) => {
             layout.groups.get(*index).is_some_and(|group| group.all().any(|it| it.id != assignment.voter.id))

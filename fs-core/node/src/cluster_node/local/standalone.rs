@@ -108,7 +108,9 @@ pub(crate) async fn manager_for(node: Arc<ClusterNode>, epoch: u32) -> Result<Ar
 async fn start(node: &ClusterNode, running: &mut Running, epoch: u32) -> Result<(), NodeError> {
     let drives = running.unmanaged.clone().ok_or(MetadataError::Closed)?;
     if crate::lost_records::is_accepted(&node.settings.data_dir) {
-        metadata::skip_lost_entries(&drives.shard_configs().map_err(NodeError::Failed)?).await?;
+        let shards = drives.shard_configs().map_err(NodeError::Failed)?;
+        metadata::skip_lost_entries(&shards).await?;
+        metadata::accept_lost_entries(&shards).await?;
     }
     let started = DriveManager::start(drives, node.settings.clone(), epoch, node.cluster_version()).await;
     let manager = Arc::new(started.map_err(NodeError::Failed)?);

@@ -3,7 +3,7 @@
 //! A set whose shards change is closed and opened again, which the other voters cannot tell from a restart. The callers
 //! of the functions that change anything hold `Local::running`.
 
-use super::{DRIVE_TIMEOUT, drive_replicas};
+use super::{DRIVE_TIMEOUT, drive_replicas, lost_records};
 use crate::bays::{OpenDrive, applied_bytes};
 use crate::cluster_node::raft_links::RaftLinks;
 use crate::cluster_node::{ClusterNode, NodeError, groups, recovery, topology_of};
@@ -254,6 +254,10 @@ impl Opening<'_> {
             .ok_or_else(|| drive_replicas::out_of_service(voter))?;
         if crate::lost_records::is_accepted(&node.settings.data_dir) {
             metadata::skip_lost_entries(&shards).await?;
+            // Only a recovery replaces the learners, and skips the ids of several owners.
+            if assignment.purpose == Purpose::Shared && !lost_records::has_peers(&goal.topology, assignment) {
+                metadata::accept_lost_entries(&shards).await?;
+            }
         }
         if placed.is_released {
             drive_replicas::keep_own(node, voter, &placed, &mut shards).await?;

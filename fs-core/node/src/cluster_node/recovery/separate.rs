@@ -49,7 +49,8 @@ fn has_majority(group: &GroupVoters, complete: &[(Voter, Vec<ShardProgress>)]) -
         complete.iter().any(|(it, shards)| it == voter && shards.iter().all(|shard| !shard.is_reverted))
     };
     let (all, voters) = (group.all().count(), group.voters.len());
-    complete.len() == all
+    // The only voter cannot get lost entries back, although all voters answer.
+    (complete.len() == all && (voters > 1 || group.voters.iter().all(votes)))
         || (2 * group.all().filter(votes).count() > all
             && 2 * group.all().take(voters).filter(votes).count() > voters)
 }
