@@ -4,6 +4,9 @@
 //! locks for that, and fails while the old parent is being changed, or any rename between directories is under way. It
 //! then repeats the lookup once, and returns ESTALE. Dropping the old name before the second reply leaves nothing to move.
 //! That is not done before the first, since a move keeps the mounts below the directory.
+//!
+//! An invalidation drops whatever has the name when it gets the lock of the old parent, and cannot be cancelled. So
+//! the kernel gets no new entry for a name whose invalidation is in progress.
 
 use crate::entries::Entry;
 use crate::translate::Numbers;
@@ -14,9 +17,9 @@ use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
-use types::{Attr, FileId, FileKind};
-use vfs::LookupReply;
+use tokio::sync::{Semaphore, watch};
+use types::{Attr, FileId, FileKind, FsError};
+use vfs::{FsResult, LookupReply};
 
 /// A lookup counts as repeated if it follows the previous one so soon.
 const REPEAT_TIME: Duration = Duration::from_secs(1);
@@ -60,6 +63,28 @@ struct Table {
     former: Names,
     /// When a lookup last found a directory that had a former name.
     found: HashMap<FileId, Instant>,
+    /// Former names that are being invalidated. Each channel closes when its invalidation has ended.
+    invalidations: Vec<(Arc<Entry>, watch::Receiver<()>)>,
+}
+
+impl Table {
+    /// Keeps a former name from being invalidated. If that has begun already, returns the invalidation's channel.
+    fn claim(&mut self, (dir, name): (FileId, &OsStr)) -> Option<watch::Receiver<()>> {
+        if !self.former.by_name.is_empty() {
+            self.former.remove_name(&Entry { dir, name: name.to_owned() });
+        }
+        self.invalidations.retain(|(_, end)| end.has_changed().is_ok());
+        let running = self.invalidations.iter().find(|(entry, _)| entry.dir == dir && entry.name == name);
+        running.map(|(_, end)| end.clone())
+    }
+
+    /// `None` if the name has been claimed. Otherwise the invalidation lasts until the result is dropped.
+    fn begin_invalidation(&mut self, former: &Arc<Entry>) -> Option<watch::Sender<()>> {
+        self.former.remove_name(former)?;
+        let (running, end) = watch::channel(());
+        self.invalidations.push((former.clone(), end));
+        Some(running)
+    }
 }
 
 pub(crate) struct MovedDirectories {
@@ -83,6 +108,21 @@ impl MovedDirectories {
     /// Nothing moves in a snapshot.
     fn is_tracked(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::Directory && attr.file.fs == self.numbers.root.fs && self.device.is_some()
+    }
+
+    /// Whether a listing may give the kernel an entry for this name.
+    pub(crate) fn may_list(&self, name: (FileId, &OsStr)) -> bool {
+        self.table.lock().claim(name).is_none()
+    }
+
+    /// Waits for an invalidation of the name. Every new use of a name begins with a lookup.
+    ///
+    /// # Errors
+    /// `Stale` if the invalidation goes on, since the caller may hold the lock that it waits for. The kernel then
+    /// releases that lock, and repeats the system call.
+    pub(crate) async fn before_lookup(&self, name: (FileId, &OsStr)) -> FsResult<()> {
+        let Some(mut end) = self.table.lock().claim(name) else { return Ok(()) };
+        tokio::time::timeout(LOCK_WAIT, end.changed()).await.map(drop).map_err(|_| FsError::Stale)
     }
 
     /// Records that the kernel learns what a name leads to now. It does so before any new use of the name.
@@ -139,30 +179,91 @@ impl MovedDirectories {
         let Some(former) = self.former_name(parent, &found.attr) else { return };
         // The leases run out during the waits below.
         (found.trust, found.name_trust) = (Duration::ZERO, Duration::ZERO);
+        self.drop_name(&former).await;
+    }
+
+    async fn drop_name(&self, former: &Arc<Entry>) {
         // Expiry shows that the name is cached and the lock is available. It does no harm if it happens late.
-        let expired = self.notify(&former, Device::expire).await.map_err(|error| error.kind());
+        let expired = self.notify(former, Device::expire, None).await.map_err(|error| error.kind());
         if !matches!(expired, Ok(()) | Err(ErrorKind::NotFound)) {
             return;
         }
-        let is_unused = self.table.lock().former.remove_name(&former).is_some();
-        if is_unused && expired.is_ok() {
+        let running = self.table.lock().begin_invalidation(former);
+        if running.is_some() && expired.is_ok() {
             // If this fails, the move may still succeed.
-            let _ = self.notify(&former, Device::invalidate_entry).await;
+            let _ = self.notify(former, Device::invalidate_entry, running).await;
         }
     }
 
+    /// `running` is dropped when the kernel has handled the notification, which may be after the timeout.
     async fn notify(
         &self,
         entry: &Arc<Entry>,
         send: fn(&Device, NodeId, &OsStr) -> io::Result<()>,
+        running: Option<watch::Sender<()>>,
     ) -> io::Result<()> {
         let device = self.device.clone().ok_or(ErrorKind::Unsupported)?;
         let permit = self.waiting.clone().try_acquire_owned().map_err(io::Error::other)?;
         let (parent, entry) = (self.numbers.ino(entry.dir), entry.clone());
         let sending = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
+            let _held = (permit, running);
             send(&device, parent, &entry.name)
         });
         tokio::time::timeout(LOCK_WAIT, sending).await??
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::net::UnixDatagram;
+    use types::{FsId, InodeId};
+
+    const OLD_PARENT: FileId = FileId::root(FsId(1));
+    /// The length of a notification about a name of one byte.
+    const NOTIFICATION_BYTES: usize = 34;
+
+    /// A table with the former name `d`, and the kernel's end of its device. That takes one notification, and blocks
+    /// the next until it is read.
+    fn with_former_name() -> (MovedDirectories, Arc<Entry>, UnixDatagram) {
+        let (device, kernel) = UnixDatagram::pair().unwrap();
+        device.set_nonblocking(true).unwrap();
+        while device.send(&[0; NOTIFICATION_BYTES]).is_ok() {}
+        device.set_nonblocking(false).unwrap();
+        kernel.set_nonblocking(true).unwrap();
+        kernel.recv(&mut [0; NOTIFICATION_BYTES]).unwrap();
+        let numbers = Numbers { root: OLD_PARENT, idmap: false };
+        let moved = MovedDirectories::new(Some(Arc::new(Device(device.into()))), numbers);
+        let former = Arc::new(Entry { dir: OLD_PARENT, name: "d".into() });
+        moved.table.lock().former.insert(former.clone(), FileId { ino: InodeId(7), ..OLD_PARENT });
+        (moved, former, kernel)
+    }
+
+    // The paused clock does not advance by itself while a thread sends a notification.
+    #[tokio::test(start_paused = true)]
+    async fn a_name_is_not_reused_before_its_late_invalidation_has_ended() {
+        let (moved, former, kernel) = with_former_name();
+        let name = (OLD_PARENT, OsStr::new("d"));
+        tokio::join!(moved.drop_name(&former), async {
+            while moved.table.lock().invalidations.is_empty() {
+                tokio::task::yield_now().await;
+            }
+            tokio::time::advance(2 * LOCK_WAIT).await;
+        });
+        assert!(!moved.may_list(name));
+        assert!(moved.may_list((OLD_PARENT, OsStr::new("other"))));
+        let (refused, ()) = tokio::join!(moved.before_lookup(name), tokio::time::advance(2 * LOCK_WAIT));
+        assert_eq!(refused, Err(FsError::Stale));
+
+        while kernel.recv(&mut [0; NOTIFICATION_BYTES]).is_ok() {}
+        assert_eq!(moved.before_lookup(name).await, Ok(()));
+        assert!(moved.may_list(name));
+    }
+
+    #[tokio::test]
+    async fn a_name_is_not_invalidated_once_its_lookup_has_begun() {
+        let (moved, former, _kernel) = with_former_name();
+        assert_eq!(moved.before_lookup((OLD_PARENT, OsStr::new("d"))).await, Ok(()));
+        assert!(moved.table.lock().begin_invalidation(&former).is_none());
     }
 }

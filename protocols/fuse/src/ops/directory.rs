@@ -28,6 +28,7 @@ struct Page {
     dir: NodeId,
     numbers: Numbers,
     pages: Arc<Pages>,
+    moved: Arc<MovedDirectories>,
     trusts: Trusts,
     /// The inodes whose lookup count the reply raises.
     looked_up: Vec<(Name, Attr)>,
@@ -51,6 +52,8 @@ impl Page {
         }
         // The lookup of a file that has grown drops its padded pages first.
         let attr = entry.attr.as_ref().filter(|attr| self.dirents.is_plus() && !self.pages.may_grow(attr));
+        let attr =
+            attr.filter(|_| self.moved.may_list((self.numbers.file(self.dir), OsStr::from_bytes(name))));
         let attributes = attr.map(|attr| {
             self.pages.told(attr);
             self.looked_up.push((entry.name.clone(), attr.clone()));
@@ -66,12 +69,12 @@ impl Page {
         true
     }
 
-    fn send(self, owners: &Owners, moved: &MovedDirectories, reply: Reply) {
+    fn send(self, owners: &Owners, reply: Reply) {
         let dir = self.numbers.file(self.dir);
         for (name, attr) in &self.looked_up {
             self.numbers.looked_up(attr, Some(self.dir));
             owners.looked_up(attr);
-            moved.refresh((dir, OsStr::from_bytes(name.as_bytes())), Some(attr));
+            self.moved.refresh((dir, OsStr::from_bytes(name.as_bytes())), Some(attr));
         }
         reply.dirents(&self.dirents);
     }
@@ -200,9 +203,9 @@ pub(crate) fn readdir(
         (head.trusted.clone(), head.prefetch.clone(), head.remainders.clone());
     let folder = Folder { rights: head.rights(request), dir, open, trusted, prefetch, remainders };
     let (numbers, pages, trusts) = (head.numbers, head.pages.clone(), head.trusts(dir));
-    let mut page = Page { dirents, dir: ino, numbers, pages, trusts, looked_up: Vec::new() };
+    let mut page = Page { dirents, dir: ino, numbers, pages, moved, trusts, looked_up: Vec::new() };
     let work = async move { folder.fill(offset, &mut page).await.map(|()| page) };
-    head.desk.answer(request.pid, reply, work, move |reply, page| page.send(&owners, &moved, reply));
+    head.desk.answer(request.pid, reply, work, move |reply, page| page.send(&owners, reply));
 }
 
 /// Names are durable when they are acknowledged, unless the mount buffers them.

@@ -89,6 +89,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
         |_| {
             let name = name(text)?;
             Ok(async move {
+                moved.before_lookup((dir, OsStr::from_bytes(name.as_bytes()))).await?;
                 if server_decides {
                     // The mount's own cache would answer without a check.
                     let search = Access { file: dir, mask: AccessMask::EXECUTE };
