@@ -1,18 +1,66 @@
 //! Remembers where buffered changes were lost, so that programs learn of it and do not build on what is left.
 
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use types::{FileId, FsError, Name};
 use vfs::Target;
 use vfs::{FsResult, Request};
 
-/// Beyond this many inodes, older losses are forgotten.
+/// The size of each exact table.
 const INODES_MAX: usize = 1 << 16;
+/// The size of the Bloom filter, which is 8 MiB. With a million inodes, it also matches one in 89,000 others.
+const FILTER_BITS: usize = 1 << 26;
+
+/// A set of marked inodes in bounded memory. It never forgets a mark. Beyond [`INODES_MAX`] inodes it may report a mark
+/// twice, or one that was never set.
+#[derive(Default)]
+struct Marks {
+    /// `None` overrides the filter for an inode whose mark has been cleared.
+    exact: HashMap<FileId, Option<FsError>>,
+    /// A Bloom filter of the marks that have left `exact`. It is empty until then.
+    filter: Vec<u8>,
+}
+
+/// The bytes and bits of the filter that stand for `file`.
+fn filter_bits(file: FileId) -> [(usize, u8); 4] {
+    std::array::from_fn(|round| {
+        let mut hasher = DefaultHasher::new();
+        (file, round).hash(&mut hasher);
+        let bit = hasher.finish() as usize % FILTER_BITS;
+        (bit / 8, 1 << (bit % 8))
+    })
+}
+
+impl Marks {
+    fn is_in_filter(&self, file: FileId) -> bool {
+        !self.filter.is_empty() && filter_bits(file).iter().all(|&(byte, bit)| self.filter[byte] & bit != 0)
+    }
+
+    fn get(&self, file: FileId) -> Option<FsError> {
+        self.exact.get(&file).copied().unwrap_or_else(|| self.is_in_filter(file).then_some(FsError::Io))
+    }
+
+    fn set(&mut self, file: FileId, mark: Option<FsError>) {
+        if mark.is_none() && !self.is_in_filter(file) {
+            self.exact.remove(&file);
+            return;
+        }
+        if self.exact.len() >= INODES_MAX && !self.exact.contains_key(&file) {
+            self.filter.resize(FILTER_BITS / 8, 0);
+            let marked = self.exact.drain().filter_map(|(file, mark)| mark.map(|_| file));
+            for (byte, bit) in marked.flat_map(filter_bits) {
+                self.filter[byte] |= bit;
+            }
+        }
+        self.exact.insert(file, mark);
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Losses {
     /// The files with lost changes and all directories of their trees, until an fsync(2) of each has reported it.
-    inodes: HashMap<FileId, FsError>,
-    /// The roots of those trees, by directory entry.
+    inodes: Marks,
+    /// The roots of those trees, by directory entry. When this is full, their parents are marked instead.
     roots: HashMap<(FileId, Name), FileId>,
     /// Whether no call has failed since the latest loss.
     is_unreported: bool,
@@ -27,10 +75,16 @@ impl Losses {
         inodes: impl Iterator<Item = FileId>,
         error: FsError,
     ) {
-        if self.inodes.len().max(self.roots.len()) > INODES_MAX {
-            (self.inodes, self.roots) = Default::default();
+        if self.roots.len() >= INODES_MAX {
+            for ((parent, _), root) in self.roots.drain() {
+                if let Some(error) = self.inodes.get(root) {
+                    self.inodes.set(parent, Some(error));
+                }
+            }
         }
-        self.inodes.extend(inodes.chain([root]).map(|file| (file, error)));
+        for file in inodes.chain([root]) {
+            self.inodes.set(file, Some(error));
+        }
         self.roots.extend(entry.map(|entry| (entry, root)));
         self.latest = Some((self.latest.map_or(0, |(count, _)| count + 1), error));
         self.is_unreported = true;
@@ -42,12 +96,13 @@ impl Losses {
     }
 
     pub(super) fn is_marked(&self, file: FileId) -> bool {
-        self.inodes.contains_key(&file)
+        self.inodes.get(file).is_some()
     }
 
     /// For fsync(2).
     pub(super) fn take(&mut self, file: FileId) -> FsResult<()> {
-        let Some(error) = self.inodes.remove(&file) else { return Ok(()) };
+        let Some(error) = self.inodes.get(file) else { return Ok(()) };
+        self.inodes.set(file, None);
         self.is_unreported = false;
         Err(error)
     }
@@ -76,10 +131,54 @@ impl Losses {
         let met = files
             .iter()
             .chain(moved)
-            .find_map(|file| self.inodes.get(file))
+            .find_map(|file| self.inodes.get(*file))
             .filter(|_| publishes || self.is_unreported);
         let overtaken = self.latest.filter(|_| self.latest != before).map(|(_, error)| error);
         self.is_unreported &= met.is_none();
-        met.copied().or(overtaken).map_or(Ok(()), Err)
+        met.or(overtaken).map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{FsId, InodeId};
+    use vfs::{Rename, RenameHow};
+
+    fn file(number: usize) -> FileId {
+        FileId { fs: FsId(1), ino: InodeId(number as u64) }
+    }
+
+    fn name(number: usize) -> Name {
+        Name::new(number.to_string()).unwrap()
+    }
+
+    #[test]
+    fn fsync_reports_every_loss_beyond_the_size_of_the_table() {
+        let (mut losses, end) = (Losses::default(), INODES_MAX + 100);
+        losses.add((None, file(1)), (2..end).map(file), FsError::NoSpace);
+        losses.add((None, file(end)), std::iter::empty(), FsError::NoSpace);
+        assert_eq!(losses.take(file(end)), Err(FsError::NoSpace));
+        for number in 1..end {
+            assert!(losses.take(file(number)).is_err(), "the loss of inode {number} is forgotten");
+            assert_eq!(losses.take(file(number)), Ok(()));
+            assert!(losses.inodes.exact.len() <= INODES_MAX);
+        }
+        assert!((end + 1..end + 1000).all(|number| !losses.is_marked(file(number))));
+    }
+
+    #[test]
+    fn an_incomplete_tree_is_not_renamed_after_many_later_losses() {
+        let (mut losses, parent) = (Losses::default(), file(1));
+        for number in 2..INODES_MAX + 10 {
+            losses.add((Some((parent, name(number))), file(number)), std::iter::empty(), FsError::Io);
+        }
+        assert!(losses.roots.len() <= INODES_MAX);
+        let (from_name, to_name, how) = (name(2), name(0), RenameHow::Replace);
+        let rename = Request::Rename(Rename { from_dir: parent, from_name, to_dir: parent, to_name, how });
+        let before = losses.latest();
+        assert_eq!(losses.admit((&rename, &[][..]), &[parent], before), Err(FsError::Io));
+        assert_eq!(losses.take(parent), Err(FsError::Io));
+        assert_eq!(losses.admit((&rename, &[][..]), &[parent], before), Ok(()));
     }
 }
