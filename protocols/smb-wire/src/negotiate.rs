@@ -11,6 +11,7 @@ pub const WILDCARD_DIALECT: u16 = 0x02FF;
 const PREAUTH_CONTEXT: u16 = 1;
 const ENCRYPTION_CONTEXT: u16 = 2;
 const SIGNING_CONTEXT: u16 = 8;
+const POSIX_CONTEXT: u16 = 0x100;
 const SHA_512: u16 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -109,6 +110,8 @@ pub struct Negotiate {
     pub offer: Offer,
     pub ciphers: Option<Vec<u16>>,
     pub signing_algorithms: Option<Vec<u16>>,
+    /// Whether the client offers the POSIX extensions, as Linux always does with 3.1.1.
+    pub offers_posix: bool,
 }
 
 impl Negotiate {
@@ -123,12 +126,14 @@ impl Negotiate {
             return Err(Status::INVALID_PARAMETER);
         }
         let (mut hashes, mut ciphers, mut signing_algorithms) = (None, None, None);
+        let mut offers_posix = false;
         if Dialect::best(&offer.dialects) == Some(Dialect::Smb311) {
             let mut at = body.size32(28)?;
             for _ in 0..body.u16(32)? {
                 let context = Fields(message.rest(at)?);
                 let data = Fields(context.slice(8, context.size16(2)?)?);
                 at = (at + 8 + data.0.len()).next_multiple_of(8);
+                offers_posix |= context.u16(0)? == POSIX_CONTEXT;
                 let (list, list_at) = match context.u16(0)? {
                     PREAUTH_CONTEXT => (&mut hashes, 4),
                     ENCRYPTION_CONTEXT => (&mut ciphers, 2),
@@ -144,7 +149,7 @@ impl Negotiate {
                 return Err(Status::NO_PREAUTH_INTEGRITY_HASH_OVERLAP);
             }
         }
-        Ok(Negotiate { offer, ciphers, signing_algorithms })
+        Ok(Negotiate { offer, ciphers, signing_algorithms, offers_posix })
     }
 }
 

@@ -93,10 +93,29 @@ pub(crate) async fn lower(server: &Server, lease: &Lease, kept: Caching) {
     }
 }
 
+/// Takes all caching with the write caching, if the acknowledgement could otherwise overtake the flushed data.
+///
+/// The client must flush before it acknowledges (MS-SMB2 3.2.5.19.2), but channels have no order among them, and the
+/// server cannot know of a WRITE that has not arrived. Linux waits for the replies to its WRITEs only if it loses its
+/// read caching too.
+fn widen(server: &Server, lease: &Lease, sent: CacheBreak) -> CacheBreak {
+    let may_overtake = |session: Arc<Session>| {
+        let channels = server.channels_of(&session);
+        channels.len() > 1 && channels.iter().any(|it| it.negotiated.get().is_some_and(|it| it.may_be_linux))
+    };
+    let flushes = sent.from.has(Caching::WRITE) && !sent.to.has(Caching::WRITE);
+    if flushes && lease.opens().iter().filter_map(|open| open.continuity.session()).any(may_overtake) {
+        CacheBreak { to: Caching::NONE, ..sent }
+    } else {
+        sent
+    }
+}
+
 /// Sends a break, and again on another connection if one is lost before the acknowledgement. `None` is a break to
 /// nothing from what the client has.
 async fn deliver(server: &Server, lease: &Lease, sent: Option<CacheBreak>) {
     let mut order = Some(lease.order.write().await);
+    let sent = sent.map(|sent| widen(server, lease, sent));
     let (sent, breaking) = {
         let mut view = lease.view.lock();
         let (from, epoch) = (view.caching, view.epoch.wrapping_add(1));

@@ -47,6 +47,8 @@ pub(crate) struct Negotiated {
     pub(crate) suite: Suite,
     pub(crate) offer: Offer,
     pub(crate) terms: Terms,
+    /// The client offers the POSIX extensions, or its dialect has no way to offer them.
+    pub(crate) may_be_linux: bool,
 }
 
 pub(crate) struct Connection {

@@ -3,16 +3,19 @@
 import contextlib
 import fcntl
 import os
+import queue
 import signal
 import socket
 import struct
 import subprocess
 import sys
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import spnego
 from smbprotocol.connection import Ciphers, Connection, Dialects, SigningAlgorithms
+from smbprotocol.create_contexts import CreateContextName, SMB2CreateContextRequest
 from smbprotocol.exceptions import (
     MoreProcessingRequired,
     SMBException,
@@ -437,6 +440,84 @@ def a_delete_waits_for_the_last_close():
     (MOUNT / "new").rename(MOUNT / "file")
     doomed.close()
     assert (MOUNT / "file").read_bytes() == b"new"
+
+
+def negotiate_as(guid, dialect, offers_posix):
+    """With `offers_posix`, the request ends in the context of the POSIX extensions, as that of Linux does."""
+    connection = Connection(guid, "127.0.0.1", int(PORT))
+    original = connection._send_smb2_negotiate
+
+    def add_context(frame):
+        (count,) = struct.unpack_from("<H", frame, 96)
+        context = struct.pack("<HH4x", 0x100, 16) + bytes.fromhex("93ad25509cb411e7b42383de968bcd7c")
+        frame = frame[:96] + struct.pack("<H", count + 1) + frame[98:] + bytes(-len(frame) % 8) + context
+        connection.preauth_integrity_hash_value[-1] = frame
+        return frame
+
+    def altered(*arguments):
+        alter_next_frame(connection, add_context)
+        return original(*arguments)
+
+    if offers_posix:
+        connection._send_smb2_negotiate = altered
+    connection.connect(dialect)
+    return connection
+
+
+def bind(session, channel):
+    context = spnego.client("ann", PASSWORD, protocol="ntlm")
+    channel.session_table[session.session_id] = session
+
+    def step(token):
+        request = SMB2SessionSetupRequest()
+        request["security_mode"], request["flags"], request["buffer"] = 1, 1, context.step(token)
+        channel.receive(channel.send(request, sid=session.session_id))
+
+    try:
+        step(None)
+    except MoreProcessingRequired as challenge:
+        step(challenge.header["data"].get_value()[8:])
+
+
+def divert_breaks(connection):
+    """Returns a queue of the old and new states in lease breaks, which smbprotocol does not know."""
+    breaks, receive = queue.Queue(), connection.transport.recv
+
+    def receive_replies(timeout):
+        while (message := receive(timeout)) and message[24:32] == b"\xff" * 8:
+            breaks.put(struct.unpack_from("<II", message, 88))
+        return message
+
+    connection.transport.recv = receive_replies
+    return breaks
+
+
+def linux_with_two_channels_loses_read_caching_with_write_caching():
+    """Only then does Linux wait for the replies to its writes before it acknowledges the break."""
+    other, nothing, read_and_handle, everything = connect(), 0, 3, 7
+    clients = [
+        (Dialects.SMB_3_1_1, True, 2, nothing),
+        (Dialects.SMB_3_0_2, False, 2, nothing),
+        (Dialects.SMB_3_1_1, True, 1, read_and_handle),
+        (Dialects.SMB_3_1_1, False, 2, read_and_handle),
+    ]
+    for dialect, offers_posix, channels, kept in clients:
+        guid = uuid.uuid4()
+        connections = [negotiate_as(guid, dialect, offers_posix) for _ in range(channels)]
+        breaks, tree = divert_breaks(connections[0]), connect(connections[0])
+        for channel in connections[1:]:
+            bind(tree.session, channel)
+        lease, holder = SMB2CreateContextRequest(), Open(tree, guid.hex)
+        lease["buffer_name"] = CreateContextName.SMB2_CREATE_REQUEST_LEASE_V2
+        lease["buffer_data"] = struct.pack("<16sI32x", guid.bytes, everything)
+        holder.create(2, READ | WRITE, 0, SHARE_ALL, CreateDisposition.FILE_CREATE, 0, [lease], 0xFF)
+        with ThreadPoolExecutor(1) as pool:
+            opening = pool.submit(existing, other, guid.hex)
+            states = breaks.get(timeout=60)
+            holder.write(b"flushed")
+            holder.close()
+            assert states == (everything, kept), (dialect, offers_posix, channels, states)
+            assert opening.result().read(0, 99) == b"flushed"
 
 
 globals()[CASE]()

@@ -50,7 +50,8 @@ pub(super) fn negotiate(scope: &Scope<'_>, request: &Negotiate) -> SmbResult<Rep
             }
         }
     }
-    let negotiated = Negotiated { suite, offer: request.offer.clone(), terms };
+    let may_be_linux = request.offers_posix || dialect < Dialect::Smb311;
+    let negotiated = Negotiated { suite, offer: request.offer.clone(), terms, may_be_linux };
     scope.connection.negotiated.set(negotiated).map_err(|_| Status::INVALID_PARAMETER)?;
     scope.connection.preauth.lock().add(&scope.member.message);
     Ok(Reply::ok(encode(scope.server, terms, &contexts)))
@@ -64,7 +65,8 @@ pub(crate) fn smb1_reply(server: &Server, connection: &Connection, knows_newer: 
     let suite = Suite { dialect: Dialect::Smb202, signing: SigningAlgorithm::HmacSha256, cipher: None };
     let terms = terms(server, suite.dialect as u16);
     let offer = Offer { security_mode: 0, capabilities: 0, guid: [0; 16], dialects: vec![terms.dialect] };
-    encode(server, connection.negotiated.get_or_init(|| Negotiated { suite, offer, terms }).terms, &[])
+    let negotiated = Negotiated { suite, offer, terms, may_be_linux: true };
+    encode(server, connection.negotiated.get_or_init(|| negotiated).terms, &[])
 }
 
 fn terms(server: &Server, dialect: u16) -> Terms {
