@@ -5,6 +5,9 @@ use crate::connection::{Connection, Entry, equals, is_below};
 use crate::{Error, Policy};
 use identity::{DirectoryGroup, DirectoryUser, Key};
 use std::collections::{BTreeSet, HashSet};
+use time::PrimitiveDateTime;
+use time::format_description::BorrowedFormatItem;
+use time::macros::format_description;
 use types::limits::GROUPS_MAX;
 
 /// Members in one filter.
@@ -13,6 +16,28 @@ const BATCH: usize = 100;
 const UNIQUE_IDS: [&str; 2] = ["nsUniqueId", "entryUUID"];
 const GROUP_CLASSES: &str =
     "(|(objectClass=posixGroup)(objectClass=groupOfNames)(objectClass=groupOfUniqueNames))";
+/// The attributes by which an administrator locks an account, or lets it expire.
+const ACCOUNT_STATE: [&str; 5] =
+    ["shadowExpire", "nsAccountLock", "pwdAccountLockedTime", "pwdEndTime", "krbPrincipalExpiration"];
+/// The `pwdAccountLockedTime` of an administrator's lock. Other values follow wrong passwords, which anybody can send,
+/// and so must not end a user's sessions.
+const LOCKED_PERMANENTLY: &str = "000001010000Z";
+const TIME_FORMAT: &[BorrowedFormatItem<'static>] =
+    format_description!("[year][month][day][hour][minute][second]Z");
+
+/// Whether an account is neither locked nor expired at `now`, in seconds since 1970. `text` returns an attribute.
+fn is_enabled<'a>(text: impl Fn(&str) -> Option<&'a str>, now: i64) -> bool {
+    let [last_day, lock, locked_at, end, principal_end] = ACCOUNT_STATE.map(text);
+    let is_past = |value: &str| {
+        PrimitiveDateTime::parse(value, TIME_FORMAT).is_ok_and(|at| at.assume_utc().unix_timestamp() <= now)
+    };
+    let last_day = last_day.and_then(|day| day.parse::<i64>().ok());
+    let has_expired = last_day.is_some_and(|day| day > 0 && day <= now / 86_400)
+        || [end, principal_end].into_iter().flatten().any(is_past);
+    let is_locked =
+        lock.is_some_and(|value| value.eq_ignore_ascii_case("true")) || locked_at == Some(LOCKED_PERMANENTLY);
+    !has_expired && !is_locked
+}
 
 /// Searches, and leaves out what FreeIPA shows besides its accounts: their copies below `cn=compat`, which do not say
 /// that an account is locked, and the staged and deleted ones below `cn=provisioning`.
@@ -71,8 +96,8 @@ pub(crate) async fn user(
     policy: &Policy,
     key: &Key,
 ) -> Result<Option<DirectoryUser>, Error> {
-    let attributes = ["uid", "uidNumber", "gidNumber", "shadowExpire", "nsAccountLock"];
-    let attributes = [&attributes[..], &UNIQUE_IDS[..]].concat();
+    let attributes = ["uid", "uidNumber", "gidNumber"];
+    let attributes = [&attributes[..], &ACCOUNT_STATE[..], &UNIQUE_IDS[..]].concat();
     let Some(entry) = find(connection, base, key, "posixAccount", &attributes).await? else {
         return Ok(None);
     };
@@ -88,16 +113,13 @@ pub(crate) async fn user(
     let mut groups = groups_of(connection, base, &entry).await?;
     groups.retain(|gid| policy.accepts_gid(*gid));
     groups.insert(gid);
-    let has_expired =
-        entry.number("shadowExpire").is_some_and(|day: i64| day > 0 && day <= crate::unix_now() / 86_400);
-    let is_locked = entry.text("nsAccountLock").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     Ok(Some(DirectoryUser {
         name: name.to_owned(),
         uid,
         gid,
         groups: groups.into_iter().collect(),
         sid: None,
-        enabled: !has_expired && !is_locked,
+        enabled: is_enabled(|name| entry.text(name), crate::unix_now()),
         unique_id: UNIQUE_IDS.into_iter().find_map(|name| entry.text(name)).map(str::to_owned),
         dn: entry.dn,
     }))
@@ -137,4 +159,32 @@ pub(crate) async fn group(
         Some(DirectoryGroup { name: entry.text("cn")?.to_owned(), gid, sid: None })
     };
     Ok(entry.and_then(group))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_account_is_disabled_by_an_administrators_lock_or_its_expiry() {
+        // 2020-01-01 00:00:00 UTC, which is day 18,262.
+        let now = 1_577_836_800;
+        for (attribute, value, expected) in [
+            ("description", "true", true),
+            ("shadowExpire", "18262", false),
+            ("shadowExpire", "18263", true),
+            ("shadowExpire", "-1", true),
+            ("nsAccountLock", "TRUE", false),
+            ("nsAccountLock", "false", true),
+            ("pwdAccountLockedTime", "000001010000Z", false),
+            ("pwdAccountLockedTime", "20191231235900Z", true),
+            ("pwdEndTime", "20200101000000Z", false),
+            ("pwdEndTime", "20200101000001Z", true),
+            ("krbPrincipalExpiration", "20191231235959Z", false),
+            ("krbPrincipalExpiration", "20380119031407Z", true),
+        ] {
+            let enabled = is_enabled(|name| (name == attribute).then_some(value), now);
+            assert_eq!(enabled, expected, "{attribute}: {value}");
+        }
+    }
 }
