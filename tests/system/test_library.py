@@ -285,6 +285,7 @@ class Interfaces(LibraryCase):
         store(fs, {"run/last": b"old", "run/log": b"1"})
         (mount / "run/last").chmod(0o640)
         os.chown(mount / "run/last", 7, 8)
+        os.setxattr(mount / "run/last", "user.origin", b"run 7")
 
         def save() -> None:
             with fs.open("run/last", "wb") as file:
@@ -310,6 +311,7 @@ class Interfaces(LibraryCase):
         self.assertEqual([fs.cat(it) for it in ["run/last", long, "run/log"]], [b"new", b"long", b"123"])
         self.assertEqual(gzip.decompress(fs.cat("run/text")), b"text")
         self.assertEqual([fs.info("run/last")[key] for key in ["mode", "uid", "gid"]], [0o100640, 7, 8])
+        self.assertEqual(os.getxattr(mount / "run/last", "user.origin"), b"run 7")
         with self.assertRaises(FileExistsError), fs.transaction:
             fs.pipe_file("run/taken", b"second", mode="create")
             fs.pipe_file("run/taken", b"first", autocommit=True)

@@ -79,7 +79,7 @@ int plexus_create(plexus_client *client, const char *path, uint32_t flags, plexu
 
 /* Creates a new, empty file that is to be renamed over `original`, which the caller must be allowed to write. It gets
  * the original's mode and ACL, and its group and owner as far as the caller may set them. With another group, it gives
- * no user more rights. */
+ * no user more rights. It also gets the `user.` attributes that the caller may read. */
 int plexus_create_replacement(plexus_client *client, const char *path, const plexus_id *original, plexus_id *file);
 
 /* Writes all of the data. After -EDQUOT or -ENOSPC, the file has grown only by a prefix of them. After other errors,

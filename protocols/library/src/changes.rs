@@ -6,7 +6,10 @@ use rustix::io::Errno;
 use std::io;
 use std::path::Path;
 use types::{AccessMask, AclChange, Attr, FileKind, Mode, SetAttr};
-use vfs::{Access, Mkdir, Mknod, NodeKind, Rename, RenameHow, Rmdir, SetAttrOf, Unlink, Vfs};
+use vfs::{
+    Access, GetXattr, ListXattr, Mkdir, Mknod, NodeKind, Rename, RenameHow, Rmdir, SetAttrOf, SetXattr,
+    SetXattrHow, Unlink, Vfs,
+};
 
 /// For a process that cannot read its own.
 const FALLBACK_UMASK: u16 = 0o077;
@@ -54,11 +57,35 @@ pub(crate) async fn create_replacement(
     let set = SetAttr { acl: Some(AclChange { acl: None, mode }), ..SetAttr::default() };
     let request = Mknod { dir, name: name.clone(), kind: NodeKind::File, mode, set };
     let created = session.reply(session.vfs.mknod(&session.ctx, request)).await?.attr;
-    if let Err(error) = copy_permissions(session, &rights.attr, &created).await {
+    let copying = async {
+        // The new permissions may not let the caller write.
+        copy_xattrs(session, &rights.attr, &created).await?;
+        copy_permissions(session, &rights.attr, &created).await
+    };
+    if let Err(error) = copying.await {
         let _ = session.reply(session.vfs.unlink(&session.ctx, Unlink { dir, name })).await;
         return Err(error);
     }
     Ok(session.key.encode(created.file))
+}
+
+/// Copies the `user.` attributes that the caller may read. Others, such as capabilities, must not pass to new content.
+async fn copy_xattrs(session: &Session, from: &Attr, to: &Attr) -> io::Result<()> {
+    let mut names =
+        session.reply(session.vfs.listxattr(&session.ctx, ListXattr { file: from.file })).await?.names;
+    names.retain(|name| name.as_bytes().starts_with(b"user."));
+    for name in names {
+        let request = GetXattr { file: from.file, name: name.clone() };
+        let value = match session.reply(session.vfs.getxattr(&session.ctx, request)).await {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+            // Another client has removed it.
+            Err(error) if error.raw_os_error() == Some(Errno::NODATA.raw_os_error()) => continue,
+            found => found?.value,
+        };
+        let request = SetXattr { file: to.file, name, value, how: SetXattrHow::Either };
+        session.reply(session.vfs.setxattr(&session.ctx, request)).await?;
+    }
+    Ok(())
 }
 
 /// Copies the mode and the ACL, and the group and the owner as far as the caller may set them.

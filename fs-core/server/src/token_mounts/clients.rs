@@ -34,6 +34,9 @@ impl Role {
                     | Request::Unlink(_)
                     | Request::Rename(_)
                     | Request::SetAttrOf(_)
+                    | Request::ListXattr(_)
+                    | Request::GetXattr(_)
+                    | Request::SetXattr(_)
                     | Request::Allocate(_)
                     | Request::Write(_)
                     | Request::GrantWrite(_)
@@ -101,4 +104,24 @@ fn check_limit(
         return Ok(());
     }
     Err(LimitReached::new(kind, format!("a mount token is at its limit of {max} {kind}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{Cred, FileId, FsId, XattrName};
+    use vfs::{Ctx, GetXattr, ListXattr, SetXattr, SetXattrHow};
+
+    #[test]
+    fn a_client_that_copies_extended_attributes_is_no_mount() {
+        let (file, name) = (FileId::root(FsId(1)), XattrName::new("user.a".to_owned()).unwrap());
+        for request in [
+            Request::ListXattr(ListXattr { file }),
+            Request::GetXattr(GetXattr { file, name: name.clone() }),
+            Request::SetXattr(SetXattr { file, name, value: "x".into(), how: SetXattrHow::Either }),
+        ] {
+            let call = Call::Request { ctx: Ctx::new(Cred::root()), request, remark: None };
+            assert_eq!(Role::of(&call), Role::Writer);
+        }
+    }
 }
