@@ -5,8 +5,10 @@
 //! then repeats the lookup once, and returns ESTALE. Dropping the old name before the second reply leaves nothing to move.
 //! That is not done before the first, since a move keeps the mounts below the directory.
 //!
-//! An invalidation drops whatever has the name when it gets the lock of the old parent, and cannot be cancelled. So
-//! the kernel gets no new entry for a name whose invalidation is in progress.
+//! An invalidation drops whatever has the name when it gets the lock of the old parent, and cannot be cancelled. Until it
+//! has ended, a directory of that name gets no TTL, so that each use of it needs a lookup, which waits. A caller that
+//! holds the lock waits in vain. It is not refused, because the kernel's one retry can take the lock first again.
+//! Only a rename is refused, since it would bring mounts to the name.
 
 use crate::entries::Entry;
 use crate::translate::Numbers;
@@ -110,19 +112,48 @@ impl MovedDirectories {
         attr.kind == FileKind::Directory && attr.file.fs == self.numbers.root.fs && self.device.is_some()
     }
 
-    /// Whether a listing may give the kernel an entry for this name.
+    /// Whether a listing may give the kernel an entry for a directory of this name.
     pub(crate) fn may_list(&self, name: (FileId, &OsStr)) -> bool {
         self.table.lock().claim(name).is_none()
     }
 
-    /// Waits for an invalidation of the name. Every new use of a name begins with a lookup.
+    /// Waits for an invalidation of the name, and returns whether it has ended. `None` if there is none.
+    async fn await_invalidation(&self, name: (FileId, &OsStr)) -> Option<bool> {
+        let mut end = self.table.lock().claim(name)?;
+        Some(tokio::time::timeout(LOCK_WAIT, end.changed()).await.is_ok())
+    }
+
+    /// Whether the kernel may cache the name of a directory that a lookup has found.
     ///
     /// # Errors
-    /// `Stale` if the invalidation goes on, since the caller may hold the lock that it waits for. The kernel then
-    /// releases that lock, and repeats the system call.
-    pub(crate) async fn before_lookup(&self, name: (FileId, &OsStr)) -> FsResult<()> {
-        let Some(mut end) = self.table.lock().claim(name) else { return Ok(()) };
-        tokio::time::timeout(LOCK_WAIT, end.changed()).await.map(drop).map_err(|_| FsError::Stale)
+    /// `Stale` if the kernel may be revalidating an entry that has just been dropped. It then looks the name up
+    /// again, and meets no invalidation.
+    async fn may_cache(&self, (dir, name): (FileId, &OsStr)) -> FsResult<bool> {
+        let Some(has_ended) = self.await_invalidation((dir, name)).await else { return Ok(true) };
+        let is_reused = self.table.lock().current.by_name.contains_key(&Entry { dir, name: name.to_owned() });
+        if has_ended && is_reused { Err(FsError::Stale) } else { Ok(false) }
+    }
+
+    /// Prepares the reply to a lookup that has found an inode.
+    pub(crate) async fn before_entry(&self, name: (FileId, &OsStr), found: &mut LookupReply) -> FsResult<()> {
+        if self.is_tracked(&found.attr) && !self.may_cache(name).await? {
+            (found.trust, found.name_trust) = (Duration::ZERO, Duration::ZERO);
+        }
+        self.drop_former_name(name.0, found).await;
+        Ok(())
+    }
+
+    /// Fails with `Stale` if the rename would move a directory, and the mounts below it, to a name that is about to be
+    /// dropped. The kernel then releases its locks, and repeats the system call once.
+    pub(crate) async fn before_rename(&self, from: &Entry, to: &Entry, exchange: bool) -> FsResult<()> {
+        let is_unsafe =
+            self.would_be_dropped(from, to).await || (exchange && self.would_be_dropped(to, from).await);
+        if is_unsafe { Err(FsError::Stale) } else { Ok(()) }
+    }
+
+    async fn would_be_dropped(&self, from: &Entry, to: &Entry) -> bool {
+        let is_directory = self.table.lock().current.by_name.contains_key(from);
+        is_directory && self.await_invalidation((to.dir, to.name.as_os_str())).await == Some(false)
     }
 
     /// Records that the kernel learns what a name leads to now. It does so before any new use of the name.
@@ -175,7 +206,7 @@ impl MovedDirectories {
     }
 
     /// Drops the former name of what a lookup has found in `parent`, if the kernel has failed to move it.
-    pub(crate) async fn drop_former_name(&self, parent: FileId, found: &mut LookupReply) {
+    async fn drop_former_name(&self, parent: FileId, found: &mut LookupReply) {
         let Some(former) = self.former_name(parent, &found.attr) else { return };
         // The leases run out during the waits below.
         (found.trust, found.name_trust) = (Duration::ZERO, Duration::ZERO);
@@ -241,7 +272,7 @@ mod tests {
 
     // The paused clock does not advance by itself while a thread sends a notification.
     #[tokio::test(start_paused = true)]
-    async fn a_name_is_not_reused_before_its_late_invalidation_has_ended() {
+    async fn a_directory_is_not_used_under_a_name_whose_invalidation_is_late() {
         let (moved, former, kernel) = with_former_name();
         let name = (OLD_PARENT, OsStr::new("d"));
         tokio::join!(moved.drop_name(&former), async {
@@ -252,18 +283,33 @@ mod tests {
         });
         assert!(!moved.may_list(name));
         assert!(moved.may_list((OLD_PARENT, OsStr::new("other"))));
-        let (refused, ()) = tokio::join!(moved.before_lookup(name), tokio::time::advance(2 * LOCK_WAIT));
-        assert_eq!(refused, Err(FsError::Stale));
 
-        while kernel.recv(&mut [0; NOTIFICATION_BYTES]).is_ok() {}
-        assert_eq!(moved.before_lookup(name).await, Ok(()));
+        // These callers hold the lock.
+        let (looked_up, ()) = tokio::join!(moved.may_cache(name), tokio::time::advance(2 * LOCK_WAIT));
+        assert_eq!(looked_up, Ok(false));
+        let [file, directory] = ["file", "directory"].map(|it| Entry { dir: OLD_PARENT, name: it.into() });
+        let inode = FileId { ino: InodeId(8), ..OLD_PARENT };
+        moved.table.lock().current.insert(Arc::new(directory.clone()), inode);
+        assert_eq!(moved.before_rename(&file, &former, false).await, Ok(()));
+        for (from, to, exchange) in [(&directory, &*former, false), (&*former, &directory, true)] {
+            let renaming = moved.before_rename(from, to, exchange);
+            let (renamed, ()) = tokio::join!(renaming, tokio::time::advance(2 * LOCK_WAIT));
+            assert_eq!(renamed, Err(FsError::Stale));
+        }
+
+        // The kernel revalidates the entry of a new directory.
+        moved.table.lock().current.insert(former.clone(), inode);
+        let unlocking = async { while kernel.recv(&mut [0; NOTIFICATION_BYTES]).is_ok() {} };
+        let (revalidated, ()) = tokio::join!(moved.may_cache(name), unlocking);
+        assert_eq!(revalidated, Err(FsError::Stale));
+        assert_eq!(moved.may_cache(name).await, Ok(true));
         assert!(moved.may_list(name));
     }
 
     #[tokio::test]
-    async fn a_name_is_not_invalidated_once_its_lookup_has_begun() {
+    async fn a_name_is_not_invalidated_once_a_lookup_has_found_it() {
         let (moved, former, _kernel) = with_former_name();
-        assert_eq!(moved.before_lookup((OLD_PARENT, OsStr::new("d"))).await, Ok(()));
+        assert_eq!(moved.may_cache((OLD_PARENT, OsStr::new("d"))).await, Ok(true));
         assert!(moved.table.lock().begin_invalidation(&former).is_none());
     }
 }

@@ -52,8 +52,10 @@ impl Page {
         }
         // The lookup of a file that has grown drops its padded pages first.
         let attr = entry.attr.as_ref().filter(|attr| self.dirents.is_plus() && !self.pages.may_grow(attr));
-        let attr =
-            attr.filter(|_| self.moved.may_list((self.numbers.file(self.dir), OsStr::from_bytes(name))));
+        let attr = attr.filter(|attr| {
+            attr.kind != FileKind::Directory
+                || self.moved.may_list((self.numbers.file(self.dir), OsStr::from_bytes(name)))
+        });
         let attributes = attr.map(|attr| {
             self.pages.told(attr);
             self.looked_up.push((entry.name.clone(), attr.clone()));

@@ -89,7 +89,6 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
         |_| {
             let name = name(text)?;
             Ok(async move {
-                moved.before_lookup((dir, OsStr::from_bytes(name.as_bytes()))).await?;
                 if server_decides {
                     // The mount's own cache would answer without a check.
                     let search = Access { file: dir, mask: AccessMask::EXECUTE };
@@ -99,7 +98,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                 } else if pins.is_none()
                     && let Some(mut listed) = prefetch.lookup(&rights, dir, &name).await
                 {
-                    moved.drop_former_name(dir, &mut listed).await;
+                    moved.before_entry((dir, OsStr::from_bytes(name.as_bytes())), &mut listed).await?;
                     cache.before_attributes(&rights.ctx, &listed.attr).await;
                     return Ok((name, FindReply::Entry(listed)));
                 }
@@ -109,7 +108,7 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                     None => rights.find(wanted).await?,
                 };
                 if let FindReply::Entry(entry) = &mut found {
-                    moved.drop_former_name(dir, entry).await;
+                    moved.before_entry((dir, OsStr::from_bytes(name.as_bytes())), entry).await?;
                     cache.before_attributes(&rights.ctx, &entry.attr).await;
                 }
                 Ok((name, found))
@@ -309,6 +308,7 @@ pub(crate) fn rename(
             trusted.renaming(&from, &to, exchange);
             let request = Rename { from_dir, from_name, to_dir, to_name, how };
             Ok(async move {
+                moved.before_rename(&from, &to, exchange).await?;
                 // The first cluster version has no whiteouts, and overlayfs expects EINVAL then.
                 let refusal = |error| if error == FsError::NotSupported { NONSENSE } else { error };
                 let renamed = rights.rename(request).await.map_err(refusal)?;
