@@ -19,23 +19,29 @@ const GROUP_CLASSES: &str =
 /// The attributes by which an administrator locks an account, or lets it expire.
 const ACCOUNT_STATE: [&str; 5] =
     ["shadowExpire", "nsAccountLock", "pwdAccountLockedTime", "pwdEndTime", "krbPrincipalExpiration"];
-/// The `pwdAccountLockedTime` of an administrator's lock. Other values follow wrong passwords, which anybody can send,
-/// and so must not end a user's sessions.
-const LOCKED_PERMANENTLY: &str = "000001010000Z";
+/// The date in the `pwdAccountLockedTime` of an administrator's lock. Other dates follow wrong passwords, which anybody
+/// can send, and so must not end a user's sessions.
+const LOCKED_PERMANENTLY: &str = "00000101";
 const TIME_FORMAT: &[BorrowedFormatItem<'static>] =
-    format_description!("[year][month][day][hour][minute][second]Z");
+    format_description!("[year][month][day][hour][minute][second]");
+
+/// A GeneralizedTime (RFC 4517, 3.3.13) in seconds since 1970, without its fraction.
+fn unix_time(value: &str) -> Option<i64> {
+    let (local, zone) = value.split_at(value.find(['Z', '+', '-'])?);
+    let digits = local.split(['.', ',']).next()?;
+    let local = PrimitiveDateTime::parse(&format!("{digits:0<14}"), TIME_FORMAT).ok()?;
+    let zone = if zone == "Z" { 0 } else { i64::from(format!("{zone:0<5}").parse::<i16>().ok()?) };
+    Some(local.assume_utc().unix_timestamp() - zone / 100 * 3600 - zone % 100 * 60)
+}
 
 /// Whether an account is neither locked nor expired at `now`, in seconds since 1970. `text` returns an attribute.
 fn is_enabled<'a>(text: impl Fn(&str) -> Option<&'a str>, now: i64) -> bool {
     let [last_day, lock, locked_at, end, principal_end] = ACCOUNT_STATE.map(text);
-    let is_past = |value: &str| {
-        PrimitiveDateTime::parse(value, TIME_FORMAT).is_ok_and(|at| at.assume_utc().unix_timestamp() <= now)
-    };
     let last_day = last_day.and_then(|day| day.parse::<i64>().ok());
     let has_expired = last_day.is_some_and(|day| day > 0 && day <= now / 86_400)
-        || [end, principal_end].into_iter().flatten().any(is_past);
-    let is_locked =
-        lock.is_some_and(|value| value.eq_ignore_ascii_case("true")) || locked_at == Some(LOCKED_PERMANENTLY);
+        || [end, principal_end].into_iter().flatten().filter_map(unix_time).any(|at| at <= now);
+    let is_locked = lock.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        || locked_at.is_some_and(|at| at.starts_with(LOCKED_PERMANENTLY));
     !has_expired && !is_locked
 }
 
@@ -177,9 +183,15 @@ mod tests {
             ("nsAccountLock", "TRUE", false),
             ("nsAccountLock", "false", true),
             ("pwdAccountLockedTime", "000001010000Z", false),
+            ("pwdAccountLockedTime", "00000101000000Z", false),
             ("pwdAccountLockedTime", "20191231235900Z", true),
             ("pwdEndTime", "20200101000000Z", false),
             ("pwdEndTime", "20200101000001Z", true),
+            ("pwdEndTime", "202001010000Z", false),
+            ("pwdEndTime", "20191231235959.5Z", false),
+            ("pwdEndTime", "2020010101+01", false),
+            ("pwdEndTime", "20191231223001-0130", true),
+            ("pwdEndTime", "never", true),
             ("krbPrincipalExpiration", "20191231235959Z", false),
             ("krbPrincipalExpiration", "20380119031407Z", true),
         ] {
