@@ -137,11 +137,25 @@ class ProtectedCase(Share):
             self.assertEqual((holes.seek(0, os.SEEK_DATA), holes.read(6)), (TIB, b"middle"))
             self.assertEqual(holes.seek(0, os.SEEK_END), 2 * TIB)
 
+    def replaced_file(self):
+        file = self.mount / "replaced"
+        file.write_text("old")
+        file.chmod(0o666)
+        stream = create(self.tree, "replaced:fork", READ | WRITE)
+        stream.write(b"fork")
+        stream.close()
+        os.setxattr(file, "user.colour", b"blue")
+        os.setxattr(file, "security.digest", b"of old")
+        self.node.request("PUT", "/v1/files/content?path=default/replaced&replace=true", "new").json()
+        self.assertEqual(file.read_text(), "new")
+        self.assertEqual({it: os.getxattr(file, it) for it in os.listxattr(file)}, {"user.colour": b"blue"})
+        self.assertEqual(create(self.tree, "replaced:fork", READ).read(0, 4), b"fork")
+
 
 class OneNode(ProtectedCase):
     def test_guards_and_restores(self):
         opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
-        self.run_parts(*opens, self.refused_deletes, self.whole_file, self.chosen_entry, self.object_locks)
+        self.run_parts(*opens, self.refused_deletes, self.whole_file, self.replaced_file, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):
         self.s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
@@ -239,7 +253,7 @@ class SeveralOwners(ProtectedCase):
         return nodes
 
     def test_guards_and_restores(self):
-        self.run_parts(self.share_modes, self.nfs_reservations, self.whole_file, self.direct_writes)
+        self.run_parts(self.share_modes, self.nfs_reservations, self.whole_file, self.replaced_file, self.direct_writes)
 
     def direct_writes(self):
         self.node.plexus("tenant", "create", "acme")

@@ -141,13 +141,22 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Copies extended and system attributes. Returns those that describe the content, which the put must set.
-    async fn copy_attributes(&self, source: FileId) -> FsResult<Vec<(Name, Bytes)>> {
+    /// Copies the extended attributes whose names begin with `prefix`.
+    async fn copy_xattrs(&self, source: FileId, prefix: &[u8]) -> FsResult<()> {
         let (vfs, ctx, file) = (&self.vfs, root(), self.attr.file);
-        for name in vfs.listxattr(&ctx, ListXattr { file: source }).await?.names {
+        let mut names = vfs.listxattr(&ctx, ListXattr { file: source }).await?.names;
+        names.retain(|name| name.as_bytes().starts_with(prefix));
+        for name in names {
             let value = vfs.getxattr(&ctx, GetXattr { file: source, name: name.clone() }).await?.value;
             vfs.setxattr(&ctx, SetXattr { file, name, value, how: SetXattrHow::Either }).await?;
         }
+        Ok(())
+    }
+
+    /// Copies extended and system attributes. Returns those that describe the content, which the put must set.
+    async fn copy_attributes(&self, source: FileId) -> FsResult<Vec<(Name, Bytes)>> {
+        let (vfs, ctx, file) = (&self.vfs, root(), self.attr.file);
+        self.copy_xattrs(source, b"").await?;
         let mut fresh = Vec::new();
         for (name, stored) in vfs.getsystem(&ctx, GetSystem { file: source }).await?.values {
             let Some(value) = heads::attribute_of_copy(&name, stored.value) else { continue };
@@ -249,7 +258,7 @@ pub(crate) struct FileUpload {
 }
 
 impl FileUpload {
-    /// A replacement keeps the owner, group, permission bits and ACL of the old file.
+    /// A replacement keeps the owner, group, permission bits, ACL, streams and `user.` attributes of the old file.
     pub(super) async fn begin(
         vfs: Arc<dyn Vfs>,
         path: FilePath,
@@ -359,6 +368,11 @@ impl FileWriter for FileUpload {
             self.write_out(self.buffer.len()).await?;
         }
         self.file.commit().await.map_err(|error| self.error(error))?;
+        if let PutIf::Is { file: old, .. } = self.only {
+            self.file.copy_streams(old).await.map_err(|error| self.error(error))?;
+            // Other attributes, such as capabilities, must not pass to new content.
+            self.file.copy_xattrs(old, b"user.").await.map_err(|error| self.error(error))?;
+        }
         self.file.set(self.set.clone()).await.map_err(|error| self.error(error))?;
         let attr = self.put(Vec::new()).await.map_err(|error| self.error(error))?;
         Ok(entry(self.path.name(), &attr))
