@@ -67,6 +67,8 @@ struct Waiter<'a> {
     wait: WaitId,
     request: Request,
     receiver: oneshot::Receiver<Answer>,
+    /// The owner already holds a part of the range. An unlock would take that away too, so a late grant stays.
+    converts: bool,
     done: bool,
 }
 
@@ -78,7 +80,7 @@ impl Drop for Waiter<'_> {
         let mut table = self.table.0.lock();
         table.waiting.remove(&self.wait);
         table.apply(self.file, Event::Cancel { wait: self.wait });
-        if let Ok(Answer::Granted) = self.receiver.try_recv() {
+        if !self.converts && matches!(self.receiver.try_recv(), Ok(Answer::Granted)) {
             let Request { owner, space, range, .. } = self.request;
             table.apply(self.file, Event::Unlock { owner, space, range });
         }
@@ -116,7 +118,12 @@ impl LockTable {
                 table.waiting.remove(&wait);
                 return decided(answer);
             }
-            Waiter { table: self, file: request.file, wait, request: asked, receiver, done: false }
+            let converts = table.inodes.get(&request.file).is_some_and(|locks| {
+                locks
+                    .held_in(asked.space)
+                    .any(|it| it.owner == asked.owner && it.range.overlaps(&asked.range))
+            });
+            Waiter { table: self, file: request.file, wait, request: asked, receiver, converts, done: false }
         };
         let rank = Rank { since, process: waiter.request.owner, wait: waiter.wait };
         let answer = tokio::select! {
@@ -358,4 +365,35 @@ impl LockTable {
 
 pub(crate) fn share(access: OpenAccess) -> ShareAccess {
     ShareAccess { read: access.read, write: access.write }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use types::FsId;
+    use vfs::LockSpace;
+
+    async fn ask(table: &LockTable, owner: u64, kind: LockKind, wait: bool) -> Result<(), FsError> {
+        let (file, owner) = (FileId::root(FsId(1)), LockOwner { client: ClientId(1), owner });
+        let (space, range) = (LockSpace::Range, ByteRange::ALL);
+        let request = vfs::Lock { file, open: None, owner, space, range, kind, wait, reclaim: false };
+        table.lock(&request, false, Time::default(), |_| std::future::pending::<()>()).await
+    }
+
+    #[tokio::test]
+    async fn a_request_that_is_cancelled_as_it_is_granted_loses_no_earlier_lock() {
+        for (had_lock, expected) in [(true, Err(FsError::LockConflict)), (false, Ok(()))] {
+            let table = LockTable::default();
+            assert_eq!(ask(&table, 1, LockKind::Shared, false).await, Ok(()));
+            if had_lock {
+                assert_eq!(ask(&table, 2, LockKind::Shared, false).await, Ok(()));
+            }
+            let mut waiting = Box::pin(ask(&table, 2, LockKind::Exclusive, true));
+            assert_eq!(waiting.as_mut().now_or_never(), None);
+            assert_eq!(ask(&table, 1, LockKind::Unlock, false).await, Ok(()));
+            drop(waiting);
+            assert_eq!(ask(&table, 3, LockKind::Exclusive, false).await, expected);
+        }
+    }
 }
