@@ -22,7 +22,7 @@ use crate::replica_status::{StatusTable, StoreState, StoreStatus};
 use drive::map::MapSnapshot;
 use env::Workers;
 use feed::{Feed, Work};
-use map::WriteSet;
+use map::{MapError, WriteSet};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -189,7 +189,7 @@ impl Stores {
     }
 
     /// Syncs all replicas in service, and drops followers that fail. Returns whether all earlier commits are
-    /// durable in every remaining replica.
+    /// durable in every remaining replica. A replica that waits for space stays in service, and makes that false.
     ///
     /// # Errors
     /// [`MetadataError`]: it is durable in none.
@@ -216,24 +216,33 @@ impl Stores {
             Ok(ended) => ended.map_err(|e| MetadataError::Stopped(e.to_string())).and_then(|p| Ok(p?)),
             Err(_) => Err(late()),
         };
-        let mut durable = BTreeSet::new();
+        let (mut durable, mut is_postponed) = (BTreeSet::new(), false);
         for (incarnation, answer) in asked {
             let gone = |_| Err(MetadataError::Stopped("its worker has ended".to_owned()));
             let answer = tokio::time::timeout_at(deadline, answer).await;
             match answer.map_or_else(|_| Err(late()), |answer| answer.unwrap_or_else(gone)) {
                 Ok(()) => drop(durable.insert(incarnation)),
+                Err(MetadataError::Map(MapError::Away(_))) => is_postponed = true,
                 Err(e) => self.drop_follower(incarnation, &e),
             }
         }
         match own {
             Ok(()) => drop(durable.insert(primary.incarnation)),
-            Err(e) if durable.is_empty() && self.primary().incarnation == primary.incarnation => {
+            Err(MetadataError::Map(MapError::Away(_))) => is_postponed = true,
+            Err(e)
+                if durable.is_empty()
+                    && !is_postponed
+                    && self.primary().incarnation == primary.incarnation =>
+            {
                 return Err(e);
             }
             Err(e) => {
                 tracing::error!(error = %e, "cannot sync the primary metadata store replica");
                 self.shared.suspect(primary.incarnation);
             }
+        }
+        if is_postponed {
+            return Ok(false);
         }
         debug_assert!(
             required.iter().all(|id| durable.contains(id)

@@ -21,6 +21,8 @@ const LAST: usize = 6;
 const GROWTH: u64 = 8;
 /// The number of flushed tables that are merged together.
 const FLUSHES: usize = 4;
+/// The number of overlapping tables in level 0 at which commits wait for a merge.
+pub(super) const OVERLAPPING_MAX: usize = 20;
 /// A tombstone counts as this many entries. It is small, but slows scans down and keeps the deleted value on disk.
 const TOMBSTONE_WEIGHT: u64 = 4;
 
@@ -58,8 +60,8 @@ impl<'a> Levels<'a> {
     pub(super) fn merge_next(&self, free_bytes: u64, oldest: SeqNo) -> lsm_tree::Result<bool> {
         let mut due: Vec<_> = (0..LAST).filter(|&level| self.fullness(level) >= 1.0).collect();
         due.sort_by(|&a, &b| self.urgency(b).total_cmp(&self.urgency(a)).then(b.cmp(&a)));
-        // A failed merge stops the store. Commits wait only for level 0, so the others can wait for space.
-        due.retain(|&level| level == 0 || self.bytes_to_merge(level) < free_bytes);
+        // The estimate is an upper bound, so a merge that commits wait for may still fit.
+        due.retain(|&level| level == 0 && self.blocks_commits() || self.bytes_to_merge(level) < free_bytes);
         let before = self.engine.current_version().id();
         // A partial merge may find no table that it can take. That must not hold up the other levels.
         for strategy in due.into_iter().filter_map(|level| self.strategy(level)) {
@@ -69,6 +71,11 @@ impl<'a> Levels<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// Whether commits wait for the merge of level 0, which therefore cannot wait for space.
+    pub(super) fn blocks_commits(&self) -> bool {
+        self.engine.l0_run_count() >= OVERLAPPING_MAX
     }
 
     /// The part of the tree's total that `level` may hold.
@@ -98,7 +105,10 @@ impl<'a> Levels<'a> {
         self.fullness(level).max(if is_first_large { self.fullness(level - 1) } else { 0.0 })
     }
 
-    fn bytes_to_merge(&self, level: usize) -> u64 {
+    pub(super) fn bytes_to_merge(&self, level: usize) -> u64 {
+        if level == 0 {
+            return self.levels[0].bytes + self.levels[self.target_of_flushes()].bytes;
+        }
         let whole = self.levels[level].bytes + self.levels[level + 1].bytes;
         // A partial merge takes a table and those that it overlaps. This allows for twice their average number.
         if self.is_small(level) { whole } else { whole.min(2 * GROWTH * self.table_bytes) }
@@ -109,13 +119,21 @@ impl<'a> Levels<'a> {
         level == 1 || self.capacity(level) < self.table_bytes
     }
 
+    fn first_used(&self) -> usize {
+        (1..LAST).find(|&it| self.levels[it].tables > 0).unwrap_or(LAST)
+    }
+
+    /// The level into which level 0 is merged.
+    fn target_of_flushes(&self) -> usize {
+        // Each level costs readers a lookup, so there are no tiny ones. The upper bound keeps to the small levels.
+        let bytes = self.levels[0].bytes.clamp(self.table_bytes / 256, self.table_bytes / GROWTH);
+        let first_used = self.first_used();
+        (1..first_used).find(|&it| self.capacity(it) >= bytes).unwrap_or(first_used)
+    }
+
     fn strategy(&self, level: usize) -> Option<Arc<dyn CompactionStrategy>> {
-        let first_used = (1..LAST).find(|&it| self.levels[it].tables > 0).unwrap_or(LAST);
         if level == 0 {
-            // Each level costs readers a lookup, so there are no tiny ones. The upper bound keeps to the small levels.
-            let bytes = self.levels[0].bytes.clamp(self.table_bytes / 256, self.table_bytes / GROWTH);
-            let target = (1..first_used).find(|&it| self.capacity(it) >= bytes).unwrap_or(first_used);
-            return Some(Arc::new(PullDown(0, target as u8)));
+            return Some(Arc::new(PullDown(0, self.target_of_flushes() as u8)));
         }
         if self.is_small(level) {
             return Some(Arc::new(PullDown(level as u8, level as u8 + 1)));
@@ -125,7 +143,7 @@ impl<'a> Levels<'a> {
         }
         // The engine takes some tables of the level that it finds fullest, and derives the capacities from that of the
         // first used level. These ratios leave none to `level`. The first used level waits for the next flushes.
-        let mut ratios = vec![1.0; level.checked_sub(first_used + 1)?];
+        let mut ratios = vec![1.0; level.checked_sub(self.first_used() + 1)?];
         ratios.extend([1e-12, 1e12, 1.0]);
         let partial = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(self.table_bytes);
         Some(Arc::new(partial.with_level_ratio_policy(ratios)))

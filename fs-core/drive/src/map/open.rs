@@ -135,7 +135,7 @@ impl DriveMap {
         self.copies.damage()
     }
 
-    /// Whether a write has met an error of the disk, as when the file system was full. Nothing more can be written then before the
+    /// Whether a write has met an error of the disk, or could no longer wait for space. Nothing more can be written then before the
     /// map is opened by another process, whatever becomes of the disk.
     #[must_use]
     pub fn has_failed(&self) -> bool {

@@ -98,7 +98,11 @@ impl Common {
     /// Sees to it that there is space for a table.
     pub(super) fn leave_space(&self) {
         // Others may write one at the same time.
-        let bytes = TABLE_BYTES + self.in_memory.load(Ordering::Relaxed);
+        self.leave_bytes(TABLE_BYTES + self.in_memory.load(Ordering::Relaxed));
+    }
+
+    /// Releases headroom until `bytes` are free.
+    pub(super) fn leave_bytes(&self, bytes: u64) {
         let Some(locks) = self.locks.lock().clone() else { return };
         let left = locks.drive.as_ref().map(|drive| drive.headroom.leave(bytes));
         if let Some(Err(error)) = left {
@@ -326,6 +330,10 @@ impl Table {
     }
 
     pub(super) fn persist(&self) -> Result<(), MapError> {
+        // Otherwise each attempt would seal another memtable, until commits have to wait.
+        if self.tree.lacks_space() {
+            self.tree.write_table()?;
+        }
         self.begin_table()?;
         // Whoever has begun with it is waited for.
         self.tree.write_table()

@@ -374,7 +374,7 @@ fn what_was_not_made_or_not_removed_to_the_end_is_no_copy() {
     drop(second);
 }
 
-/// The disk has no place for a table, as when the file system is full.
+/// The disk has no place for a table.
 #[test]
 fn a_map_that_met_an_error_of_the_disk_says_so_and_is_whole_when_opened_again() {
     let dir = tempfile::tempdir().unwrap();

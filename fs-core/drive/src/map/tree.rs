@@ -3,8 +3,9 @@
 //! Each commit has a number. Who looks at one moment sees what has a lower one than the next commit had then.
 
 use super::cell;
-use super::compaction::{Levels, TABLE_BYTES};
+use super::compaction::{Levels, OVERLAPPING_MAX, TABLE_BYTES};
 use super::dead::Dead;
+use super::no_space::{self, Attempt};
 use super::recent::Recent;
 use super::sealing::Sealing;
 use super::shard::{KEY_BYTES_MAX, MARK_KEY};
@@ -33,9 +34,8 @@ use std::time::{Duration, Instant};
 /// What a read sees that is of no moment: all that was committed.
 pub(super) const LATEST: SeqNo = SeqNo::MAX;
 
-/// So much may wait to be written or merged before commits wait for that: parts of memory, and tables that overlap.
-const SEALED_MAX: usize = 4;
-const OVERLAPPING_MAX: usize = 20;
+/// The number of unwritten memtables at which commits wait for a flush.
+pub(super) const SEALED_MAX: usize = 4;
 
 /// A shorter value is copied: its block would stay in memory for it, which may have several times as many bytes.
 const SHARED_BYTES_MIN: usize = 4096;
@@ -46,7 +46,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// In the folder of a copy that is deleted, as long as somebody uses it.
 const DELETED: &str = "deleted";
 /// The engine's directory of tables.
-const TABLES: &str = "tables";
+pub(super) const TABLES: &str = "tables";
 
 pub(super) const CLOSED: &str = "the drive is closed";
 
@@ -67,6 +67,10 @@ pub(super) struct Tree {
     dead: Dead,
     /// Bytes that are in no table yet.
     in_memory: AtomicU64,
+    /// Held by a merge. It may be taken after the engine's flush lock, and never before.
+    merging: Mutex<()>,
+    /// Set while a flush waits for space.
+    lacks_space: AtomicBool,
     is_deleted: AtomicBool,
     pub(super) sealing: Sealing,
     pub(super) common: Arc<Common>,
@@ -129,6 +133,8 @@ impl Tree {
             went_on: Condvar::new(),
             dead: Dead::new(common.last_for_dead.clone()),
             in_memory: AtomicU64::new(0),
+            merging: Mutex::default(),
+            lacks_space: AtomicBool::new(false),
             is_deleted: AtomicBool::new(false),
             common,
         })
@@ -208,19 +214,49 @@ impl Tree {
         self.went_on.notify_all();
     }
 
+    /// Whether the last flush found the file system full.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space.load(Ordering::Relaxed)
+    }
+
     /// Writes what was sealed to synced tables.
+    ///
+    /// # Errors
+    /// [`MapError::Away`] if the file system is full: the store stays usable, and the flush can be repeated.
     pub(super) fn write_table(&self) -> Result<(), MapError> {
         let engine = self.engine()?;
         let turn = engine.get_flush_lock();
         self.common.check()?;
-        let written = engine.flush(&turn, self.first_moment()).map_err(broken);
+        // Commits must not wait for space, which may never return.
+        let can_wait = engine.sealed_memtable_count() < SEALED_MAX;
+        if self.lacks_space() {
+            self.common.leave_space();
+            if can_wait && self.free_bytes() <= self.in_memory.load(Ordering::Relaxed) {
+                return Err(no_space::error());
+            }
+        }
+        let attempt = Attempt::begin(&engine, &self.path);
+        let written = engine.flush(&turn, self.first_moment());
+        if can_wait && written.as_ref().is_err_and(no_space::is_cause) {
+            let _no_merge = self.merging.lock();
+            if attempt.undo_flush() {
+                self.lacks_space.store(true, Ordering::Relaxed);
+                return Err(no_space::error());
+            }
+        }
         // Nobody writes after an error, not even who waits for the turn.
-        let bytes = written.inspect_err(|error| self.common.fail(error))?.unwrap_or_default();
+        let bytes = written.map_err(broken).inspect_err(|error| self.common.fail(error))?.unwrap_or_default();
+        self.lacks_space.store(false, Ordering::Relaxed);
         drop(turn);
         self.in_memory.fetch_sub(bytes, Ordering::Relaxed);
         self.common.in_memory.fetch_sub(bytes, Ordering::Relaxed);
         self.go_on();
         Ok(())
+    }
+
+    /// If the file system does not answer, the write that follows reports the error.
+    fn free_bytes(&self) -> u64 {
+        env::space::free(&self.path).unwrap_or(u64::MAX)
     }
 
     /// Merges some tables. Says whether there may be more to merge.
@@ -231,9 +267,21 @@ impl Tree {
         let engine = self.engine()?;
         // Held meanwhile, so that the files of what was merged go here, and not on the thread of a reader.
         let _before = engine.current_version();
-        // If the file system does not answer, the merge reports the error.
-        let free = env::space::free(&self.path).unwrap_or(u64::MAX);
-        let merged = Levels::of(&engine, TABLE_BYTES).merge_next(free, self.first_moment());
+        let levels = Levels::of(&engine, TABLE_BYTES);
+        let can_wait = !levels.blocks_commits();
+        if !can_wait {
+            self.common.leave_bytes(levels.bytes_to_merge(0));
+        }
+        let (attempt, merging) = (Attempt::begin(&engine, &self.path), self.merging.lock());
+        let merged = levels.merge_next(self.free_bytes(), self.first_moment());
+        drop(merging);
+        if can_wait && merged.as_ref().is_err_and(no_space::is_cause) {
+            let _no_flush = engine.get_flush_lock();
+            if attempt.undo_merge() {
+                // The next flush orders the merge again.
+                return Ok(false);
+            }
+        }
         let merged = merged.map_err(|error| self.unreadable(&error));
         let has_more = merged.inspect_err(|error| self.common.fail(error))?;
         self.forget();
@@ -245,6 +293,7 @@ impl Tree {
     pub(super) fn merge_all(&self) -> Result<(), MapError> {
         self.common.leave_space();
         self.forget();
+        let _merging = self.merging.lock();
         let merged = self.engine()?.major_compact(TABLE_BYTES, self.first_moment());
         merged.map_err(|error| self.unreadable(&error)).inspect_err(|error| self.common.fail(error))?;
         self.forget();

@@ -16,6 +16,9 @@ use std::time::Duration;
 /// Between two looks whether what is left can go.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// The pause after a flush that lacks space.
+const SPACE_PAUSE: Duration = Duration::from_millis(250);
+
 /// Ends with the last of those who write.
 pub(super) struct Workers {
     orders: Option<Sender<Order>>,
@@ -47,7 +50,13 @@ impl Workers {
         })?;
         workers.begin("map-tables", move || {
             run(&to_write, &is_over, |tree| {
-                tree.write_table()?;
+                match tree.write_table() {
+                    Err(MapError::Away(_)) if tree.check().is_ok() => {
+                        std::thread::sleep(SPACE_PAUSE);
+                        return Ok(true);
+                    }
+                    written => written?,
+                }
                 // Gone only where the thread is.
                 let _ = merges.send(Order { tree: tree.clone(), memory: None });
                 Ok(false)

@@ -168,6 +168,17 @@ fn removing_keys_frees_their_space() {
 }
 
 #[test]
+fn level_0_waits_for_space_until_commits_would_wait() {
+    let mut store = Store::new(256);
+    for tables in 1..=OVERLAPPING_MAX {
+        store.flush(KEYS_PER_FLUSH, &[]);
+        let merged = Levels::of(&store.engine, TABLE_BYTES).merge_next(1024, store.numbers.get()).unwrap();
+        assert_eq!(merged, tables == OVERLAPPING_MAX, "{tables} tables");
+    }
+    store.assert_matches_model(&[]);
+}
+
+#[test]
 #[ignore = "writes many gigabytes; run by the long run many-files"]
 fn merges_stay_bounded_in_a_tree_of_gigabytes() {
     let mut store = Store::new(64 << 10);
