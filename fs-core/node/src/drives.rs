@@ -553,7 +553,16 @@ impl DriveManager {
     }
 
     /// Makes `next` current: in the data directory, then in the data plane, then in the shards.
-    async fn install(&self, mut next: DriveSet) -> Result<(), DriveChangeError> {
+    async fn install(&self, next: DriveSet) -> Result<(), DriveChangeError> {
+        self.install_and_reopen(next, false).await
+    }
+
+    /// [`Self::install`]. Unless `must_reopen`, the shards are reopened only if their usable replicas change.
+    async fn install_and_reopen(
+        &self,
+        mut next: DriveSet,
+        must_reopen: bool,
+    ) -> Result<(), DriveChangeError> {
         self.check_in_charge()?;
         let before = self.current();
         // A moved replica can be filled only while the shards are running.
@@ -571,7 +580,7 @@ impl DriveManager {
         layout.map.validate()?;
         cluster_map::save(&self.settings.data_dir, &next.layout)?;
         self.store.update(next.layout.map.clone(), next.peers())?;
-        let moves = before.incarnations() != next.incarnations();
+        let moves = must_reopen || before.incarnations() != next.incarnations();
         let configs = if moves { Some(next.shard_configs().map_err(DriveChangeError::Shard)?) } else { None };
         *self.current.write() = Arc::new(next);
         // The notification is stored if the only listener is busy.

@@ -13,15 +13,18 @@ use metadata::{
     ShardConfig, ShardSet, ShardSetConfig, TxId, UnderWay, View,
 };
 use namespace::Namespace;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::Arc;
-use tokio::sync::RwLock as AsyncRwLock;
+use std::sync::{Arc, Weak};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock as AsyncRwLock};
 use tokio::task::JoinSet;
 
 /// How long the reopening of a shard waits for the queued writes of a log that may hang.
 const LOG_BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// How long a pause waits for the commands in flight. The caller of one may itself wait for a shard that is paused.
+const PAUSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// All shards, with transactions across them.
 pub type Shards = ShardSet<ShardHandle>;
@@ -159,50 +162,110 @@ pub(crate) struct LocalShard(Arc<Inner>);
 
 struct Inner {
     /// Held by commands in flight, so that a change of replicas interrupts none.
-    commands: AsyncRwLock<()>,
+    commands: Arc<AsyncRwLock<()>>,
+    /// The lock on `commands`, while a [`Pause`] holds it.
+    paused: Mutex<Weak<OwnedRwLockWriteGuard<()>>>,
     /// The shard, or the reason why reopening it failed.
     shard: RwLock<Result<Arc<Shard>, String>>,
     platform: Arc<dyn Platform>,
 }
 
+/// Holds back the commands of all shards until it is dropped. Reads go on, and the shards can be reopened.
+pub(crate) struct Pause {
+    _locks: Vec<Arc<OwnedRwLockWriteGuard<()>>>,
+}
+
+impl Inner {
+    /// Closes `old` and opens its successor. Also returns the reason why `joint` could not be opened.
+    async fn replace(
+        &self,
+        old: Result<Arc<Shard>, String>,
+        config: ShardConfig,
+        joint: Option<ShardConfig>,
+    ) -> (Result<Arc<Shard>, String>, Result<(), String>) {
+        if let Ok(shard) = old
+            && let Err(error) = shard.close().await
+        {
+            tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
+        }
+        let mut outcome = Ok(());
+        if let Some(joint) = joint {
+            match self.open_again(joint, true).await {
+                Ok(shard) => return (Ok(shard), outcome),
+                Err(error) => outcome = Err(error.to_string()),
+            }
+        }
+        (self.open_again(config, false).await.map_err(|error| error.to_string()), outcome)
+    }
+
+    /// Opens a shard that has just been closed. An attempt fails if its primary store does, so each store gets one.
+    async fn open_again(&self, mut config: ShardConfig, is_joint: bool) -> Result<Arc<Shard>, MetadataError> {
+        // A joint configuration is given up instead, because its new log replicas must be unused.
+        let mut attempts = if is_joint { 1 } else { config.stores.len() };
+        loop {
+            // A slow log may still have writes queued. Recovery would repeat them, and drop the log for refusing.
+            let barriers: Vec<_> =
+                config.log_replicas.iter().map(|it| it.log.write_durably(LogWrite::default())).collect();
+            let _ = tokio::time::timeout(LOG_BARRIER_TIMEOUT, join_all(barriers)).await;
+            match self.platform.open_shard(config.clone(), is_joint).await {
+                Ok(shard) => return Ok(Arc::new(shard)),
+                Err(error) if attempts > 1 => tracing::warn!(%error, "cannot reopen a shard; trying again"),
+                Err(error) => return Err(error),
+            }
+            attempts -= 1;
+            // A store that can still be read would be the primary again, unless it comes last.
+            config.stores.sort_by_key(|store| store.map.has_failed());
+        }
+    }
+}
+
 impl LocalShard {
     async fn open(config: ShardConfig, platform: Arc<dyn Platform>) -> Result<LocalShard, MetadataError> {
         let shard = RwLock::new(Ok(Arc::new(platform.open_shard(config, false).await?)));
-        Ok(LocalShard(Arc::new(Inner { commands: AsyncRwLock::default(), shard, platform })))
+        Ok(LocalShard(Arc::new(Inner {
+            commands: Arc::default(),
+            paused: Mutex::default(),
+            shard,
+            platform,
+        })))
     }
 
-    /// Closes the shard and opens it with `config`. Readers and writers wait meanwhile.
-    async fn reopen(self, config: ShardConfig, is_joint: bool) -> Result<(), String> {
+    /// Waits for the commands in flight, and holds back the others. During a [`Pause`] that is done already.
+    async fn lock_commands(&self) -> Arc<OwnedRwLockWriteGuard<()>> {
+        let paused = self.0.paused.lock().upgrade();
+        match paused {
+            Some(lock) => lock,
+            None => Arc::new(self.0.commands.clone().write_owned().await),
+        }
+    }
+
+    /// Closes the shard and opens it with `joint`, if that is given and can be opened, or else with `config`. Readers
+    /// and writers wait meanwhile.
+    async fn reopen(self, config: ShardConfig, joint: Option<ShardConfig>) -> Result<(), String> {
         let inner = self.0.clone();
-        let _exclusive = self.0.commands.write().await;
+        let _exclusive = self.lock_commands().await;
         // The shard's thread runs the continuations of answered commands, which may read the shard. Let them
         // finish before taking the write lock, or both sides deadlock.
         if let Ok(shard) = self.current() {
             shard.settle().await;
         }
-        let platform = inner.platform.clone();
-        let replace = move |old: Result<Arc<Shard>, String>| async move {
-            if let Ok(shard) = old
-                && let Err(error) = shard.close().await
-            {
-                tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
-            }
-            open_again(&*platform, config, is_joint).await.map(Arc::new).map_err(|error| error.to_string())
-        };
-        if inner.platform.has_threads() {
+        let outcome = if inner.platform.has_threads() {
             let handle = tokio::runtime::Handle::current();
             // On a thread of its own: readers may block every worker of the runtime until this is done.
             let reopening = tokio::task::spawn_blocking(move || {
                 let mut shard = inner.shard.write();
-                *shard = handle.block_on(replace(shard.clone()));
+                let (opened, outcome) = handle.block_on(inner.replace(shard.clone(), config, joint));
+                *shard = opened;
+                outcome
             });
-            reopening.await.map_err(|error| error.to_string())?;
+            reopening.await.map_err(|error| error.to_string())?
         } else {
             let old = inner.shard.read().clone();
-            let opened = replace(old).await;
+            let (opened, outcome) = inner.replace(old, config, joint).await;
             *inner.shard.write() = opened;
-        }
-        self.0.shard.read().clone().map(drop)
+            outcome
+        };
+        self.0.shard.read().clone().and(outcome)
     }
 
     /// Closes the shard and makes its metadata store durable.
@@ -216,29 +279,6 @@ impl LocalShard {
 
     fn current(&self) -> Result<Arc<Shard>, MetadataError> {
         self.0.shard.read().clone().map_err(MetadataError::Stopped)
-    }
-}
-
-/// Opens a shard that has just been closed. An attempt fails if its primary store does, so each store gets one.
-async fn open_again(
-    platform: &dyn Platform,
-    mut config: ShardConfig,
-    is_joint: bool,
-) -> Result<Shard, MetadataError> {
-    // A joint configuration is given up instead, because its new log replicas must be unused.
-    let mut attempts = if is_joint { 1 } else { config.stores.len() };
-    loop {
-        // A slow log may still have writes queued. Recovery would repeat them, and drop the log for refusing.
-        let barriers: Vec<_> =
-            config.log_replicas.iter().map(|it| it.log.write_durably(LogWrite::default())).collect();
-        let _ = tokio::time::timeout(LOG_BARRIER_TIMEOUT, join_all(barriers)).await;
-        match platform.open_shard(config.clone(), is_joint).await {
-            Err(error) if attempts > 1 => tracing::warn!(%error, "cannot reopen a shard; trying again"),
-            opened => return opened,
-        }
-        attempts -= 1;
-        // A store that can still be read would be the primary again, unless it comes last.
-        config.stores.sort_by_key(|store| store.map.has_failed());
     }
 }
 
@@ -297,22 +337,36 @@ pub async fn open(
     Ok(settings.platform.open_shard_set(config, settings.random.clone()).await?)
 }
 
+/// Pauses the commands of all shards; `None` if those in flight do not end in time.
+pub(crate) async fn pause(shards: &Shards) -> Option<Pause> {
+    let locals: Vec<LocalShard> = shards.members().filter_map(|(_, it)| it.single().cloned()).collect();
+    let (mut locks, deadline) = (Vec::new(), tokio::time::Instant::now() + PAUSE_TIMEOUT);
+    for local in locals {
+        let lock = tokio::time::timeout_at(deadline, local.lock_commands()).await.ok()?;
+        *local.0.paused.lock() = Arc::downgrade(&lock);
+        locks.push(lock);
+    }
+    Some(Pause { _locks: locks })
+}
+
 /// Reopens all shards concurrently. Returns the first error after all have been tried.
 pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
-    reopen_all(shards, configs, false).await
+    reopen_joint(shards, configs, Vec::new()).await
 }
 
-/// [`reopen`] with [`Shard::open_joint`].
-pub(crate) async fn reopen_joint(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
-    reopen_all(shards, configs, true).await
-}
-
-async fn reopen_all(shards: &Shards, configs: Vec<ShardConfig>, is_joint: bool) -> Result<(), String> {
+/// [`reopen`] with [`Shard::open_joint`] on `joint`. A shard for which that fails serves again on its entry in `configs`.
+pub(crate) async fn reopen_joint(
+    shards: &Shards,
+    configs: Vec<ShardConfig>,
+    joint: Vec<ShardConfig>,
+) -> Result<(), String> {
+    let mut joint: BTreeMap<_, _> = joint.into_iter().map(|config| (config.id, config)).collect();
     let mut opening = JoinSet::new();
     for config in configs {
         if let Some(shard) = shards.members().find(|(id, _)| *id == config.id).and_then(|(_, it)| it.single())
         {
-            opening.spawn_boxed(shard.clone().reopen(config, is_joint));
+            let joint = joint.remove(&config.id);
+            opening.spawn_boxed(shard.clone().reopen(config, joint));
         }
     }
     let mut result = Ok(());

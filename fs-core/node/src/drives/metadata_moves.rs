@@ -2,6 +2,7 @@
 //!
 //! A new store replica is filled beside the old ones, which are dropped when it is complete. The log passes through a
 //! joint configuration, in which every entry is on all old and new replicas; a crash finds either set complete.
+//! Commands are paused meanwhile, because the failure of any one replica stops a joint configuration.
 
 use super::{DriveChangeError, DriveManager, DriveSet, OPTIONS};
 use crate::bays::Bay;
@@ -80,6 +81,9 @@ impl DriveManager {
         let mut next = DriveSet::clone(&self.current());
         next.layout.map.epoch += 1;
         self.install(next).await?;
+        let Some(_pause) = shards::pause(&self.shards).await else {
+            return Err(DriveChangeError::Refused("metadata commands do not finish; will retry".to_owned()));
+        };
         let mut next = DriveSet::clone(&self.current());
         if next.layout.log_replicas != old || !goal.iter().all(|log| next.is_log_usable(log)) {
             return Ok(());
@@ -93,22 +97,17 @@ impl DriveManager {
             return Err(error);
         }
         next.layout.log_replicas = goal;
-        let configs = next.shard_configs().map_err(DriveChangeError::Shard)?;
-        let is_same = next.incarnations() == self.current().incarnations();
-        self.install(next).await?;
-        // Only replicas on unusable drives were dropped, so `install` has left the joint configuration in place.
-        if is_same {
-            shards::reopen(&self.shards, configs).await.map_err(DriveChangeError::Shard)?;
-        }
-        Ok(())
+        // The joint configuration must end, also if the usable replicas are the same as before.
+        self.install_and_reopen(next, true).await
     }
 
     /// Reopens the shards so that every entry is on all usable log replicas of `set`. After a failure they are back on
     /// the current replicas.
     async fn reopen_joint(&self, set: &DriveSet, old_count: usize) -> Result<(), DriveChangeError> {
-        let mut configs = set.shard_configs().map_err(DriveChangeError::Shard)?;
-        configs.iter_mut().for_each(|config| config.log_count = old_count);
-        let Err(error) = shards::reopen_joint(&self.shards, configs).await else { return Ok(()) };
+        let mut joint = set.shard_configs().map_err(DriveChangeError::Shard)?;
+        joint.iter_mut().for_each(|config| config.log_count = old_count);
+        let configs = self.current().shard_configs().map_err(DriveChangeError::Shard)?;
+        let Err(error) = shards::reopen_joint(&self.shards, configs, joint).await else { return Ok(()) };
         let configs = self.current().shard_configs().map_err(DriveChangeError::Shard)?;
         shards::reopen(&self.shards, configs).await.map_err(DriveChangeError::Shard)?;
         Err(DriveChangeError::Refused(format!("a metadata log replica cannot be filled: {error}")))

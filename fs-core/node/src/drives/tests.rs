@@ -2,9 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod faulty;
+
+pub(super) use faulty::FaultyPlatform;
+
 use super::{DriveChangeError, DriveManager, DriveSet};
 use crate::bays::{DriveSettings, OpenDrive};
-use crate::platform::SystemPlatform;
+use crate::platform::{Platform, SystemPlatform};
 use crate::{headrooms, shards};
 use control::cluster_map::{self, SHARDS};
 use control::data_directory::DataDirectory;
@@ -17,6 +21,14 @@ use tempfile::TempDir;
 use types::{DriveId, NEWEST_VERSION};
 
 async fn start(drives: u16, parity: u8) -> (TempDir, DriveManager) {
+    start_on(Arc::new(SystemPlatform), drives, parity).await
+}
+
+pub(super) async fn start_on(
+    platform: Arc<dyn Platform>,
+    drives: u16,
+    parity: u8,
+) -> (TempDir, DriveManager) {
     let (dir, shape) = (tempfile::tempdir().unwrap(), (drives, 1 + parity, parity));
     let directory =
         DataDirectory::open(dir.path(), shape, &SystemRandom, headrooms::release_for_startup).unwrap();
@@ -26,7 +38,7 @@ async fn start(drives: u16, parity: u8) -> (TempDir, DriveManager) {
         bytes: 64 << 20,
         cache_bytes: 4 << 20,
         random: Arc::new(SystemRandom),
-        platform: Arc::new(SystemPlatform),
+        platform,
         split_gate: drive::SplitGate::opened(),
     };
     let layout = cluster_map::load_or_plan(&directory, settings.bytes).unwrap();
@@ -99,4 +111,38 @@ async fn an_open_drive_whose_writes_fail_is_replaced_at_the_first_attempt() {
     manager.replace(4, false).await.unwrap();
     assert!(manager.current().bays[4].serves());
     manager.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_fails_when_a_log_fails_during_a_move() {
+    // The log fails before the first shard has its joint configuration, or after the last one has it.
+    for opened in [0, SHARDS as usize] {
+        let platform = Arc::new(FaultyPlatform::default());
+        let (_dir, manager) = start_on(platform.clone(), 4, 1).await;
+        let logs = manager.current().layout.log_replicas.clone();
+        manager.drain(logs[0].drive.0, 0).await.unwrap();
+        let failing = manager.current().placed_drive(&logs[1]).unwrap().clone();
+        *platform.close_in_move.lock() = Some((opened, failing));
+        let has_ended = std::sync::atomic::AtomicBool::new(false);
+        let moving = async {
+            let moved = manager.settle_replicas().await;
+            has_ended.store(true, std::sync::atomic::Ordering::Relaxed);
+            moved
+        };
+        let commands = async {
+            while !has_ended.load(std::sync::atomic::Ordering::Relaxed) {
+                raise_all(&manager).await;
+            }
+        };
+        let (moved, ()) = tokio::join!(moving, commands);
+        assert!(platform.close_in_move.lock().is_none(), "no log has moved: {moved:?}");
+        raise_all(&manager).await;
+        manager.close().await.unwrap();
+    }
+}
+
+/// Logs a command in each shard.
+pub(super) async fn raise_all(manager: &DriveManager) {
+    let raised = manager.shards().members().map(|(_, shard)| shard.raise_cluster_version(NEWEST_VERSION));
+    futures_util::future::try_join_all(raised).await.unwrap();
 }
