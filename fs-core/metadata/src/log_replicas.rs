@@ -23,14 +23,14 @@ mod tests;
 pub(crate) use recover::{complete_mark, first_index, recover};
 
 use crate::LogReplica;
-use crate::replica_status::{LogStatus, StatusTable};
+use crate::replica_status::{LogStatus, StatusTable, WITHDRAWN};
 use backlog::Backlog;
 use bytes::Bytes;
 use drive::log::{Done, LogError, LogRecord, LogWrite, Mark, ShardLog};
 use parking_lot::Mutex;
 use quorum::Quorum;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -62,6 +62,28 @@ struct Ledger {
     reason: Option<LogError>,
 }
 
+/// Lets any thread take log replicas out of service.
+#[derive(Clone, Default)]
+pub(crate) struct LogControl(Weak<Mutex<Ledger>>);
+
+impl LogControl {
+    /// Drops the replicas with these incarnations, as far as a write quorum is left. Writes stop waiting for them.
+    pub(crate) fn withdraw(&self, incarnations: &BTreeSet<u128>) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let (mut ledger, mut has_changed) = (shared.lock(), false);
+        for (replica, incarnation) in ledger.incarnations.clone().into_iter().enumerate() {
+            if incarnations.contains(&incarnation) && ledger.quorum.can_spare(replica) {
+                has_changed |= ledger.quorum.failed(replica);
+                ledger.status_table.log_out(incarnation, &WITHDRAWN);
+            }
+        }
+        drop(ledger);
+        if has_changed {
+            settle(&shared, None);
+        }
+    }
+}
+
 impl LogReplicas {
     fn new(replicas: &[&LogReplica], needed: usize, status_table: Arc<StatusTable>) -> LogReplicas {
         let logs: Vec<ShardLog> = replicas.iter().map(|replica| replica.log.clone()).collect();
@@ -76,10 +98,12 @@ impl LogReplicas {
             backlog: logs.iter().map(|_| Backlog::default()).collect(),
             flush_scheduled: false,
             incarnations,
-            status_table,
+            status_table: status_table.clone(),
             reason: None,
         };
-        LogReplicas(Arc::new(Inner { logs, ledger: Arc::new(Mutex::new(ledger)) }))
+        let ledger = Arc::new(Mutex::new(ledger));
+        *status_table.log_control.lock() = LogControl(Arc::downgrade(&ledger));
+        LogReplicas(Arc::new(Inner { logs, ledger }))
     }
 
     /// Makes every write wait for all replicas that take part. Call it before the first write.

@@ -1,8 +1,13 @@
 //! The live status of a shard's log replicas and store replicas. The drive manager watches it to replace
 //! failed ones.
 
+use crate::log_replicas::LogControl;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::ShardId;
+
+/// Why a replica is out after [`crate::Shard::withdraw`].
+pub(crate) const WITHDRAWN: &str = "its drive hangs or is full";
 
 /// The status of a log replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,11 +69,17 @@ impl ReplicaStatus {
 pub(crate) struct StatusTable {
     shard: ShardId,
     now: watch::Sender<ReplicaStatus>,
+    /// Set when the log has been recovered.
+    pub(crate) log_control: Mutex<LogControl>,
 }
 
 impl StatusTable {
     pub(crate) fn new(shard: ShardId) -> StatusTable {
-        StatusTable { shard, now: watch::Sender::new(ReplicaStatus::default()) }
+        StatusTable {
+            shard,
+            now: watch::Sender::new(ReplicaStatus::default()),
+            log_control: Mutex::default(),
+        }
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<ReplicaStatus> {

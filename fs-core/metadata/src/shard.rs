@@ -17,6 +17,7 @@ use crate::{Command, MetadataError, Pending, Refused, ReplicaStatus, ShardConfig
 use bytes::Bytes;
 use env::Running;
 use map::Machine;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use types::ShardId;
@@ -270,6 +271,15 @@ impl Shard {
         self.status_table.watch()
     }
 
+    /// Stops using the log and store replicas with these incarnations, and ends the waits for them. They are out until
+    /// the shard is reopened. A write quorum of the log and the last complete store are kept whatever is asked.
+    /// Does not block.
+    pub fn withdraw(&self, incarnations: &BTreeSet<u128>) {
+        self.stores.withdraw(incarnations);
+        let log = self.status_table.log_control.lock().clone();
+        log.withdraw(incarnations);
+    }
+
     /// Waits until the shard's thread runs no caller's continuation. Call it when no command is in flight or
     /// can arrive, before taking a lock that those callers may need.
     pub async fn settle(&self) {
@@ -282,18 +292,22 @@ impl Shard {
 
     /// Finishes what is queued, makes all store replicas durable, and stops; the next opening has nothing to
     /// apply again. Commands that come later are refused. Afterwards, also after an error, the shard's
-    /// threads hold neither log nor store any more.
+    /// threads hold neither log nor store any more, except a store that was withdrawn.
     ///
     /// # Errors
     /// [`MetadataError`]: it had stopped before, or no store replica is known to be durable.
     #[env::boxed]
     pub async fn close(&self) -> Result<(), MetadataError> {
         let (done, closed) = oneshot::channel();
-        let outcome = match self.queue.send(Request::Close { done }).await {
-            Ok(()) => closed.await.unwrap_or_else(|_| Err(self.gate.reason())),
-            Err(_) => Err(self.gate.reason()),
-        };
-        self.running.clone().ended().await;
-        outcome
+        let is_sent = self.queue.send(Request::Close { done }).await.is_ok();
+        let outcome = if is_sent { closed.await.ok() } else { None };
+        let has_replied = outcome.is_some();
+        // After its reply, the worker waits only for its blocking threads, of which one may hang in a withdrawn store.
+        tokio::select! {
+            biased;
+            () = self.running.clone().ended() => {}
+            () = self.stores.until_withdrawn(move |_| has_replied) => {}
+        }
+        outcome.unwrap_or_else(|| Err(self.gate.reason()))
     }
 }

@@ -5,6 +5,7 @@
 //! The log is purged only up to an entry that is durable in every replica in service. So any one of them,
 //! with the log, restores the shard. A replica that fails, or accepts nothing for [`STALLED`], is out until
 //! the shard is reopened. If the primary fails, a follower replaces it before the next command is answered.
+//! The node may also *withdraw* the replicas of a drive, which ends the waits for them.
 
 mod copy;
 mod feed;
@@ -18,22 +19,26 @@ pub(crate) use open::{Opened, open};
 
 use crate::MetadataError;
 use crate::raft::{Mark, Progress};
-use crate::replica_status::{StatusTable, StoreState, StoreStatus};
+use crate::replica_status::{StatusTable, StoreState, StoreStatus, WITHDRAWN};
 use drive::map::MapSnapshot;
-use env::Workers;
+use env::{Workers, awake};
 use feed::{Feed, Work};
 use map::{MapError, WriteSet};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// How long a follower may block the shard.
 const STALLED: Duration = Duration::from_secs(5);
 
 /// How long a copy may take to become durable.
 const PERSISTED: Duration = Duration::from_secs(120);
+
+fn withdrawn_error() -> MetadataError {
+    MetadataError::Stopped(WITHDRAWN.to_owned())
+}
 
 /// The state that the applier, the followers and readers share.
 pub(crate) struct Shared {
@@ -42,6 +47,8 @@ pub(crate) struct Shared {
     /// A primary that could not be read.
     suspect: Mutex<Option<u128>>,
     suspected: Notify,
+    /// The replicas that the node has withdrawn.
+    withdrawn: watch::Sender<BTreeSet<u128>>,
     fill_bytes: usize,
     workers: Workers,
 }
@@ -70,6 +77,37 @@ impl Shared {
         self.suspected.notify_one();
         self.primary().incarnation != incarnation || self.status_table.maps_whole() > 1
     }
+
+    /// See [`crate::Shard::withdraw`].
+    pub(crate) fn withdraw(&self, incarnations: &BTreeSet<u128>) {
+        let stores = self.status_table.watch().borrow().stores.clone();
+        let (named, others): (Vec<_>, Vec<_>) =
+            stores.into_iter().partition(|store| incarnations.contains(&store.incarnation));
+        let has_other =
+            others.iter().any(|store| matches!(store.state, StoreState::Primary | StoreState::Whole));
+        if named.is_empty() || !has_other {
+            return;
+        }
+        self.withdrawn.send_modify(|all| all.extend(named.iter().map(|store| store.incarnation)));
+        if named.iter().any(|store| store.state != StoreState::Out) {
+            self.suspected.notify_one();
+        }
+    }
+
+    /// Waits until a replica is withdrawn that `is_meant` accepts.
+    pub(crate) async fn until_withdrawn(&self, is_meant: impl Fn(u128) -> bool) {
+        let mut withdrawn = self.withdrawn.subscribe();
+        // The sender is part of `self`.
+        let _ = withdrawn.wait_for(|all| all.iter().any(|incarnation| is_meant(*incarnation))).await;
+    }
+
+    /// Waits until a withdrawn primary is not needed: another replica `is_durable`, or has replaced it.
+    async fn until_dispensable(&self, primary: u128, is_durable: bool) {
+        self.until_withdrawn(|it| it == primary).await;
+        let (mut status, out) =
+            (self.status_table.watch(), StoreStatus { incarnation: primary, state: StoreState::Out });
+        let _ = status.wait_for(|now| is_durable || now.stores.contains(&out)).await;
+    }
 }
 
 /// The writer's handle of all store replicas.
@@ -97,7 +135,9 @@ impl Stores {
         status_table.set_stores(stores);
         let primary = RwLock::new(primary);
         let (suspect, suspected) = (Mutex::default(), Notify::new());
-        let shared = Arc::new(Shared { primary, status_table, suspect, suspected, fill_bytes, workers });
+        let withdrawn = watch::Sender::new(BTreeSet::new());
+        let shared =
+            Arc::new(Shared { primary, status_table, suspect, suspected, withdrawn, fill_bytes, workers });
         let works = followers.into_iter().map(|copy| (copy, Work::Follow));
         let works = works.chain(filling.into_iter().map(|copy| (copy, Work::Fill(progress.clone()))));
         let mut feeds = Vec::new();
@@ -177,10 +217,18 @@ impl Stores {
         }
     }
 
-    /// Waits until a primary cannot be read; its incarnation.
+    /// Waits until a primary cannot be read or is withdrawn; its incarnation. Drops withdrawn followers meanwhile.
     pub(crate) async fn suspected(&self) -> u128 {
         loop {
             self.shared.suspected.notified().await;
+            let (withdrawn, primary) = (self.shared.withdrawn.borrow().clone(), self.primary().incarnation);
+            let followers: Vec<u128> = self.feeds.lock().iter().map(|feed| feed.incarnation).collect();
+            for follower in followers.into_iter().filter(|follower| withdrawn.contains(follower)) {
+                self.drop_follower(follower, &withdrawn_error());
+            }
+            if withdrawn.contains(&primary) {
+                return primary;
+            }
             let suspect = self.shared.suspect.lock().take();
             if let Some(incarnation) = suspect {
                 return incarnation;
@@ -207,25 +255,35 @@ impl Stores {
                 Err(e) => self.drop_follower(feed.incarnation, &e),
             }
         }
-        let deadline = tokio::time::Instant::now() + PERSISTED;
+        let deadline = awake::now() + PERSISTED;
         let primary = self.primary();
         let own = primary.clone();
         let late = || MetadataError::Stopped(format!("not durable after {} s", PERSISTED.as_secs()));
         let own = self.shared.workers.blocking(move || own.map.persist());
-        let own = match tokio::time::timeout_at(deadline, own).await {
-            Ok(ended) => ended.map_err(|e| MetadataError::Stopped(e.to_string())).and_then(|p| Ok(p?)),
-            Err(_) => Err(late()),
-        };
         let (mut durable, mut is_postponed) = (BTreeSet::new(), false);
         for (incarnation, answer) in asked {
             let gone = |_| Err(MetadataError::Stopped("its worker has ended".to_owned()));
-            let answer = tokio::time::timeout_at(deadline, answer).await;
-            match answer.map_or_else(|_| Err(late()), |answer| answer.unwrap_or_else(gone)) {
+            let answer = tokio::select! {
+                biased;
+                answer = awake::timeout_at(deadline, answer) => {
+                    answer.map_or_else(|_| Err(late()), |answer| answer.unwrap_or_else(gone))
+                }
+                () = self.shared.until_withdrawn(move |it| it == incarnation) => Err(withdrawn_error()),
+            };
+            match answer {
                 Ok(()) => drop(durable.insert(incarnation)),
                 Err(MetadataError::Map(MapError::Away(_))) => is_postponed = true,
                 Err(e) => self.drop_follower(incarnation, &e),
             }
         }
+        let own: Result<(), MetadataError> = tokio::select! {
+            biased;
+            own = awake::timeout_at(deadline, own) => match own {
+                Ok(ended) => ended.map_err(|e| MetadataError::Stopped(e.to_string())).and_then(|p| Ok(p?)),
+                Err(_) => Err(late()),
+            },
+            () = self.shared.until_dispensable(primary.incarnation, !durable.is_empty()) => Err(withdrawn_error()),
+        };
         match own {
             Ok(()) => drop(durable.insert(primary.incarnation)),
             Err(MetadataError::Map(MapError::Away(_))) => is_postponed = true,
@@ -257,7 +315,12 @@ impl Stores {
     pub(crate) async fn end(&self) {
         let feeds = std::mem::take(&mut *self.feeds.lock());
         for feed in feeds {
-            feed.end().await;
+            let incarnation = feed.incarnation;
+            tokio::select! {
+                biased;
+                () = feed.end() => {}
+                () = self.shared.until_withdrawn(move |it| it == incarnation) => {}
+            }
         }
     }
 }

@@ -10,6 +10,10 @@ mod resize;
 mod start;
 #[cfg(test)]
 mod tests;
+mod watchdog;
+mod withdrawal;
+
+pub(crate) use watchdog::Watchdog;
 
 use crate::bays::{Bay, BayError, DriveSettings, FailedDrive, OpenDrive, applied_bytes, next_generation};
 use crate::lost_stripes::LostStripes;
@@ -31,6 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{DriveId, ShardId};
+use withdrawal::Withdrawals;
 
 /// The number of applied commands that all shards together keep in memory and in their logs.
 pub(crate) const APPLIED_COMMANDS_MAX: u64 = 1 << 16;
@@ -51,6 +56,8 @@ pub struct DriveSet {
     /// All bays, ordered by number.
     pub bays: Vec<Bay>,
     persist_budget: Arc<PersistBudget>,
+    /// Shared by all snapshots.
+    withdrawals: Arc<Withdrawals>,
 }
 
 /// Owns this node's drives and serializes changes to them.
@@ -153,7 +160,7 @@ impl DriveSet {
         let in_use = opened.iter().filter(|bay| bay.open.is_ok());
         let bytes = in_use.map(|bay| applied_bytes(&bay.headroom())).min().unwrap_or_default();
         let persist_budget = Arc::new(PersistBudget::new(APPLIED_COMMANDS_MAX, bytes));
-        let mut set = DriveSet { layout, bays: opened, persist_budget };
+        let mut set = DriveSet { layout, bays: opened, persist_budget, withdrawals: Arc::default() };
         if complete {
             set.note_missing_stores();
         }
@@ -206,9 +213,9 @@ impl DriveSet {
         self.bays.iter().find(|bay| bay.drive == drive)
     }
 
-    /// The drive of a placement, if it is in service.
+    /// The drive of a placement, if it is in service and not withdrawn.
     fn placed_drive(&self, placement: &cluster_map::ReplicaPlacement) -> Option<&Arc<OpenDrive>> {
-        self.bay(placement.drive).filter(|bay| bay.serves())?.open.as_ref().ok()
+        self.bay(placement.drive).filter(|bay| self.takes_metadata(bay))?.open.as_ref().ok()
     }
 
     /// Whether a drive takes reads and writes.
@@ -257,7 +264,9 @@ impl DriveSet {
     /// Reassigns replicas from unusable drives, but only if all `shards` can be opened from the replicas that
     /// stay: the old contents of a moved replica never count again. Returns whether any placement changed.
     fn reassign_replicas(&mut self, shards: &[ReplicaStatus]) -> bool {
-        let open = |bay: &Bay| Some((bay.drive, bay.open.as_ref().ok().filter(|_| bay.serves())?.clone()));
+        let open = |bay: &Bay| {
+            Some((bay.drive, bay.open.as_ref().ok().filter(|_| self.takes_metadata(bay))?.clone()))
+        };
         let open: BTreeMap<DriveId, Arc<OpenDrive>> = self.bays.iter().filter_map(open).collect();
         let log = |id| open.get(&id).is_some_and(|drive| drive.has_log());
         let map = |id| open.get(&id).is_some_and(|drive| drive.has_store());
@@ -531,7 +540,7 @@ impl DriveManager {
             let is_assigned =
                 current.layout.store_replicas.iter().any(|placement| placement.drive == bay.drive);
             let Ok(open) = &bay.open else { continue };
-            if is_assigned || !open.has_store() {
+            if is_assigned || !open.has_store() || current.withdrawal(bay.drive).is_some() {
                 continue;
             }
             let (map, shards) = (open.map.clone(), current.layout.slots.shards());

@@ -65,8 +65,20 @@ impl SpaceStatus {
     }
 }
 
+/// Whether the metadata need space on a drive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Need {
+    /// They do.
+    Needed,
+    /// The drive will be withdrawn if it fills up. Its headroom lasts until then.
+    Dispensable,
+    /// No metadata are written to the drive.
+    Withdrawn,
+}
+
 /// A drive's polling thread, which ends some time after this is dropped.
 struct Poller {
+    need: Need,
     thread: Thread,
     shared: Arc<PollerState>,
 }
@@ -111,7 +123,7 @@ impl Poller {
             }
         };
         let thread = env::threads::spawn("headroom", poll_loop)?.thread().clone();
-        Ok(Poller { thread, shared })
+        Ok(Poller { need: Need::Needed, thread, shared })
     }
 
     /// The latest result; `None` if there is none younger than `stale_after`.
@@ -142,13 +154,33 @@ impl Headrooms {
         });
     }
 
-    /// The latest status of the fullest drive.
+    /// The latest status of the fullest drive that the metadata need.
     pub fn status(&self) -> SpaceStatus {
-        let pollers = self.pollers.lock();
-        pollers
-            .values()
-            .filter_map(|poller| poller.status(self.stale_after))
-            .fold(SpaceStatus::ABSENT, SpaceStatus::worst)
+        // A drive is dispensable only while the others stay.
+        let (mut worst, mut can_spare) = (SpaceStatus::ABSENT, true);
+        for poller in self.pollers.lock().values().filter(|poller| poller.need != Need::Withdrawn) {
+            let Some(status) = poller.status(self.stale_after) else { continue };
+            if can_spare && status.left == 0 && poller.need == Need::Dispensable {
+                can_spare = false;
+            } else {
+                worst = worst.worst(status);
+            }
+        }
+        worst
+    }
+
+    /// Records which drives the metadata need. Those that `needs` lacks are needed.
+    pub(crate) fn set_needs(&self, needs: &BTreeMap<DriveId, Need>) {
+        for (drive, poller) in self.pollers.lock().iter_mut() {
+            poller.need = needs.get(drive).copied().unwrap_or(Need::Needed);
+        }
+    }
+
+    /// Whether two drives are known to be on different file systems.
+    pub(crate) fn are_apart(&self, one: DriveId, other: DriveId) -> bool {
+        let shares = self.shares.0.lock();
+        let [one, other] = [one, other].map(|drive| shares.get(&drive).and_then(|share| share.device));
+        one.zip(other).is_some_and(|(one, other)| one != other)
     }
 
     /// Whether the file system of `drive` has no space for new metadata.
@@ -468,6 +500,26 @@ mod tests {
         assert!(u128::from(polls.load(Ordering::Relaxed)) <= limit);
         assert_eq!(SpaceStatus { left: 0, ..left }.valid_for(), Duration::ZERO);
         assert_eq!(SpaceStatus { left: FILL_BYTES_PER_MS * 7, ..left }.valid_for(), Duration::from_millis(7));
+    }
+
+    #[test]
+    fn only_one_dispensable_drive_may_be_full() {
+        let (headrooms, full) =
+            (Headrooms::new(BTreeMap::new()), SpaceStatus { room: Room::Scarce, left: 0 });
+        let headrooms = Headrooms { stale_after: Duration::MAX, ..headrooms };
+        for drive in [DriveId(0), DriveId(1)] {
+            headrooms.pollers.lock().insert(drive, Poller::start(move || full).unwrap());
+            while !headrooms.is_full(drive) {
+                thread::yield_now();
+            }
+        }
+        let status = |needs: [Need; 2]| {
+            headrooms.set_needs(&(0..).map(DriveId).zip(needs).collect());
+            headrooms.status()
+        };
+        assert_eq!(status([Need::Withdrawn, Need::Dispensable]), SpaceStatus::ABSENT);
+        assert_eq!(status([Need::Dispensable, Need::Dispensable]), full);
+        assert_eq!(status([Need::Withdrawn, Need::Needed]), full);
     }
 
     /// A failing device behaves like this. Callers do not wait for it, and it is eventually ignored.

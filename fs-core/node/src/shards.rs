@@ -14,10 +14,10 @@ use metadata::{
 };
 use namespace::Namespace;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::{Arc, Weak};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock as AsyncRwLock};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock as AsyncRwLock, watch};
 use tokio::task::JoinSet;
 
 /// How long the reopening of a shard waits for the queued writes of a log that may hang.
@@ -167,7 +167,17 @@ struct Inner {
     paused: Mutex<Weak<OwnedRwLockWriteGuard<()>>>,
     /// The shard, or the reason why reopening it failed.
     shard: RwLock<Result<Arc<Shard>, String>>,
+    /// For the watchdog, which must not wait for `shard` during a reopening.
+    latest: Mutex<Latest>,
     platform: Arc<dyn Platform>,
+}
+
+/// The shard that was opened last.
+struct Latest {
+    shard: Weak<Shard>,
+    status: watch::Receiver<ReplicaStatus>,
+    /// See [`withdraw`].
+    withdrawn: BTreeSet<u128>,
 }
 
 /// Holds back the commands of all shards until it is dropped. Reads go on, and the shards can be reopened.
@@ -203,12 +213,22 @@ impl Inner {
         // A joint configuration is given up instead, because its new log replicas must be unused.
         let mut attempts = if is_joint { 1 } else { config.stores.len() };
         loop {
+            let (withdrawn, log_count) = (self.latest.lock().withdrawn.clone(), config.log_replicas.len());
+            config.stores.retain(|store| !withdrawn.contains(&store.incarnation));
+            config.log_replicas.retain(|log| !withdrawn.contains(&log.incarnation));
+            if is_joint && config.log_replicas.len() < log_count {
+                return Err(MetadataError::Stopped("the drive of a log replica hangs or is full".to_owned()));
+            }
             // A slow log may still have writes queued. Recovery would repeat them, and drop the log for refusing.
             let barriers: Vec<_> =
                 config.log_replicas.iter().map(|it| it.log.write_durably(LogWrite::default())).collect();
             let _ = tokio::time::timeout(LOG_BARRIER_TIMEOUT, join_all(barriers)).await;
             match self.platform.open_shard(config.clone(), is_joint).await {
-                Ok(shard) => return Ok(Arc::new(shard)),
+                Ok(shard) => {
+                    let (shard, mut latest) = (Arc::new(shard), self.latest.lock());
+                    (latest.shard, latest.status) = (Arc::downgrade(&shard), shard.status());
+                    return Ok(shard);
+                }
                 Err(error) if attempts > 1 => tracing::warn!(%error, "cannot reopen a shard; trying again"),
                 Err(error) => return Err(error),
             }
@@ -221,10 +241,14 @@ impl Inner {
 
 impl LocalShard {
     async fn open(config: ShardConfig, platform: Arc<dyn Platform>) -> Result<LocalShard, MetadataError> {
-        let shard = RwLock::new(Ok(Arc::new(platform.open_shard(config, false).await?)));
+        let shard = Arc::new(platform.open_shard(config, false).await?);
+        let latest =
+            Latest { shard: Arc::downgrade(&shard), status: shard.status(), withdrawn: BTreeSet::new() };
+        let (shard, latest) = (RwLock::new(Ok(shard)), Mutex::new(latest));
         Ok(LocalShard(Arc::new(Inner {
             commands: Arc::default(),
             paused: Mutex::default(),
+            latest,
             shard,
             platform,
         })))
@@ -397,6 +421,28 @@ pub fn replica_status(shards: &Shards) -> Option<Vec<ReplicaStatus>> {
         Some(shard.status().borrow().clone())
     };
     shards.members().map(|(_, shard)| status(shard)).collect()
+}
+
+/// The last known status of each shard's replicas. Unlike [`replica_status`], it does not wait for a reopening.
+pub(crate) fn last_replica_status(shards: &Shards) -> Vec<ReplicaStatus> {
+    let mut all = Vec::new();
+    for local in shards.members().filter_map(|(_, shard)| shard.single()) {
+        all.push(local.0.latest.lock().status.borrow().clone());
+    }
+    all
+}
+
+/// [`Shard::withdraw`] on all shards, which are also reopened without these replicas until the next call.
+pub(crate) fn withdraw(shards: &Shards, incarnations: &BTreeSet<u128>) {
+    for local in shards.members().filter_map(|(_, shard)| shard.single()) {
+        let mut latest = local.0.latest.lock();
+        latest.withdrawn.clone_from(incarnations);
+        let shard = latest.shard.upgrade();
+        drop(latest);
+        if let Some(shard) = shard {
+            shard.withdraw(incarnations);
+        }
+    }
 }
 
 /// Completes at the next change of [`replica_status`], or when a shard is reopened.

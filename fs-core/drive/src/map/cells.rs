@@ -26,6 +26,15 @@ pub(super) trait Copies: Send + Sync {
     /// Whether a write has failed, after which none is taken.
     fn has_failed(&self) -> bool;
 
+    /// See [`super::DriveMap::is_flushing`].
+    fn is_flushing(&self) -> bool;
+
+    /// See [`super::DriveMap::probe`].
+    fn probe(&self) -> std::io::Result<()>;
+
+    /// See [`super::DriveMap::interrupt`].
+    fn interrupt(&self) {}
+
     /// The first damage found in each store since the drive was opened.
     fn damage(&self) -> Vec<StoreDamage> {
         Vec::new()

@@ -122,6 +122,25 @@ impl DriveMap {
         self.copies.release();
     }
 
+    /// Whether a table is being written. Does not wait for the disk.
+    #[must_use]
+    pub fn is_flushing(&self) -> bool {
+        self.copies.is_flushing()
+    }
+
+    /// Makes one small change durable, to show that the disk answers. Blocks on the disk.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn probe(&self) -> std::io::Result<()> {
+        self.copies.probe()
+    }
+
+    /// Lets the commits return that wait for flushes and merges now. They have taken effect.
+    pub fn interrupt(&self) {
+        self.copies.interrupt();
+    }
+
     /// The shards that have a map here.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardId> {

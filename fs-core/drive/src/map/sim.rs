@@ -6,7 +6,7 @@ use super::{DriveMap, MapOpenError};
 use bytes::Bytes;
 use env::Random;
 use map::{MapError, MemoryMap, OrderedMap, OrderedMapMut, Visit, WriteSet};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::ShardId;
@@ -22,6 +22,10 @@ pub struct SimMaps {
 struct Disk {
     copies: BTreeMap<(ShardId, u64), Kept>,
     dead: bool,
+    /// While this is set, syncs block their thread on it.
+    hang: Option<Arc<Condvar>>,
+    /// The stores that are blocked in a sync.
+    flushes: usize,
     /// Who opened it in an earlier life has lost it.
     life: u64,
 }
@@ -99,6 +103,13 @@ impl SimMaps {
     pub fn set_dead(&self, dead: bool) {
         self.disk.lock().dead = dead;
     }
+
+    /// Whether syncs and probes block their threads from now on.
+    pub fn set_hung(&self, is_hung: bool) {
+        if let Some(hang) = std::mem::replace(&mut self.disk.lock().hang, is_hung.then(Arc::default)) {
+            hang.notify_all();
+        }
+    }
 }
 
 fn refused(error: MapError) -> MapOpenError {
@@ -113,6 +124,16 @@ struct Opened {
 }
 
 impl Opened {
+    /// Blocks while the drive hangs, and counts as so many `flushes` meanwhile.
+    fn sync(&self, flushes: usize) {
+        let mut disk = self.disk.lock();
+        disk.flushes += flushes;
+        while let Some(hang) = disk.hang.clone() {
+            hang.wait(&mut disk);
+        }
+        disk.flushes -= flushes;
+    }
+
     fn alive<T>(&self, ask: impl FnOnce(&mut Disk) -> T) -> Result<T, MapError> {
         let mut disk = self.disk.lock();
         if disk.dead || disk.life != self.life {
@@ -147,6 +168,15 @@ impl Copies for Opened {
     fn has_failed(&self) -> bool {
         false
     }
+
+    fn is_flushing(&self) -> bool {
+        self.disk.lock().flushes > 0
+    }
+
+    fn probe(&self) -> std::io::Result<()> {
+        self.sync(0);
+        self.alive(|_| ()).map_err(std::io::Error::other)
+    }
 }
 
 struct CopyOf {
@@ -175,6 +205,7 @@ impl Cells for CopyOf {
     }
 
     fn persist(&self) -> Result<(), MapError> {
+        self.maps.sync(1);
         self.kept(|kept| {
             kept.persisted = kept.now.clone();
             kept.since.clear();

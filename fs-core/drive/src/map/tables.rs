@@ -54,6 +54,10 @@ pub(super) struct Common {
     pub(super) last_for_dead: Last,
     /// Bytes that are in no table yet.
     pub(super) in_memory: AtomicU64,
+    /// The flushes in progress.
+    pub(super) flushes: AtomicU64,
+    /// Counts the calls of [`Copies::interrupt`].
+    pub(super) interrupts: AtomicU64,
     memtable_bytes: u64,
     failed: AtomicBool,
     /// The first damage found in each tree, by its directory.
@@ -142,6 +146,8 @@ impl Tables {
             files: Arc::new(DescriptorTable::new(options.open_files)),
             last_for_dead: Last::default(),
             in_memory: AtomicU64::new(0),
+            flushes: AtomicU64::new(0),
+            interrupts: AtomicU64::new(0),
             memtable_bytes: options.memtable_bytes,
             failed: AtomicBool::new(false),
             damage: Mutex::default(),
@@ -284,6 +290,20 @@ impl Copies for Tables {
         self.common.check().is_err()
     }
 
+    fn is_flushing(&self) -> bool {
+        self.common.flushes.load(Ordering::Relaxed) > 0
+    }
+
+    fn probe(&self) -> std::io::Result<()> {
+        let directory = fs::File::open(self.dir.join(COPIES))?;
+        directory.set_modified(std::time::SystemTime::now())?;
+        directory.sync_all()
+    }
+
+    fn interrupt(&self) {
+        self.common.interrupts.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn damage(&self) -> Vec<StoreDamage> {
         let (found, present) = (self.common.damage.lock().clone(), self.all());
         let describe = |(path, reason): (PathBuf, String)| {
@@ -377,5 +397,33 @@ impl OrderedMap for Moment {
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
         self.tree.scan((from, to), self.at, true, visit)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn a_commit_that_waits_for_flushes_can_be_interrupted() {
+        let dir = tempfile::tempdir().unwrap();
+        let tables = Tables::open(dir.path(), &MapOptions::default(), None).unwrap();
+        let tree = tables.tree(ShardId(0), 1).unwrap();
+        // No flush is ordered, so none ends.
+        for mark in 0..8 {
+            tree.commit(&map::WriteSet::default(), &[mark]).unwrap();
+            tree.seal().unwrap();
+        }
+        let (waiting, begun) = (std::thread::spawn(move || tree.keep_pace()), Instant::now());
+        while !waiting.is_finished() {
+            assert!(begun.elapsed() < Duration::from_secs(60), "the commit still waits");
+            tables.interrupt();
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert!(matches!(waiting.join().unwrap(), Err(MapError::Away(_))));
+        assert!(!tables.has_failed());
+        tables.probe().unwrap();
     }
 }

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 pub(super) const LATEST: SeqNo = SeqNo::MAX;
 
 /// The number of unwritten memtables at which commits wait for a flush.
-pub(super) const SEALED_MAX: usize = 4;
+const SEALED_MAX: usize = 4;
 
 /// A shorter value is copied: its block would stay in memory for it, which may have several times as many bytes.
 const SHARED_BYTES_MIN: usize = 4096;
@@ -196,7 +196,11 @@ impl Tree {
     }
 
     /// Waits while tables are written or merged too slowly for what comes.
+    ///
+    /// # Errors
+    /// [`MapError::Away`] if the wait is interrupted.
     pub(super) fn keep_pace(&self) -> Result<(), MapError> {
+        let interrupts = self.common.interrupts.load(Ordering::Relaxed);
         let is_behind = || {
             self.engine()
                 .map(|it| it.sealed_memtable_count() >= SEALED_MAX || it.l0_run_count() >= OVERLAPPING_MAX)
@@ -204,6 +208,9 @@ impl Tree {
         let mut turn = self.turn.lock();
         while is_behind()? {
             self.check()?;
+            if self.common.interrupts.load(Ordering::Relaxed) != interrupts {
+                return Err(MapError::Away("the drive does not answer".to_owned()));
+            }
             self.went_on.wait_for(&mut turn, PATIENCE);
         }
         Ok(())
@@ -224,6 +231,13 @@ impl Tree {
     /// # Errors
     /// [`MapError::Away`] if the file system is full: the store stays usable, and the flush can be repeated.
     pub(super) fn write_table(&self) -> Result<(), MapError> {
+        self.common.flushes.fetch_add(1, Ordering::Relaxed);
+        let written = self.flush();
+        self.common.flushes.fetch_sub(1, Ordering::Relaxed);
+        written
+    }
+
+    fn flush(&self) -> Result<(), MapError> {
         let engine = self.engine()?;
         let turn = engine.get_flush_lock();
         self.common.check()?;

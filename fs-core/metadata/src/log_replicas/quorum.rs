@@ -80,6 +80,12 @@ impl Quorum {
         was_in
     }
 
+    /// Whether `replica` takes part, and writes can become durable without it.
+    pub(super) fn can_spare(&self, replica: usize) -> bool {
+        let needed = if self.is_mirror { 1 } else { self.needed };
+        self.takes_part(replica) && self.acked.iter().flatten().count() > needed
+    }
+
     /// Replaces preferred replicas that have failed or were overtaken.
     fn choose(&mut self) {
         for at in (0..self.preferred.len()).rev() {
@@ -131,6 +137,16 @@ mod tests {
         assert_eq!((quorum.durable(), quorum.is_lost(), quorum.current()), (write, false, vec![(0, true)]));
         quorum.failed(0);
         assert!(quorum.is_lost());
+    }
+
+    #[test]
+    fn no_replica_that_writes_need_can_be_spared() {
+        for mut quorum in [Quorum::mirror(2), Quorum::new(3, 2, 0)] {
+            assert!(quorum.can_spare(0));
+            quorum.failed(0);
+            assert!(!quorum.can_spare(0) && !quorum.can_spare(1));
+        }
+        assert!(!Quorum::new(4, 4, 0).can_spare(3), "a joint configuration needs all");
     }
 
     fn preferred(quorum: &Quorum) -> Vec<usize> {

@@ -7,7 +7,7 @@ use super::{STALLED, Shared};
 use crate::MetadataError;
 use crate::raft::Progress;
 use crate::replica_status::StoreState;
-use env::Running;
+use env::{Running, awake};
 use map::WriteSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,8 +120,9 @@ fn ended() -> MetadataError {
     MetadataError::Stopped("the copy's worker has ended".to_owned())
 }
 
+/// The time for which the process stands still does not count.
 async fn within<T, E>(waiting: impl Future<Output = Result<T, E>>) -> Result<T, MetadataError> {
-    match tokio::time::timeout(STALLED, waiting).await {
+    match awake::timeout_at(awake::now() + STALLED, waiting).await {
         Ok(result) => result.map_err(|_| ended()),
         Err(_) => Err(MetadataError::Stopped(format!("it has made no progress for {} s", STALLED.as_secs()))),
     }

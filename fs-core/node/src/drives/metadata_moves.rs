@@ -56,7 +56,8 @@ impl DriveManager {
         }
         let now = &current.layout;
         // Only a map with tables can have had a planned change.
-        let goal = now.replica_goal(|drive| current.bay(drive).is_some_and(Bay::is_healthy));
+        let is_healthy = |drive| current.bay(drive).is_some_and(Bay::is_healthy);
+        let goal = now.replica_goal(|drive| is_healthy(drive) && current.withdrawal(drive).is_none());
         if let Some((logs, stores)) = goal.filter(|_| next.layout == *now && !now.map.tables.is_empty()) {
             if logs != now.log_replicas {
                 self.move_logs(logs).await?;

@@ -1,0 +1,206 @@
+//! Withdraws a drive of a single node from the metadata when it hangs or its file system is full, provided that the
+//! other drives suffice.
+//!
+//! Requests pay nothing for this. When a log write or a flush lasts from one check to the next, all drives with
+//! metadata are probed. A drive *hangs* if its probe is overdue while the others have answered later probes, so a
+//! machine on which all disks are slow loses no replica. Time is counted in checks, so neither does a paused process.
+
+#[cfg(test)]
+mod tests;
+
+use super::withdrawal::Withdrawal;
+use super::{DriveManager, DriveSet};
+use crate::bays::{Bay, OpenDrive};
+use crate::headrooms::{Headrooms, Need};
+use crate::shards;
+use drive::log::LogWrite;
+use futures_util::FutureExt;
+use metadata::ReplicaStatus;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use types::DriveId;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The age at which a probe is overdue. With the two checks that notice a late write, that makes 5 s.
+const OVERDUE_CHECKS: u64 = 8;
+/// How long a withdrawn drive must work before it returns: a minute.
+const RECOVERY_CHECKS: u64 = 120;
+
+pub(crate) struct Watchdog {
+    manager: Arc<DriveManager>,
+    headrooms: Arc<Headrooms>,
+    /// The number of the current check.
+    now: u64,
+    watches: BTreeMap<DriveId, Watch>,
+}
+
+/// What is known of one drive.
+#[derive(Default)]
+struct Watch {
+    /// An empty write, which ends when the log has finished the writes before it.
+    barrier: Option<JoinHandle<()>>,
+    was_flushing: bool,
+    /// The probe in progress, and the check that started it.
+    probe: Option<(u64, JoinHandle<bool>)>,
+    /// The checks that started the last two successful probes, the older first.
+    answered: [u64; 2],
+    /// For how many checks in a row the drive has answered and has had space.
+    good_checks: u64,
+}
+
+impl Watch {
+    /// Collects the probe's result. Returns whether a write is late.
+    fn observe(&mut self, set: &DriveSet, drive: DriveId, open: &OpenDrive) -> bool {
+        if let Some((started, probe)) = self.probe.take_if(|(_, probe)| probe.is_finished())
+            && matches!(probe.now_or_never(), Some(Ok(true)))
+        {
+            self.answered = [self.answered[1], started];
+        }
+        let is_log_late = self.barrier.as_ref().is_some_and(|barrier| !barrier.is_finished());
+        if !is_log_late {
+            let placement = set.layout.log_replicas.iter().find(|at| at.drive == drive);
+            let shard = set.layout.slots.runs().next().map(|(_, _, shard)| shard);
+            let log = placement.zip(shard).and_then(|(at, shard)| open.log_replica(shard, at.since));
+            self.barrier = log.map(|replica| {
+                env::spawn(async move {
+                    // The shards notice a log that has failed.
+                    let _ = replica.log.write_durably(LogWrite::default()).await;
+                })
+            });
+        }
+        let is_flushing = open.map.is_flushing();
+        let is_flush_late = std::mem::replace(&mut self.was_flushing, is_flushing) && is_flushing;
+        is_log_late || is_flush_late || self.probe.is_some()
+    }
+
+    /// The age of the probe in progress, or 0.
+    fn delay(&self, now: u64) -> u64 {
+        self.probe.as_ref().map_or(0, |(started, _)| now - started)
+    }
+}
+
+/// The bays whose drives are open.
+fn open_drives(set: &DriveSet) -> impl Iterator<Item = (&Bay, &Arc<OpenDrive>)> {
+    set.bays.iter().filter_map(|bay| Some((bay, bay.open.as_ref().ok()?)))
+}
+
+impl Watchdog {
+    /// Checks the drives until the result is dropped. It has a thread of its own, because readers block the workers of
+    /// the runtime while a shard is reopened, and the shard may be waiting for the drive that hangs.
+    pub(crate) fn start(manager: Arc<DriveManager>, headrooms: Arc<Headrooms>) -> oneshot::Sender<()> {
+        let (workers, (running, mut stopped)) = (manager.settings.platform.workers(), oneshot::channel());
+        let mut watchdog = Watchdog { manager, headrooms, now: 0, watches: BTreeMap::new() };
+        let started = workers.start("watchdog", async move {
+            while tokio::time::timeout(CHECK_INTERVAL, &mut stopped).await.is_err() {
+                watchdog.check();
+            }
+            watchdog.headrooms.set_needs(&BTreeMap::new());
+        });
+        if let Err(error) = started {
+            tracing::error!(%error, "cannot start the watchdog; a hung or full drive will stop the metadata");
+        }
+        running
+    }
+
+    /// Never waits for a disk.
+    fn check(&mut self) {
+        self.now += 1;
+        let set = self.manager.current();
+        let status = shards::last_replica_status(&self.manager.shards);
+        self.watch_drives(&set);
+        let (mut needs, mut withdrawn, mut recovered) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let mut hung = Vec::new();
+        for (bay, open) in open_drives(&set) {
+            let drive = bay.drive;
+            let has_space_elsewhere = set.has_enough_on(&status, |other| {
+                self.headrooms.are_apart(drive, other) && !self.headrooms.is_full(other)
+            });
+            let Some(reason) = self.decide(&set, &status, drive, has_space_elsewhere) else {
+                needs.insert(drive, if has_space_elsewhere { Need::Dispensable } else { Need::Needed });
+                continue;
+            };
+            // Another drive may have failed since the decision, and left the last copy on this one.
+            let is_spared = set.has_enough_on(&status, |_| true);
+            needs.insert(drive, if is_spared { Need::Withdrawn } else { Need::Needed });
+            if reason == Withdrawal::Recovered {
+                recovered.push(drive);
+            } else if is_spared {
+                let placements = set.layout.log_replicas.iter().chain(&set.layout.store_replicas);
+                withdrawn
+                    .extend(placements.filter(|at| at.drive == drive).map(|at| open.incarnation(at.since)));
+                hung.extend((reason == Withdrawal::Hung).then_some(open));
+            }
+        }
+        let is_undecided = self.watches.iter().any(|(drive, watch)| {
+            (1..=2 * OVERDUE_CHECKS).contains(&watch.delay(self.now)) && set.withdrawal(*drive).is_none()
+        });
+        set.withdrawals.is_undecided.store(is_undecided, Ordering::Relaxed);
+        self.headrooms.set_needs(&needs);
+        shards::withdraw(&self.manager.shards, &withdrawn);
+        for open in hung {
+            open.map.interrupt();
+        }
+        // Last, or the shards could be reopened without these drives.
+        for drive in recovered {
+            set.withdrawals.drives.lock().entry(drive).and_modify(|it| *it = Withdrawal::Recovered);
+        }
+    }
+
+    /// Brings the watches up to date, and starts the probes that are needed.
+    fn watch_drives(&mut self, set: &DriveSet) {
+        let present: BTreeSet<DriveId> = open_drives(set).map(|(bay, _)| bay.drive).collect();
+        self.watches.retain(|drive, _| present.contains(drive));
+        set.withdrawals.drives.lock().retain(|drive, _| present.contains(drive));
+        let mut is_any_late = false;
+        for (bay, open) in open_drives(set) {
+            let watch = self.watches.entry(bay.drive).or_default();
+            is_any_late |= watch.observe(set, bay.drive, open) && set.withdrawal(bay.drive).is_none();
+            let is_good = watch.delay(self.now) < OVERDUE_CHECKS / 2 && !self.headrooms.is_full(bay.drive);
+            watch.good_checks = if is_good { watch.good_checks + 1 } else { 0 };
+        }
+        for (bay, open) in open_drives(set) {
+            let watch = self.watches.entry(bay.drive).or_default();
+            let is_wanted =
+                set.withdrawal(bay.drive).is_some() || is_any_late && set.layout.has_metadata(bay.drive);
+            if is_wanted && watch.probe.is_none() {
+                let (map, workers) = (open.map.clone(), self.manager.settings.platform.workers());
+                watch.probe = Some((self.now, workers.blocking(move || map.probe().is_ok())));
+            }
+        }
+    }
+
+    /// Records that `drive` is withdrawn, if it must and can be. Returns its state; the caller records a recovery.
+    fn decide(
+        &self,
+        set: &DriveSet,
+        status: &[ReplicaStatus],
+        drive: DriveId,
+        has_space_elsewhere: bool,
+    ) -> Option<Withdrawal> {
+        let (watch, before) = (self.watches.get(&drive)?, set.withdrawal(drive));
+        if before.is_some() && watch.good_checks >= RECOVERY_CHECKS {
+            return Some(Withdrawal::Recovered);
+        }
+        let delay = watch.delay(self.now);
+        let has_overtaken = |other: DriveId| {
+            self.watches.get(&other).is_some_and(|other| other.answered[0] > self.now - delay)
+        };
+        let reason =
+            if delay >= OVERDUE_CHECKS && (before.is_some() || set.has_enough_on(status, has_overtaken)) {
+                Withdrawal::Hung
+            } else if self.headrooms.is_full(drive) && (before.is_some() || has_space_elsewhere) {
+                Withdrawal::Full
+            } else {
+                return before;
+            };
+        if before != Some(reason) {
+            tracing::error!(drive = drive.0, ?reason, "withdrawing a drive from the metadata");
+            set.withdrawals.drives.lock().insert(drive, reason);
+        }
+        Some(reason)
+    }
+}

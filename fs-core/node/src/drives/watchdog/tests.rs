@@ -1,0 +1,118 @@
+//! Hung drives under real shards. The tests make the checks, so nothing depends on the machine's speed.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use super::*;
+use crate::drives::tests::{FaultyPlatform, raise_all, start_on};
+use drive::map::sim::SimMaps;
+use std::time::Instant;
+
+/// Shorter than the time after which a shard gives up a sync.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+struct Fixture {
+    watchdog: Watchdog,
+    stores: Vec<SimMaps>,
+    hung: Vec<usize>,
+    _dir: tempfile::TempDir,
+}
+
+impl Drop for Fixture {
+    /// The runtime waits for its blocked threads.
+    fn drop(&mut self) {
+        self.hang(&[]);
+    }
+}
+
+impl Fixture {
+    /// Three drives with logs, of which the first two have stores.
+    async fn start() -> Fixture {
+        let platform = Arc::new(FaultyPlatform::default());
+        let (_dir, manager) = start_on(platform.clone(), 3, 1).await;
+        let stores = manager.current().bays.iter().map(|bay| platform.stores(&bay.path)).collect();
+        let (manager, headrooms) = (Arc::new(manager), Arc::new(Headrooms::new(BTreeMap::new())));
+        let watchdog = Watchdog { manager, headrooms, now: 0, watches: BTreeMap::new() };
+        Fixture { watchdog, stores, hung: Vec::new(), _dir }
+    }
+
+    fn hang(&mut self, drives: &[usize]) {
+        self.hung = drives.to_vec();
+        for (drive, stores) in self.stores.iter().enumerate() {
+            stores.set_hung(drives.contains(&drive));
+        }
+    }
+
+    /// Reopens the shards, which first sync all their stores.
+    fn reopen(&self) -> JoinHandle<Result<(), String>> {
+        let manager = self.watchdog.manager.clone();
+        let configs = manager.current().shard_configs().unwrap();
+        tokio::spawn(async move { shards::reopen(&manager.shards, configs).await })
+    }
+
+    fn withdrawn(&self) -> Vec<(DriveId, Withdrawal)> {
+        self.watchdog.manager.current().withdrawals.drives.lock().clone().into_iter().collect()
+    }
+
+    fn has_probes_that_can_end(&self) -> bool {
+        let mut working =
+            self.watchdog.watches.values().enumerate().filter(|(at, _)| !self.hung.contains(at));
+        working.any(|(_, watch)| watch.probe.as_ref().is_some_and(|(_, probe)| !probe.is_finished()))
+    }
+
+    async fn check_until(&mut self, what: &str, holds: impl Fn(&Fixture) -> bool) {
+        let begun = Instant::now();
+        while !holds(self) {
+            assert!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}");
+            if !self.has_probes_that_can_end() {
+                self.watchdog.check();
+            }
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_hung_store_is_withdrawn_in_turn_and_returns() {
+    let mut fixture = Fixture::start().await;
+    let manager = fixture.watchdog.manager.clone();
+    for drive in [DriveId(0), DriveId(1)] {
+        fixture.hang(&[drive.0 as usize]);
+        let reopening = fixture.reopen();
+        fixture.check_until("the reopening", |_| reopening.is_finished()).await;
+        reopening.await.unwrap().unwrap();
+        assert_eq!(fixture.withdrawn(), [(drive, Withdrawal::Hung)]);
+        raise_all(&manager).await;
+        manager.current().mark_dropped_logs(&shards::replica_status(&manager.shards).unwrap());
+        assert_eq!(manager.metadata_failures_left(), Some(0));
+
+        fixture.hang(&[]);
+        fixture.check_until("the recovery", |it| it.withdrawn() == [(drive, Withdrawal::Recovered)]).await;
+        manager.readmit_drives().await.unwrap();
+        fixture.check_until("all replicas", |_| manager.metadata_failures_left() == Some(1)).await;
+    }
+    manager.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_store_is_withdrawn_while_the_other_is_as_slow() {
+    let mut fixture = Fixture::start().await;
+    fixture.hang(&[0, 1]);
+    let reopening = fixture.reopen();
+    let delay =
+        |it: &Fixture| it.watchdog.watches.get(&DriveId(1)).map_or(0, |watch| watch.delay(it.watchdog.now));
+    fixture.check_until("overdue probes", |it| delay(it) > 3 * OVERDUE_CHECKS).await;
+    assert!(fixture.withdrawn().is_empty());
+    fixture.hang(&[]);
+    reopening.await.unwrap().unwrap();
+    let manager = fixture.watchdog.manager.clone();
+    assert_eq!(manager.metadata_failures_left(), Some(1));
+
+    // The shards themselves keep a write quorum and their last store.
+    let (logs, stores) = manager.current().incarnations();
+    shards::withdraw(&manager.shards, &logs.into_iter().chain(stores).collect());
+    raise_all(&manager).await;
+    for status in shards::replica_status(&manager.shards).unwrap() {
+        assert_eq!((status.homes_in(), status.maps_whole()), (2, 2));
+    }
+    manager.close().await.unwrap();
+}
