@@ -21,6 +21,8 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 /// A request that takes longer gets an interim reply, so that the client does not time out.
 const INTERIM_AFTER: Duration = Duration::from_secs(5);
+/// A request that closes opens waits for their owner without a limit. Its client waits this long.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Member {
     pub(crate) header: Header,
@@ -52,6 +54,17 @@ pub(crate) struct Outgoing {
     body: Vec<u8>,
     signer: Option<Arc<Keys>>,
     order: Option<OwnedRwLockReadGuard<()>>,
+}
+
+/// Runs a slow request to its end. Drops the connection meanwhile if the request closes opens and takes too long.
+async fn finish<F: Future + Unpin>(connection: &Connection, command: u16, mut work: F) -> F::Output {
+    if [command::CLOSE, command::TREE_DISCONNECT, command::LOGOFF].contains(&command) {
+        match tokio::time::timeout(CLOSE_TIMEOUT, &mut work).await {
+            Ok(result) => return result,
+            Err(_) => connection.disconnect("its opens cannot be closed in time"),
+        }
+    }
+    work.await
 }
 
 impl Compound {
@@ -115,7 +128,7 @@ impl Compound {
                             self.send(connection, completed).await;
                             self.send(connection, vec![interim]).await;
                         };
-                        tokio::join!(sending, work).1
+                        tokio::join!(sending, finish(connection, head.command, work)).1
                     }
                 }
             };
@@ -123,6 +136,9 @@ impl Compound {
 
             let reply = result.unwrap_or_else(|status| Reply::with_status(status, reply::error()));
             tracing::debug!(peer = %connection.peer, command = head.command, status = ?reply.status, "SMB request");
+            if reply.status == Status::CONNECTION_DISCONNECTED {
+                connection.disconnect("the outcome of a request is unknown, or its owner is out of reach");
+            }
             if session.is_none() && self.encrypted_by.is_none() {
                 // There is no key to sign with, but clients heed USER_SESSION_DELETED only with the flag.
                 out.flags |= head.flags & header::SIGNED;

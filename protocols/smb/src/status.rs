@@ -41,7 +41,9 @@ pub(crate) fn status(error: FsError) -> Status {
         FsError::NotSupported => Status::NOT_SUPPORTED,
         FsError::Grace | FsError::Delay => Status::RETRY,
         FsError::Interrupted => Status::CANCELLED,
-        FsError::Io | FsError::Uncertain => Status::UNEXPECTED_IO_ERROR,
+        FsError::Io => Status::UNEXPECTED_IO_ERROR,
+        // Never sent: the connection is dropped, so that the client reconnects and replays the request.
+        FsError::Uncertain => Status::CONNECTION_DISCONNECTED,
         FsError::NoGrace | FsError::NotDone | FsError::StaleRequest => Status::INTERNAL_ERROR,
     }
 }
