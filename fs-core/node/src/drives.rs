@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{DriveId, ShardId};
-use withdrawal::Withdrawals;
+use withdrawal::{Withdrawal, Withdrawals};
 
 /// The number of applied commands that all shards together keep in memory and in their logs.
 pub(crate) const APPLIED_COMMANDS_MAX: u64 = 1 << 16;
@@ -540,7 +540,7 @@ impl DriveManager {
             let is_assigned =
                 current.layout.store_replicas.iter().any(|placement| placement.drive == bay.drive);
             let Ok(open) = &bay.open else { continue };
-            if is_assigned || !open.has_store() || current.withdrawal(bay.drive).is_some() {
+            if is_assigned || !open.has_store() || current.withdrawal(bay.drive) == Some(Withdrawal::Hung) {
                 continue;
             }
             let (map, shards) = (open.map.clone(), current.layout.slots.shards());

@@ -19,6 +19,8 @@ use types::DriveId;
 /// The space that must stay free on a file system, as a fraction of the headroom: logs and stores write into
 /// it until more is released.
 const SPARE_DIVISOR: u64 = 4;
+/// A file system is far from full while it has this many times the headroom free.
+const PLENTY_FACTOR: u64 = 4;
 /// The shortest time between two releases. Other programs may take released space at once, so it is released
 /// slowly enough that they get ENOSPC before all of it is gone.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
@@ -176,11 +178,16 @@ impl Headrooms {
         }
     }
 
-    /// Whether two drives are known to be on different file systems.
-    pub(crate) fn are_apart(&self, one: DriveId, other: DriveId) -> bool {
-        let shares = self.shares.0.lock();
-        let [one, other] = [one, other].map(|drive| shares.get(&drive).and_then(|share| share.device));
-        one.zip(other).is_some_and(|(one, other)| one != other)
+    /// The file system of `drive`, if it is known.
+    pub(crate) fn device(&self, drive: DriveId) -> Option<u64> {
+        self.shares.0.lock().get(&drive)?.device
+    }
+
+    /// Whether the file system of `drive` is known to be far from full.
+    pub(crate) fn has_plenty(&self, drive: DriveId) -> bool {
+        let whole = self.shares.0.lock().get(&drive).map(|share| share.whole);
+        let status = self.pollers.lock().get(&drive).and_then(|poller| poller.status(self.stale_after));
+        status.zip(whole).is_some_and(|(status, whole)| status.left >= PLENTY_FACTOR * whole)
     }
 
     /// Whether the file system of `drive` has no space for new metadata.

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 /// The interval of checks for drive failures that the shards do not notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The wait for the watchdog's decision is bounded, so that a drive that is always late cannot hold up a repair.
+const WATCHDOG_POLLS: u32 = 16;
+const WATCHDOG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// [`run`], beside a thread that withdraws hung and full drives from the metadata.
 #[env::boxed]
@@ -23,9 +26,12 @@ pub async fn run(drives: Arc<DriveManager>) {
     loop {
         // Subscribe before the check, so that no change during it is missed.
         let changed = replica_status_changed(drives.shards());
-        if !drives.awaits_watchdog() {
-            follow_drives(&drives).await;
+        let mut polls = 0;
+        while polls < WATCHDOG_POLLS && drives.awaits_watchdog() {
+            polls += 1;
+            tokio::time::sleep(WATCHDOG_POLL_INTERVAL).await;
         }
+        follow_drives(&drives).await;
         tokio::select! {
             biased;
             () = changed => {}

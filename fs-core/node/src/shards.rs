@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 const LOG_BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// How long a pause waits for the commands in flight. The caller of one may itself wait for a shard that is paused.
-const PAUSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+const PAUSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// All shards, with transactions across them.
 pub type Shards = ShardSet<ShardHandle>;

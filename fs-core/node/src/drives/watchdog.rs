@@ -2,8 +2,13 @@
 //! other drives suffice.
 //!
 //! Requests pay nothing for this. When a log write or a flush lasts from one check to the next, all drives with
-//! metadata are probed. A drive *hangs* if its probe is overdue while the others have answered later probes, so a
-//! machine on which all disks are slow loses no replica. Time is counted in checks, so neither does a paused process.
+//! metadata are probed. A drive *hangs* if all of this holds:
+//!
+//! - That write and the probe are both overdue.
+//! - It has finished no chunk write meanwhile, so it is not just busy.
+//! - Enough drives on other file systems have answered two later probes, so the machine is not just slow.
+//!
+//! Time is counted in checks, so a paused process loses no replica.
 
 #[cfg(test)]
 mod tests;
@@ -25,10 +30,13 @@ use tokio::task::JoinHandle;
 use types::DriveId;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The age at which a probe is overdue. With the two checks that notice a late write, that makes 5 s.
+/// The age at which a write or a probe is overdue. With the two checks that notice a late write, that makes 5 s.
 const OVERDUE_CHECKS: u64 = 8;
-/// How long a withdrawn drive must work before it returns: a minute.
+/// How long a withdrawn drive must work before it returns: a minute, doubled for each earlier withdrawal.
 const RECOVERY_CHECKS: u64 = 120;
+const DOUBLINGS_MAX: u32 = 6;
+/// Earlier withdrawals stop counting after a day without trouble.
+const FORGET_CHECKS: u64 = 24 * 60 * RECOVERY_CHECKS;
 
 pub(crate) struct Watchdog {
     manager: Arc<DriveManager>,
@@ -41,27 +49,40 @@ pub(crate) struct Watchdog {
 /// What is known of one drive.
 #[derive(Default)]
 struct Watch {
+    /// Its file system. The headrooms forget that when a part of the drive fails.
+    device: Option<u64>,
     /// An empty write, which ends when the log has finished the writes before it.
     barrier: Option<JoinHandle<()>>,
-    was_flushing: bool,
+    /// How many checks in a row have seen this barrier, and a flush, while the number of `chunks` stayed the same.
+    log_checks: u64,
+    flush_checks: u64,
+    chunks: u64,
     /// The probe in progress, and the check that started it.
     probe: Option<(u64, JoinHandle<bool>)>,
     /// The checks that started the last two successful probes, the older first.
     answered: [u64; 2],
     /// For how many checks in a row the drive has answered and has had space.
     good_checks: u64,
+    /// How often it has been withdrawn.
+    withdrawals: u32,
 }
 
 impl Watch {
-    /// Collects the probe's result. Returns whether a write is late.
-    fn observe(&mut self, set: &DriveSet, drive: DriveId, open: &OpenDrive) -> bool {
+    fn collect_probe(&mut self) {
         if let Some((started, probe)) = self.probe.take_if(|(_, probe)| probe.is_finished())
             && matches!(probe.now_or_never(), Some(Ok(true)))
         {
             self.answered = [self.answered[1], started];
         }
-        let is_log_late = self.barrier.as_ref().is_some_and(|barrier| !barrier.is_finished());
-        if !is_log_late {
+    }
+
+    /// Brings [`Watch::stall`] up to date.
+    fn observe_writes(&mut self, set: &DriveSet, drive: DriveId, open: &OpenDrive) {
+        let chunks = open.chunks.stat().chunks;
+        if std::mem::replace(&mut self.chunks, chunks) != chunks {
+            (self.log_checks, self.flush_checks) = (0, 0);
+        }
+        if self.barrier.as_ref().is_none_or(JoinHandle::is_finished) {
             let placement = set.layout.log_replicas.iter().find(|at| at.drive == drive);
             let shard = set.layout.slots.runs().next().map(|(_, _, shard)| shard);
             let log = placement.zip(shard).and_then(|(at, shard)| open.log_replica(shard, at.since));
@@ -71,10 +92,15 @@ impl Watch {
                     let _ = replica.log.write_durably(LogWrite::default()).await;
                 })
             });
+            self.log_checks = 0;
         }
-        let is_flushing = open.map.is_flushing();
-        let is_flush_late = std::mem::replace(&mut self.was_flushing, is_flushing) && is_flushing;
-        is_log_late || is_flush_late || self.probe.is_some()
+        self.log_checks += 1;
+        self.flush_checks = if open.map.is_flushing() { self.flush_checks + 1 } else { 0 };
+    }
+
+    /// The checks since the drive began a write of metadata, or last finished a write of chunks.
+    fn stall(&self) -> u64 {
+        self.log_checks.max(self.flush_checks).saturating_sub(1)
     }
 
     /// The age of the probe in progress, or 0.
@@ -116,8 +142,9 @@ impl Watchdog {
         let mut hung = Vec::new();
         for (bay, open) in open_drives(&set) {
             let drive = bay.drive;
+            // Where the metadata fill all drives alike, a withdrawal would give up redundancy for nothing.
             let has_space_elsewhere = set.has_enough_on(&status, |other| {
-                self.headrooms.are_apart(drive, other) && !self.headrooms.is_full(other)
+                self.are_apart(drive, other) && self.headrooms.has_plenty(other)
             });
             let Some(reason) = self.decide(&set, &status, drive, has_space_elsewhere) else {
                 needs.insert(drive, if has_space_elsewhere { Need::Dispensable } else { Need::Needed });
@@ -155,12 +182,22 @@ impl Watchdog {
         let present: BTreeSet<DriveId> = open_drives(set).map(|(bay, _)| bay.drive).collect();
         self.watches.retain(|drive, _| present.contains(drive));
         set.withdrawals.drives.lock().retain(|drive, _| present.contains(drive));
+        let devices: BTreeSet<u64> = self.watches.values().filter_map(|watch| watch.device).collect();
         let mut is_any_late = false;
         for (bay, open) in open_drives(set) {
             let watch = self.watches.entry(bay.drive).or_default();
-            is_any_late |= watch.observe(set, bay.drive, open) && set.withdrawal(bay.drive).is_none();
+            watch.device = self.headrooms.device(bay.drive).or(watch.device);
+            watch.collect_probe();
+            // Drives on one file system hang together.
+            if devices.len() > 1 {
+                watch.observe_writes(set, bay.drive, open);
+                is_any_late |= watch.stall() > 0 && set.withdrawal(bay.drive).is_none();
+            }
             let is_good = watch.delay(self.now) < OVERDUE_CHECKS / 2 && !self.headrooms.is_full(bay.drive);
             watch.good_checks = if is_good { watch.good_checks + 1 } else { 0 };
+            if watch.good_checks == FORGET_CHECKS {
+                watch.withdrawals = 0;
+            }
         }
         for (bay, open) in open_drives(set) {
             let watch = self.watches.entry(bay.drive).or_default();
@@ -173,30 +210,45 @@ impl Watchdog {
         }
     }
 
+    /// Whether two drives are known to be on different file systems.
+    fn are_apart(&self, one: DriveId, other: DriveId) -> bool {
+        let [one, other] = [one, other].map(|drive| self.watches.get(&drive).and_then(|watch| watch.device));
+        one.zip(other).is_some_and(|(one, other)| one != other)
+    }
+
     /// Records that `drive` is withdrawn, if it must and can be. Returns its state; the caller records a recovery.
     fn decide(
-        &self,
+        &mut self,
         set: &DriveSet,
         status: &[ReplicaStatus],
         drive: DriveId,
         has_space_elsewhere: bool,
     ) -> Option<Withdrawal> {
         let (watch, before) = (self.watches.get(&drive)?, set.withdrawal(drive));
-        if before.is_some() && watch.good_checks >= RECOVERY_CHECKS {
-            return Some(Withdrawal::Recovered);
+        if before.is_some() {
+            let pause = RECOVERY_CHECKS << watch.withdrawals.saturating_sub(1).min(DOUBLINGS_MAX);
+            // If the other drives no longer suffice, it returns as soon as it works.
+            let pause = if set.has_enough_on(status, |_| true) { pause } else { OVERDUE_CHECKS };
+            if watch.good_checks >= pause {
+                return Some(Withdrawal::Recovered);
+            }
         }
         let delay = watch.delay(self.now);
         let has_overtaken = |other: DriveId| {
-            self.watches.get(&other).is_some_and(|other| other.answered[0] > self.now - delay)
+            self.are_apart(drive, other)
+                && self.watches.get(&other).is_some_and(|other| other.answered[0] > self.now - delay)
         };
-        let reason =
-            if delay >= OVERDUE_CHECKS && (before.is_some() || set.has_enough_on(status, has_overtaken)) {
-                Withdrawal::Hung
-            } else if self.headrooms.is_full(drive) && (before.is_some() || has_space_elsewhere) {
-                Withdrawal::Full
-            } else {
-                return before;
-            };
+        let is_stuck = || watch.stall() >= OVERDUE_CHECKS && set.has_enough_on(status, has_overtaken);
+        let reason = if delay >= OVERDUE_CHECKS && (before.is_some() || is_stuck()) {
+            Withdrawal::Hung
+        } else if self.headrooms.is_full(drive) && (before.is_some() || has_space_elsewhere) {
+            Withdrawal::Full
+        } else {
+            return before;
+        };
+        let watch = self.watches.get_mut(&drive)?;
+        watch.good_checks = 0;
+        watch.withdrawals += u32::from(before.is_none());
         if before != Some(reason) {
             tracing::error!(drive = drive.0, ?reason, "withdrawing a drive from the metadata");
             set.withdrawals.drives.lock().insert(drive, reason);

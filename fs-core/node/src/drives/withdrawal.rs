@@ -63,7 +63,7 @@ impl DriveSet {
 
     /// Describes the drive's hang, if it is withdrawn for one.
     pub(super) fn hang_fault(&self, drive: DriveId) -> Option<String> {
-        let reason = "it has stopped answering; the metadata are served from the other drives";
+        let reason = "it stopped answering, and holds no metadata until it has worked for a while";
         (self.withdrawal(drive) == Some(Withdrawal::Hung)).then(|| reason.to_owned())
     }
 }
@@ -86,6 +86,8 @@ impl DriveManager {
         }
         let _guard = self.changing.lock().await;
         self.check_in_charge()?;
+        // A mirror's outdated log must not count, also if an earlier attempt to record that has failed.
+        self.isolate_mirror_half().await?;
         let current = self.current();
         let before = current.incarnations();
         current.withdrawals.drives.lock().retain(|_, it| *it != Withdrawal::Recovered);

@@ -25,13 +25,15 @@ impl Drop for Fixture {
 }
 
 impl Fixture {
-    /// Three drives with logs, of which the first two have stores.
-    async fn start() -> Fixture {
+    /// Three drives with logs, of which the first two have stores. They count as being on these file systems.
+    async fn start(devices: [u64; 3]) -> Fixture {
         let platform = Arc::new(FaultyPlatform::default());
         let (_dir, manager) = start_on(platform.clone(), 3, 1).await;
         let stores = manager.current().bays.iter().map(|bay| platform.stores(&bay.path)).collect();
         let (manager, headrooms) = (Arc::new(manager), Arc::new(Headrooms::new(BTreeMap::new())));
-        let watchdog = Watchdog { manager, headrooms, now: 0, watches: BTreeMap::new() };
+        let watches = devices.map(|device| Watch { device: Some(device), ..Watch::default() });
+        let watches = (0..).map(DriveId).zip(watches).collect();
+        let watchdog = Watchdog { manager, headrooms, now: 0, watches };
         Fixture { watchdog, stores, hung: Vec::new(), _dir }
     }
 
@@ -69,13 +71,30 @@ impl Fixture {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
+
+    async fn check_times(&mut self, times: u64) {
+        let end = self.watchdog.now + times;
+        self.check_until("the checks", |it| it.watchdog.now >= end).await;
+    }
+
+    /// Hangs the store of the first drive in a sync. Returns that drive, and the reopening that waits for it.
+    async fn hang_first(&mut self) -> (Arc<OpenDrive>, JoinHandle<Result<(), String>>) {
+        let open = self.watchdog.manager.current().bays[0].open.clone().unwrap();
+        self.hang(&[0]);
+        let (reopening, begun) = (self.reopen(), Instant::now());
+        while !open.map.is_flushing() {
+            assert!(begun.elapsed() < TIMEOUT, "timed out waiting for the sync");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        (open, reopening)
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_hung_store_is_withdrawn_in_turn_and_returns() {
-    let mut fixture = Fixture::start().await;
+    let mut fixture = Fixture::start([0, 1, 2]).await;
     let manager = fixture.watchdog.manager.clone();
-    for drive in [DriveId(0), DriveId(1)] {
+    for (drive, minutes) in [(DriveId(0), 1), (DriveId(1), 1), (DriveId(0), 2)] {
         fixture.hang(&[drive.0 as usize]);
         let reopening = fixture.reopen();
         fixture.check_until("the reopening", |_| reopening.is_finished()).await;
@@ -86,7 +105,9 @@ async fn each_hung_store_is_withdrawn_in_turn_and_returns() {
         assert_eq!(manager.metadata_failures_left(), Some(0));
 
         fixture.hang(&[]);
+        let since = fixture.watchdog.now;
         fixture.check_until("the recovery", |it| it.withdrawn() == [(drive, Withdrawal::Recovered)]).await;
+        assert!(fixture.watchdog.now - since >= minutes * RECOVERY_CHECKS, "it has returned early");
         manager.readmit_drives().await.unwrap();
         fixture.check_until("all replicas", |_| manager.metadata_failures_left() == Some(1)).await;
     }
@@ -94,8 +115,38 @@ async fn each_hung_store_is_withdrawn_in_turn_and_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_slow_drive_stays_while_it_finishes_writes_of_chunks() {
+    let mut fixture = Fixture::start([0, 1, 2]).await;
+    let (open, reopening) = fixture.hang_first().await;
+    for stripe in 0..OVERDUE_CHECKS {
+        let chunk = types::ChunkId { stripe: types::StripeId(stripe), index: 0 };
+        let shape = drive::Shape { data: 1, parity: 0, cells: 1, stripe_length: 4096 };
+        let (key, writer) =
+            (drive::ChunkKey { group: types::GroupId(0), chunk }, drive::Writer { id: 1, epoch: 1 });
+        open.chunks.write(drive::WriteChunk::new(key, shape, writer, vec![7u8; 4096].into())).await.unwrap();
+        fixture.check_times(OVERDUE_CHECKS / 2).await;
+    }
+    assert!(fixture.withdrawn().is_empty());
+    fixture.check_until("the reopening", |_| reopening.is_finished()).await;
+    assert_eq!(fixture.withdrawn(), [(DriveId(0), Withdrawal::Hung)]);
+    fixture.hang(&[]);
+    fixture.watchdog.manager.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_drive_is_withdrawn_in_favour_of_one_on_the_same_file_system() {
+    let mut fixture = Fixture::start([0, 0, 1]).await;
+    let (_, reopening) = fixture.hang_first().await;
+    fixture.check_times(4 * OVERDUE_CHECKS).await;
+    assert!(fixture.withdrawn().is_empty());
+    fixture.hang(&[]);
+    reopening.await.unwrap().unwrap();
+    fixture.watchdog.manager.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_store_is_withdrawn_while_the_other_is_as_slow() {
-    let mut fixture = Fixture::start().await;
+    let mut fixture = Fixture::start([0, 1, 2]).await;
     fixture.hang(&[0, 1]);
     let reopening = fixture.reopen();
     let delay =
