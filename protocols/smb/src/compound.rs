@@ -21,8 +21,9 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 /// A request that takes longer gets an interim reply, so that the client does not time out.
 const INTERIM_AFTER: Duration = Duration::from_secs(5);
-/// A request that closes opens waits for their owner without a limit. Its client waits this long.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A request that closes opens waits for their owner without a limit. Its client waits this long, which
+/// outlasts a fail-over and its grace period.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) struct Member {
     pub(crate) header: Header,

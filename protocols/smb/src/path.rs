@@ -287,7 +287,7 @@ pub(crate) async fn leads_to(call: &Call<'_>, request: &Create, entry: Option<En
             Ok(entry.is_some_and(|entry| entry.dir == found.dir && entry.name.eq_ignore_case(&found.name)))
         }
         Ok((_, None, _)) => Ok(entry.is_none()),
-        Err(Status::RETRY) => Err(Status::RETRY),
+        Err(status) if crate::status::is_repeated(&status) => Err(status),
         Err(_) => Ok(false),
     }
 }

@@ -13,6 +13,11 @@ pub(crate) fn io_status(error: FsError) -> Status {
     if error == FsError::LockConflict { Status::FILE_LOCK_CONFLICT } else { status(error) }
 }
 
+/// Whether the status says nothing about the file, because the server or the client repeats the request.
+pub(crate) fn is_repeated(status: &Status) -> bool {
+    [Status::RETRY, Status::CONNECTION_DISCONNECTED].contains(status)
+}
+
 /// A request that fails with `RETRY` is run again by the server; the client never sees that status.
 pub(crate) fn status(error: FsError) -> Status {
     match error {

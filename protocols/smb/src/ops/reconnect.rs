@@ -7,7 +7,7 @@ use crate::continuity::{Origin, Survival};
 use crate::durable::{self, DEFAULT_TIMEOUT, TIMEOUT_MAX};
 use crate::leases::{oplock_caching, oplock_level};
 use crate::open::Open;
-use crate::status::status;
+use crate::status::{is_repeated, status};
 use crate::tree::Handle;
 use crate::{path, persistent};
 use smb_wire::continuity::{Granted, Reconnect, Wishes, level, resiliency_timeout, set_oplock_level};
@@ -50,7 +50,7 @@ pub(super) async fn reconnect(
         return Err(UNKNOWN);
     }
     if let Err(error) = open.apply(call.vfs, HandleOp::Query).await {
-        return Err(Some(status(error)).filter(|status| *status == Status::RETRY).unwrap_or(UNKNOWN));
+        return Err(Some(status(error)).filter(is_repeated).unwrap_or(UNKNOWN));
     }
     if wishes.lease.is_some()
         && !is_named(&open, &request.path)

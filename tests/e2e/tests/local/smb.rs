@@ -17,3 +17,4 @@ mod smbprotocol;
 mod snapshots;
 mod torture;
 mod two_servers;
+mod unknown_outcome;

@@ -50,6 +50,11 @@ async fn serve(files: Arc<dyn Vfs>, node: u64) -> (SocketAddr, serve::Trigger) {
 
 /// Runs `test` with a client of each server.
 fn with_clients(test: impl FnOnce(Smb, Smb)) {
+    with_layer(|files| files, test);
+}
+
+/// [`with_clients`], with `layer` between the first server and the frontend.
+pub(super) fn with_layer(layer: fn(Arc<dyn Vfs>) -> Arc<dyn Vfs>, test: impl FnOnce(Smb, Smb)) {
     let runtime = Runtime::new().unwrap();
     let (shards, clock) = (MemoryShards::new(2, &Weather::default()).unwrap(), Arc::new(SystemClock::new()));
     let servers = runtime.block_on(async {
@@ -58,7 +63,7 @@ fn with_clients(test: impl FnOnce(Smb, Smb)) {
             Frontend::start(shards, MemoryStripes::new(1 << 20), Options::default(), clock, &SystemRandom);
         let files = Arc::new(files.await.unwrap());
         files.make_filesystem("default", &SystemRandom).await.unwrap();
-        [serve(files.clone(), 1).await, serve(files, 2).await]
+        [serve(layer(files.clone()), 1).await, serve(files, 2).await]
     });
     test(Smb::connect(servers[0].0), Smb::connect(servers[1].0));
 }
