@@ -40,6 +40,22 @@ impl Holds {
             locks: self.locks || other.locks,
         }
     }
+
+    /// The kinds that are in both.
+    #[must_use]
+    pub const fn within(self, other: Holds) -> Holds {
+        Holds {
+            opens: self.opens && other.opens,
+            denies: self.denies && other.denies,
+            locks: self.locks && other.locks,
+        }
+    }
+
+    /// Whether a client with this record may reclaim `claim`. An open that excludes no client needs only some record.
+    #[must_use]
+    pub fn admits(self, claim: Holds) -> bool {
+        self != Holds::NOTHING && (self.denies || !claim.denies) && (self.locks || !claim.locks)
+    }
 }
 
 /// The clients that may still reclaim. The grace period is over when none is left.
@@ -65,6 +81,12 @@ impl Grace {
     #[must_use]
     pub fn owes(&self, client: Client) -> bool {
         self.owed.contains_key(&client)
+    }
+
+    /// What the client may reclaim, unless it has finished.
+    #[must_use]
+    pub fn owed_to(&self, client: Client) -> Option<Holds> {
+        self.owed.get(&client).copied()
     }
 
     /// The clients that may still reclaim.

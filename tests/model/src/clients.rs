@@ -79,16 +79,20 @@ impl Clients {
         self.owed.remove(&client);
     }
 
+    fn owes_some(&self, client: ClientId, what: impl Fn(&Had) -> bool) -> bool {
+        self.owes(client) && self.remembered.get(&client).is_some_and(|remembered| what(&remembered.had))
+    }
+
     fn any_owed(&self, what: impl Fn(&Had) -> bool) -> bool {
         self.owed.values().any(what)
     }
 }
 
 impl State {
-    /// A claim has to be of somebody who is owed something; everything else must not be in a claim's way.
+    /// A reclaim needs a record of its kind; any other request must not conflict with a possible reclaim.
     pub(crate) fn demand_open(&self, client: ClientId, reclaim: bool, deny: OpenAccess) -> FsResult<()> {
         match reclaim {
-            true if self.clients.owes(client) => Ok(()),
+            true if self.clients.owes_some(client, |had| had.denies || deny == NOTHING) => Ok(()),
             true => Err(FsError::NoGrace),
             false if self.clients.any_owed(|had| had.denies || had.opens && deny != NOTHING) => {
                 Err(FsError::Grace)
@@ -99,7 +103,7 @@ impl State {
 
     pub(crate) fn demand_lock(&self, client: ClientId, reclaim: bool) -> FsResult<()> {
         match reclaim {
-            true if self.clients.owes(client) => Ok(()),
+            true if self.clients.owes_some(client, |had| had.locks) => Ok(()),
             true => Err(FsError::NoGrace),
             false if self.clients.any_owed(|had| had.locks) => Err(FsError::Grace),
             false => Ok(()),

@@ -115,6 +115,9 @@ pub async fn after(vfs: &dyn Vfs, Before { dir, file, orphan }: Before) {
     refused("open of a stranger", open(&stranger, file, READ, NOTHING, true).await, FsError::NoGrace);
     refused("write that may be denied", stranger.write(file, 0, b"x").await.map(drop), FsError::Grace);
     refused("claim of who had nothing", lock(&of(vfs, KNOWN, dir), file, true).await, FsError::NoGrace);
+    refused("reclaim of a lock without a record", lock(&denier, file, true).await, FsError::NoGrace);
+    let denying = open(&holder, file, READ, WRITE, true).await;
+    refused("reclaim of a share reservation without a record", denying, FsError::NoGrace);
     must("names", stranger.link(file, "again").await);
     must("attributes", stranger.set(file, types::SetAttr { uid: Some(5), ..Default::default() }).await);
 
@@ -131,7 +134,6 @@ pub async fn after(vfs: &dyn Vfs, Before { dir, file, orphan }: Before) {
     let claimed = must("claim of an orphan", open(&holder, orphan, BOTH, NOTHING, true).await);
     must("claim of what lost its name", open(&holder, late, BOTH, NOTHING, true).await);
     must("claim", lock(&holder, file, true).await);
-    refused("a claim in the way", lock(&denier, file, true).await, FsError::LockConflict);
     must("done", vfs.reclaimed(&holder.ctx, Reclaimed { client: HOLDER }).await);
     refused("after the last claim", lock(&holder, file, true).await, FsError::NoGrace);
     // Who denies can still claim, who locks has.

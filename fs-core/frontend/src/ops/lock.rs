@@ -12,21 +12,24 @@ pub(crate) async fn lock(fe: &Frontend, ctx: &Ctx, request: Lock) -> Result<(), 
     } else {
         fe.inode(request.file).await?;
     }
-    if request.kind != LockKind::Unlock {
-        if request.reclaim {
-            fe.reclaim().check_entitled(request.owner.client, request.file)?;
+    match request.kind {
+        LockKind::Unlock => {}
+        _ if request.reclaim => {
+            Box::pin(fe.reclaim().admit(request.owner.client, request.file, Holds::LOCK)).await?;
         }
-        if request.reclaim || !ctx.restores {
-            fe.reclaim().clients.may_lock(request.owner.client, request.reclaim)?;
+        _ => {
+            if !ctx.restores {
+                fe.reclaim().clients.may_lock()?;
+            }
+            fe.reclaim().note_holds(request.owner.client, Holds::LOCK).await?;
         }
-        fe.reclaim().note_holds(request.owner.client, Holds::LOCK).await?;
     }
     fe.locks.lock(&request, ctx.from_head, fe.clock.now(), |rank| until_victim(fe, rank)).await
 }
 
 pub(crate) async fn test_lock(fe: &Frontend, ctx: &Ctx, request: TestLock) -> Result<TestLockReply, FsError> {
     fe.inode(request.file).await?;
-    fe.reclaim().clients.may_lock(request.owner.client, false)?;
+    fe.reclaim().clients.may_lock()?;
     Ok(TestLockReply { conflict: fe.locks.test(&request, ctx.from_head) })
 }
 

@@ -61,11 +61,13 @@ async fn admit(fe: &Frontend, ctx: &Ctx, request: &Open, is_new: bool) -> Result
         return Ok(());
     }
     let deny = share(request.deny);
-    if let (true, OpenTarget::File(file)) = (request.reclaim, &request.target) {
-        fe.reclaim().check_entitled(ctx.client, *file)?;
+    if request.reclaim {
+        // A name may lead to another file by now.
+        let OpenTarget::File(file) = request.target else { return Err(FsError::NoGrace) };
+        return Box::pin(fe.reclaim().admit(ctx.client, file, Holds::open(deny))).await;
     }
     if !is_new {
-        fe.reclaim().clients.may_open(ctx.client, request.reclaim, deny)?;
+        fe.reclaim().clients.may_open(deny)?;
     }
     fe.reclaim().note_holds(ctx.client, Holds::open(deny)).await
 }
@@ -241,7 +243,7 @@ pub(crate) async fn reopen(fe: &Frontend, ctx: &Ctx, request: Reopen) -> Result<
     let (deny, denied) = (share(request.deny), fe.locks.denied_by(opened.file, request.open));
     let more = ShareAccess { read: deny.read && !denied.read, write: deny.write && !denied.write };
     if more != ShareAccess::NONE {
-        fe.reclaim().clients.may_open(opened.client, false, more)?;
+        fe.reclaim().clients.may_open(more)?;
         fe.reclaim().note_holds(opened.client, Holds::open(more)).await?;
     }
     fe.locks.open(opened.file, request.open, opened.client, request.access, request.deny)?;

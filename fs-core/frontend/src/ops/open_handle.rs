@@ -216,10 +216,10 @@ async fn reclaim(
     name: Option<OpenName>,
     locks: &[HandleLock],
 ) -> Result<OpenId, FsError> {
-    let (role, deny) = (role(fe.inode(file).await?.kind, handle.mode), handle.mode.deny.data());
-    fe.reclaim().check_entitled(ctx.client, file)?;
-    fe.reclaim().clients.may_open(ctx.client, true, deny)?;
-    fe.reclaim().note_holds(ctx.client, Holds { locks: !locks.is_empty(), ..Holds::open(deny) }).await?;
+    let role = role(fe.inode(file).await?.kind, handle.mode);
+    let deny = if role == Role::Handle { handle.mode.deny } else { Rights::NONE };
+    let claim = Holds { locks: !locks.is_empty(), ..Holds::open(deny.data()) };
+    fe.reclaim().admit(ctx.client, file, claim).await?;
     let active = fe.inodes.get(file);
     let _pass = active.gate.read().await;
     let is_orphan = fe.inode(file).await?.links == 0;
@@ -244,7 +244,7 @@ async fn resume(
     let role = role(fe.inode(file).await?.kind, handle.mode);
     admit(fe, ctx, Some(file), role, handle.mode).await?;
     if !locks.is_empty() {
-        fe.reclaim().clients.may_lock(ctx.client, false)?;
+        fe.reclaim().clients.may_lock()?;
         fe.reclaim().note_holds(ctx.client, Holds::LOCK).await?;
     }
     let (active, mut replaced) = (fe.inodes.get(file), None);
@@ -287,7 +287,7 @@ async fn admit(
         return fe.reclaim().note_holds(ctx.client, Holds::open(Rights::NONE.data())).await;
     }
     if file.is_some_and(|file| fe.reclaim().clients.is_reclaimable(file)) {
-        fe.reclaim().clients.may_open(ctx.client, false, mode.deny.data())?;
+        fe.reclaim().clients.may_open(mode.deny.data())?;
     }
     fe.reclaim().note_holds(ctx.client, Holds::open(mode.deny.data())).await
 }

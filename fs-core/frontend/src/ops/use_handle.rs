@@ -19,7 +19,7 @@ pub(crate) async fn use_handle(fe: &Frontend, ctx: &Ctx, request: UseHandle) -> 
     match &op {
         HandleOp::Lock(_) => {
             if fe.reclaim().clients.is_reclaimable(file) {
-                fe.reclaim().clients.may_lock(opened.client, false)?;
+                fe.reclaim().clients.may_lock()?;
             }
             fe.reclaim().note_holds(opened.client, Holds::LOCK).await?;
         }

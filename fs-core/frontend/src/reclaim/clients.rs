@@ -101,33 +101,40 @@ impl Clients {
         all
     }
 
-    /// A reclaim must come from a client entitled to it; any other request must not conflict with a possible
-    /// reclaim.
-    fn may(&self, client: ClientId, reclaim: bool, delays: impl Fn(&Grace) -> bool) -> Result<(), FsError> {
-        if !reclaim && !self.in_grace.load(Ordering::Acquire) {
+    /// A reclaim must come in the client's grace period, and be of a kind that its record names.
+    fn may_reclaim(&self, client: ClientId, claim: Holds) -> Result<(), FsError> {
+        let mut table = self.table.lock();
+        let owed = table.grace.owed_to(Client(client.0));
+        let recorded = table.holds.get(&client).copied().unwrap_or_default();
+        if !recorded.and(owed.unwrap_or_default()).admits(claim) {
+            return Err(FsError::NoGrace);
+        }
+        if owed.is_none() {
+            return table.adopted.get_mut(&client).map_or(Err(FsError::NoGrace), Adoption::reclaim);
+        }
+        table.claimed = Some(awake::now());
+        Ok(())
+    }
+
+    /// Any other request must not conflict with a possible reclaim.
+    fn may(&self, delays: impl Fn(&Grace) -> bool) -> Result<(), FsError> {
+        if !self.in_grace() {
             return Ok(());
         }
         let mut table = self.table.lock();
-        match reclaim {
-            true if table.grace.owes(Client(client.0)) => {
-                table.claimed = Some(awake::now());
-                Ok(())
-            }
-            true => table.adopted.get_mut(&client).map_or(Err(FsError::NoGrace), Adoption::reclaim),
-            false if delays(&table.grace) => {
-                table.has_delayed = true;
-                Err(FsError::Grace)
-            }
-            false => Ok(()),
+        if !delays(&table.grace) {
+            return Ok(());
         }
+        table.has_delayed = true;
+        Err(FsError::Grace)
     }
 
-    pub(crate) fn may_open(&self, client: ClientId, reclaim: bool, deny: ShareAccess) -> Result<(), FsError> {
-        self.may(client, reclaim, |grace| grace.delays_open(deny))
+    pub(crate) fn may_open(&self, deny: ShareAccess) -> Result<(), FsError> {
+        self.may(|grace| grace.delays_open(deny))
     }
 
-    pub(crate) fn may_lock(&self, client: ClientId, reclaim: bool) -> Result<(), FsError> {
-        self.may(client, reclaim, Grace::delays_locks)
+    pub(crate) fn may_lock(&self) -> Result<(), FsError> {
+        self.may(Grace::delays_locks)
     }
 
     /// Records that `file` has just been created.
@@ -147,7 +154,7 @@ impl Clients {
 
     /// Reading or writing without an open.
     pub(crate) fn may_use(&self, client: ClientId) -> Result<(), FsError> {
-        self.may(client, false, |grace| grace.delays_use(Client(client.0)))
+        self.may(|grace| grace.delays_use(Client(client.0)))
     }
 
     /// Whether orphan inodes may still be reclaimed.
@@ -226,6 +233,13 @@ pub fn grace_delays_clients(frontend: &crate::Frontend) -> bool {
 }
 
 impl Reclaim<'_> {
+    /// Admits a reclaim of `file`, and records the client for it. Every reclaim passes here.
+    pub(crate) async fn admit(self, client: ClientId, file: FileId, claim: Holds) -> Result<(), FsError> {
+        self.check_entitled(client, file)?;
+        self.state.clients.may_reclaim(client, claim)?;
+        self.note_holds(client, claim).await
+    }
+
     /// Records that a client is about to acquire `gets`. Durable on return.
     pub(crate) async fn note_holds(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         let clients = &self.state.clients;

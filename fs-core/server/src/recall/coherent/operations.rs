@@ -299,8 +299,10 @@ operations! {
         // Prevents a new delegation, whose holder would grant locks locally, during this request.
         let _using = self.delegating.begin(ctx, &[(request.file, of_lock(request.kind))]).await?;
         // No client can reclaim a conflicting lock, and a holder that had to wait for the end of the grace
-        // period would return the delegation too late.
-        if self.inner.may_claim(None) && self.delegating.covers(ctx.client, &request) {
+        // period would return the delegation too late. The holder's record need not name a lock that it has granted
+        // itself, so the delegation admits that reclaim.
+        if (request.reclaim || self.inner.may_claim(None)) && self.delegating.covers(ctx.client, &request) {
+            let request = Lock { reclaim: request.reclaim && ctx.restores, ..request };
             return self.inner.lock(&Ctx { restores: true, ..ctx.clone() }, request).await;
         }
         self.inner.lock(ctx, request).await
