@@ -4,6 +4,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod delegations;
+mod entitlements;
 pub(crate) mod grace;
 pub(crate) mod records;
 pub(crate) mod reply_expiry;
@@ -15,11 +16,12 @@ use crate::parts::Shards;
 use crate::{Options, View};
 use clients::Clients;
 use delegations::DelegationList;
+use entitlements::Entitlements;
 use parking_lot::Mutex;
 use reply_expiry::ReplyExpiry;
 use sessions::SessionList;
 use std::sync::Arc;
-use store::{Entitlements, Inheritance};
+use store::Inheritance;
 use types::FsError;
 
 crate::core::service! {

@@ -25,8 +25,9 @@ const REPLY_VERSIONS: [u8; 2] = [1, 2];
 /// The only folding table there is.
 const FOLD_VERSION: u8 = 1;
 const FILESYSTEM_NAME_BYTES_MAX: usize = 255;
-/// The kinds of a head's record: an NFS client, a page of delegations, a list of sessions, and a shard's location record.
-const HEADS: u8 = 4;
+/// The kinds of a head's record: an NFS client, a page of delegations, a list of sessions, a shard's location record,
+/// and a client's limit.
+const HEADS: u8 = 5;
 /// The only kind that may exceed [`CLIENT_RECORD_BYTES_MAX`].
 const SESSION_LIST: u8 = 2;
 /// Holds filesystems and the counters of stripes.

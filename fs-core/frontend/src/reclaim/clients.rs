@@ -4,7 +4,8 @@
 mod adoption;
 
 use super::Reclaim;
-use super::store::Records;
+use super::entitlements::put_limit;
+use super::store::{Records, own_slot};
 use adoption::Adoption;
 use env::awake;
 use locking::{Client, Grace, Holds, ShareAccess};
@@ -235,13 +236,34 @@ pub fn grace_delays_clients(frontend: &crate::Frontend) -> bool {
 impl Reclaim<'_> {
     /// Admits a reclaim of `file`, and records the client for it. Every reclaim passes here.
     pub(crate) async fn admit(self, client: ClientId, file: FileId, claim: Holds) -> Result<(), FsError> {
-        self.check_entitled(client, file)?;
+        if !self.state.entitlements.admits(client, file, claim) {
+            return Err(FsError::NoGrace);
+        }
         self.state.clients.may_reclaim(client, claim)?;
-        self.note_holds(client, claim).await
+        self.record_holds(client, claim).await
     }
 
-    /// Records that a client is about to acquire `gets`. Durable on return.
+    /// Records that a client is about to acquire `gets` in any shard of this owner. Durable on return.
     pub(crate) async fn note_holds(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
+        if self.state.entitlements.widened(client, gets).is_some() {
+            Box::pin(self.widen_limit(client, gets)).await?;
+        }
+        self.record_holds(client, gets).await
+    }
+
+    async fn widen_limit(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
+        let entitlements = &self.state.entitlements;
+        let _one = self.state.clients.changing(client).await;
+        let Some(limit) = entitlements.widened(client, gets) else { return Ok(()) };
+        if entitlements.are_stored {
+            self.store(put_limit(own_slot(self.core.owners()), client.0, Some(&limit))).await?;
+        }
+        entitlements.set(client, limit);
+        Ok(())
+    }
+
+    /// Adds `gets` to the client's record, which holds only within the client's limit.
+    async fn record_holds(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         let clients = &self.state.clients;
         if client == ClientId(0)
             || client == ClientId::LOCAL_SMB
@@ -303,7 +325,7 @@ impl Reclaim<'_> {
         };
         self.close_previous(previous_opens).await;
         if let Some(regained) = regained {
-            self.note_holds(client, regained).await?;
+            self.record_holds(client, regained).await?;
             clients.table.lock().regained.remove(&client);
         }
         Ok(())

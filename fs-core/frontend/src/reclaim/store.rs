@@ -5,6 +5,7 @@
 //! regrouped, an owner merges the records that its shards name into its own slot, and then updates the locations.
 //! A crash in between only repeats the merge. The formats are in `docs/formats/cluster-sessions.md`.
 
+use super::entitlements::{Entitlements, Group, Shard};
 use super::{Reclaim, delegations, sessions};
 use crate::View;
 use crate::metadata_read::read;
@@ -17,8 +18,7 @@ use namespace::Action;
 use namespace::queries::client;
 use namespace::records::{Client, Kept};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Cred, FileId, FsError, FsId, ShardId, Slot};
-use vfs::ClientId;
+use types::{Cred, Feature, FsError, FsId, ShardId, Slot};
 
 /// The client ID of a location record.
 const LOCATION: u128 = u128::from_be_bytes(*b"plexus-location\0");
@@ -32,34 +32,9 @@ const FIRST_CHILD: ShardId = ShardId(17);
 /// The records of one slot, by client ID.
 pub(super) type Records = BTreeMap<u128, Client>;
 
-/// What an owner must store before it serves. It is empty unless the shards have been regrouped.
-pub(crate) struct Inheritance {
-    records: Vec<Action>,
-    locations: Vec<Action>,
-}
-
-/// Which clients may reclaim in which shard, after the records of several groups have been merged. A client that
-/// one group had ended must not regain its locks there by the record of another.
-#[derive(Default)]
-pub(super) struct Entitlements {
-    /// By the first slot of each shard: the slot that had its records.
-    sources: BTreeMap<Slot, Slot>,
-    /// By that slot: the clients that had any state.
-    holders: BTreeMap<Slot, BTreeSet<u128>>,
-}
-
-impl Entitlements {
-    fn add(&mut self, source: Slot, records: &Records) {
-        let holders = records.iter().filter(|(_, record)| record.holds != Holds::NOTHING);
-        self.holders.insert(source, holders.map(|(id, _)| *id).collect());
-    }
-
-    fn excludes(&self, client: ClientId, file: FileId) -> bool {
-        let source = self.sources.range(..=file.ino.slot()).next_back();
-        let holders = source.and_then(|(_, source)| self.holders.get(source));
-        self.holders.len() > 1 && holders.is_some_and(|holders| !holders.contains(&client.0))
-    }
-}
+/// What an owner must store before it serves, in stages that follow each other. It is empty unless the shards have been
+/// regrouped, or a limit is out of date.
+pub(crate) struct Inheritance([Vec<Action>; 5]);
 
 /// The slot in which this owner stores its records.
 pub(super) fn own_slot(owners: &Owners) -> Slot {
@@ -72,41 +47,47 @@ pub(super) async fn load(
     view: &View,
     owners: &Owners,
 ) -> Result<(Records, Entitlements, Inheritance), FsError> {
-    let mut entitlements = Entitlements::default();
-    let (own, mut sources, mut locations) = (own_slot(owners), BTreeSet::new(), Vec::new());
-    let firsts = first_slots(|slot| (shards.shard_of(slot), owners.owns_slot(slot)));
-    for (index, &slot) in firsts.iter().enumerate() {
-        if !owners.owns_slot(slot) {
+    let (own, mut all, mut locations) = (own_slot(owners), Vec::<Shard>::new(), Vec::new());
+    for first in first_slots(|slot| (shards.shard_of(slot), owners.owns_slot(slot))) {
+        // Without a location record, it has just been split off the shard before it.
+        let parent = all.last().copied().filter(|_| shards.shard_of(first) >= FIRST_CHILD);
+        if !owners.owns_slot(first) {
+            let source = parent.filter(|parent| parent.is_own).map_or(own, |parent| parent.source);
+            all.push(Shard { first, is_own: false, source });
             continue;
         }
-        let mut stored = read(view, |map| client::client(map, slot, LOCATION)).await?;
-        if stored.is_none() && shards.shard_of(slot) >= FIRST_CHILD {
-            // It has just been split off the shard before it.
-            let parent = firsts[index.saturating_sub(1)];
-            stored = read(view, |map| client::client(map, parent, LOCATION)).await?;
+        let mut stored = read(view, |map| client::client(map, first, LOCATION)).await?;
+        let parent = parent.filter(|_| stored.is_none());
+        if let Some(parent) = parent {
+            stored = read(view, |map| client::client(map, parent.first, LOCATION)).await?;
         }
         let source = stored.as_ref().map_or(Some(Slot(0)), decode_location).ok_or_else(damaged)?;
-        sources.insert(source);
-        entitlements.sources.insert(slot, source);
-        if source != own {
-            locations.push(put(slot, LOCATION, encode_location(own)));
+        all.push(Shard { first, is_own: true, source });
+        // The parent's owner is about to change the parent's location.
+        if source != own || parent.is_some_and(|parent| !parent.is_own) {
+            locations.push(put(first, LOCATION, encode_location(own)));
         }
     }
-    let present = records_in(view, own).await?;
-    if sources.contains(&own) {
-        entitlements.add(own, &present);
-    }
+    let mut sources: BTreeSet<Slot> = all.iter().filter(|it| it.is_own).map(|it| it.source).collect();
+    let present = Group::decode(records_in(view, own).await?).ok_or_else(damaged)?;
+    let (mut groups, mut merged) = (BTreeMap::new(), Records::new());
     // Otherwise the slot has only what an earlier group has left.
-    let mut merged = if sources.remove(&own) { present.clone() } else { Records::new() };
-    for source in sources {
-        let inherited = records_in(view, source).await?;
-        entitlements.add(source, &inherited);
-        merge(&mut merged, inherited, owners).ok_or_else(damaged)?;
+    if sources.remove(&own) {
+        merged.clone_from(&present.records);
+        groups.insert(own, present.clone());
     }
-    let ids: BTreeSet<u128> = present.keys().chain(merged.keys()).copied().collect();
-    let changed = ids.into_iter().filter(|id| present.get(id) != merged.get(id));
+    for source in sources {
+        let inherited = Group::decode(records_in(view, source).await?).ok_or_else(damaged)?;
+        merge(&mut merged, inherited.records.clone(), owners).ok_or_else(damaged)?;
+        groups.insert(source, inherited);
+    }
+    let may_store = Feature::StoredEntitlements.is_in(shards.cluster_version());
+    let (entitlements, changes) = Entitlements::new(all, &groups, &merged, (own, &present), may_store);
+    let ids: BTreeSet<u128> = present.records.keys().chain(merged.keys()).copied().collect();
+    let changed = ids.into_iter().filter(|id| present.records.get(id) != merged.get(id));
     let records = changed.map(|id| put(own, id, merged.get(&id).cloned().unwrap_or_default())).collect();
-    Ok((merged, entitlements, Inheritance { records, locations }))
+    let stages = [changes.limits, changes.default, records, changes.deletions, locations];
+    Ok((merged, entitlements, Inheritance(stages)))
 }
 
 /// The first slot of each run of slots with the same `key`.
@@ -178,18 +159,9 @@ pub(super) fn put(slot: Slot, client: u128, Client { holds, kept }: Client) -> A
 }
 
 impl Reclaim<'_> {
-    /// Refuses a reclaim of `file` by a client that had no state in its group before a regrouping.
-    pub(crate) fn check_entitled(self, client: ClientId, file: FileId) -> Result<(), FsError> {
-        let is_excluded = self.state.entitlements.excludes(client, file) && self.state.clients.owes(client);
-        if is_excluded { Err(FsError::NoGrace) } else { Ok(()) }
-    }
-
     /// Stores what [`load`] has merged.
-    pub(crate) async fn inherit(
-        self,
-        Inheritance { records, locations }: Inheritance,
-    ) -> Result<(), FsError> {
-        for actions in [records, locations] {
+    pub(crate) async fn inherit(self, Inheritance(stages): Inheritance) -> Result<(), FsError> {
+        for actions in stages {
             for part in actions.chunks(CONCURRENT_WRITES) {
                 let mut writes = Vec::with_capacity(part.len());
                 for action in part {

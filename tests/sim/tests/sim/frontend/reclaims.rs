@@ -1,0 +1,160 @@
+//! A client reclaims exactly the locks that no owner has taken from it, over restarts, regroupings and splits.
+
+use crate::frontend::owners::Tenure;
+use crate::frontend::rig::{Real, Rig, read, refused};
+use crate::heads::requests::{File, NONE, of, open, reclaimed};
+use env::{Random, SeededRandom};
+use sim::weather::Weather;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use types::{FileId, FsError};
+use vfs::*;
+
+const CLIENTS: u64 = 3;
+
+fn locking(client: u128, file: FileId) -> Lock {
+    Lock { open: None, ..File { id: file, open: OpenId(0), client }.locking() }
+}
+
+/// Owners, and a counter in each of some files that clients increment under a lock.
+struct World {
+    rig: Rig,
+    tenure: Tenure,
+    /// The directory of each file "f", and the file.
+    files: Vec<(FileId, FileId)>,
+    /// The locks that clients believe to hold, each with the counter that its holder has read. `None`: it is lost.
+    locks: BTreeMap<(u128, FileId), Option<u8>>,
+    increments: BTreeMap<FileId, u8>,
+}
+
+impl World {
+    async fn new() -> World {
+        let mut rig = Rig::for_owners(0, 4096, &Weather::default());
+        rig.options.grace = Duration::from_secs(3600);
+        let tenure = rig.start_owners(3).await;
+        let files = tenure.file_of_each().await;
+        World { rig, tenure, files, locks: BTreeMap::new(), increments: BTreeMap::new() }
+    }
+
+    fn owner(&self, file: FileId) -> &Real {
+        &self.tenure.files[self.tenure.owner_of(file)]
+    }
+
+    async fn restart(&mut self, owners: u16) {
+        self.tenure = self.rig.start_owners(owners).await;
+    }
+
+    async fn lock(&mut self, client: u128, file: FileId) {
+        // The session of a client refuses it new locks until the loss of an earlier one is stored.
+        let is_near = |other: FileId| self.tenure.owner_of(other) == self.tenure.owner_of(file);
+        if self.locks.iter().any(|(key, seen)| key.0 == client && is_near(key.1) && seen.is_none()) {
+            return;
+        }
+        let outcome = self.owner(file).lock(&of(client), locking(client, file)).await;
+        if self.locks.iter().any(|(key, seen)| key.0 != client && key.1 == file && seen.is_some()) {
+            return refused(outcome, FsError::LockConflict);
+        }
+        outcome.unwrap();
+        let counter = read(self.owner(file), file, 0, 1).await.first().copied().unwrap_or(0);
+        assert_eq!(counter, self.increments.get(&file).copied().unwrap_or(0));
+        self.locks.insert((client, file), Some(counter));
+    }
+
+    /// Increments the counter and unlocks, if the client holds the lock.
+    async fn unlock(&mut self, client: u128, file: FileId) {
+        let Some(&Some(counter)) = self.locks.get(&(client, file)) else { return };
+        let (offset, data) = (WriteOffset::At(0), vec![counter + 1].into());
+        let write = Write { file, open: None, offset, data, durability: Durability::File };
+        self.owner(file).write(&of(client), write).await.unwrap();
+        let unlock = Lock { kind: LockKind::Unlock, ..locking(client, file) };
+        self.owner(file).lock(&of(client), unlock).await.unwrap();
+        *self.increments.entry(file).or_default() += 1;
+        self.locks.remove(&(client, file));
+    }
+
+    /// The owner of `file` ends a client that is cut from it, and the client does not notice.
+    async fn expire(&mut self, client: u128, file: FileId) {
+        self.owner(file).end_client(&of(client), EndClient { client: ClientId(client) }).await.unwrap();
+        for (key, seen) in &mut self.locks {
+            if key.0 == client && self.tenure.owner_of(key.1) == self.tenure.owner_of(file) {
+                *seen = None;
+            }
+        }
+    }
+
+    /// All clients reclaim what they believe to hold, the lost locks first.
+    async fn reclaim(&self) {
+        for is_held in [false, true] {
+            for (&(client, file), _) in self.locks.iter().filter(|(_, seen)| seen.is_some() == is_held) {
+                let reclaim = Lock { reclaim: true, ..locking(client, file) };
+                let outcome = self.owner(file).lock(&of(client), reclaim).await;
+                assert_eq!(outcome, if is_held { Ok(()) } else { Err(FsError::NoGrace) }, "{client} {file}");
+            }
+        }
+    }
+
+    async fn end_grace(&self) {
+        for owner in &self.tenure.files {
+            for client in 1..=CLIENTS {
+                reclaimed(owner, client.into()).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_lock_stays_lost_when_the_owner_fails_after_a_regrouping() {
+    let mut world = World::new().await;
+    let [(_, kept), (_, later), (dir, lost)] = world.files[..] else { panic!() };
+    world.lock(1, kept).await;
+    world.lock(1, lost).await;
+    world.expire(1, lost).await;
+    // That records the client again.
+    open(world.owner(lost), 1, dir, "f", NONE).await.unwrap();
+    world.lock(2, lost).await;
+    for _ in 0..2 {
+        world.restart(1).await;
+        world.reclaim().await;
+    }
+    world.end_grace().await;
+    // Client 2 has had no state in this shard.
+    world.lock(2, later).await;
+    world.restart(1).await;
+    world.reclaim().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reclaim_succeeds_exactly_if_the_lock_was_never_taken_away() {
+    let mut refusals = 0;
+    for seed in 0..3 {
+        println!("seed {seed}");
+        let (mut world, random) = (World::new().await, SeededRandom::new(seed));
+        for round in 0..4 {
+            for _ in 0..24 {
+                let client = u128::from(1 + random.below(CLIENTS));
+                let (dir, file) = world.files[random.below(3) as usize];
+                match random.below(8) {
+                    0..4 => world.lock(client, file).await,
+                    4 => world.unlock(client, file).await,
+                    5 => {
+                        open(&world.tenure.vfs, client, dir, "f", NONE).await.unwrap();
+                    }
+                    _ => world.expire(client, file).await,
+                }
+            }
+            if (seed, round) == (0, 1) {
+                world.rig.split_shards().await;
+            }
+            // The second restart comes in the grace period of the first.
+            for _ in 0..2 {
+                world.restart(1 + random.below(3) as u16).await;
+                world.reclaim().await;
+            }
+            world.end_grace().await;
+            refusals += world.locks.values().filter(|seen| seen.is_none()).count();
+            // Some clients learn of their losses.
+            world.locks.retain(|_, seen| seen.is_some() || random.below(2) == 0);
+        }
+    }
+    assert!(refusals > 0);
+}
