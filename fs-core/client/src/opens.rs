@@ -3,7 +3,7 @@
 use crate::heads::HandleRecord;
 use crate::links::Scope;
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use types::{FileId, FsError};
 use vfs::{ClientId, Close, FsResult, HandleOp, OpenAccess, OpenId, Request, UseHandle};
 
@@ -36,6 +36,8 @@ pub(crate) struct Opens {
 struct Table {
     next: u64,
     opens: HashMap<OpenId, OpenFile>,
+    /// See [`vfs::Vfs::revoked_opens`]. Some may have been closed since.
+    revoked: BTreeSet<OpenId>,
 }
 
 impl Opens {
@@ -130,6 +132,20 @@ impl Opens {
         for open in self.table.lock().opens.values_mut().filter(|open| is_lost(open)) {
             open.is_lost = true;
         }
+    }
+
+    /// Records that the opens that `has_lost` picks have lost a lock or a share reservation.
+    pub(crate) fn revoke_where(&self, has_lost: impl Fn(&OpenFile) -> bool) {
+        let Table { opens, revoked, .. } = &mut *self.table.lock();
+        let picked = opens.iter().filter(|(_, open)| open.handle.is_none() && has_lost(open));
+        revoked.extend(picked.map(|(id, _)| *id));
+    }
+
+    /// See [`vfs::Vfs::revoked_opens`].
+    pub(crate) fn revoked(&self) -> Vec<(ClientId, OpenId)> {
+        let Table { opens, revoked, .. } = &mut *self.table.lock();
+        revoked.retain(|id| opens.contains_key(id));
+        revoked.iter().filter_map(|id| Some((opens.get(id)?.client, *id))).collect()
     }
 
     /// Records that these clients have lost their opens in `scope`. Returns the clients that had some.

@@ -173,6 +173,10 @@ macro_rules! implement {
                 self.inner.lend_open(open)
             }
 
+            fn revoked_opens(&self) -> Vec<(ClientId, OpenId)> {
+                self.inner.revoked_opens()
+            }
+
             async fn connected(&self) {
                 self.inner.connected().await;
             }

@@ -75,6 +75,14 @@ macro_rules! contract {
                 Some(open)
             }
 
+            /// The opens, other than handles, through which a head's clients have lost a lock or a share reservation.
+            /// The head must store that such a client may not reclaim them, and then close them. Until then, the client
+            /// gets [`FsError::Delay`] for locks, share reservations and [`Reclaimed`]. A layer that renames opens must
+            /// override this.
+            fn revoked_opens(&self) -> Vec<(ClientId, OpenId)> {
+                Vec::new()
+            }
+
             /// Names the time for which this mount has been the only client to change or lock `file`. While the
             /// name stays, no other client has done either.
             fn sole_use(&self, _file: types::FileId) -> Option<types::DelegationId> {

@@ -116,7 +116,7 @@ pub(crate) async fn run(c: &mut Compound<'_>, args: Args) -> Result<Reply, Statu
         Args::ExchangeId(args) => Reply::ExchangeId(exchange_id::exchange_id(c, args).await?),
         Args::CreateSession(args) => Reply::CreateSession(create_session::create_session(c, args).await?),
         Args::DestroySession(args) => Reply::DestroySession(destroy_session::destroy_session(c, args).await?),
-        Args::FreeStateid(args) => Reply::FreeStateid(free_stateid::free_stateid(c, args)?),
+        Args::FreeStateid(args) => Reply::FreeStateid(free_stateid::free_stateid(c, args).await?),
         Args::GetDirDelegation(_) => {
             Reply::GetDirDelegation(get_dir_delegation::get_dir_delegation(c).await?)
         }

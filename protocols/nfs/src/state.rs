@@ -31,6 +31,8 @@ pub(crate) struct StateTable {
     fenced: BTreeSet<u64>,
     /// How many more SEQUENCE replies report them.
     fence_reports: u8,
+    /// The revoked locks, share reservations and file delegations that the client has not freed.
+    unacknowledged: BTreeSet<u64>,
     layouts: layouts::Layouts,
     guards: HashMap<FileId, write_guards::WriteGuard>,
 }
@@ -171,6 +173,7 @@ impl StateTable {
             revoked: 0,
             fenced: BTreeSet::new(),
             fence_reports: 0,
+            unacknowledged: BTreeSet::new(),
             layouts: layouts::Layouts::default(),
             guards: HashMap::new(),
         }
@@ -517,6 +520,7 @@ impl StateTable {
     /// FREE_STATEID: forgets a lock state that holds nothing, or revoked state.
     pub(crate) fn free(&mut self, stateid: &Stateid) -> Result<(), Status> {
         let index = self.decode(stateid)?;
+        self.unacknowledged.remove(&index);
         if self.fenced.remove(&index) {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use rpc::wire::{Answer, Call, CallId, CallSlot, HeadClient};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use types::{FileId, FsError};
-use vfs::{ClientId, Ctx, FsResult, OpenId, OwnerId, Reply, Request};
+use vfs::{ClientId, Ctx, FsResult, OpenAccess, OpenId, OwnerId, Reply, Request};
 
 /// How often a deferred reclaim is sent.
 const TRIES: usize = 60;
@@ -72,9 +72,15 @@ impl HeadSession {
         }
         *restored = Some(greeted.instance);
         self.delegations.restore(client, scope).await?;
+        shared.opens.revoke_where(|open| open.there.is_none() && open.deny != OpenAccess::default());
+        // The end of its reclaim would record a client again, before its head has stored the loss.
+        let revoked: HashSet<ClientId> =
+            shared.opens.revoked().into_iter().map(|(client, _)| client).collect();
         let reclaimed: Vec<ClientId> = {
             let clients = self.clients.lock();
-            clients.iter().filter(|(_, state)| !state.is_reclaiming).map(|(client, _)| *client).collect()
+            let done =
+                clients.iter().filter(|(client, state)| !state.is_reclaiming && !revoked.contains(*client));
+            done.map(|(client, _)| *client).collect()
         };
         client.call(Call::Restored { reclaimed }, Bytes::new(), None).await.map(drop)
     }
@@ -103,7 +109,11 @@ impl HeadSession {
         let all: HashSet<ClientId> = clients.iter().copied().collect();
         let mut had_state = shared.opens.orphan(&all, scope);
         let locks = shared.behind.claims().into_iter().filter(|lock| scope.has(lock.file));
-        had_state.extend(locks.map(|lock| lock.owner.client));
+        let locked: HashSet<(ClientId, FileId)> = locks.map(|lock| (lock.owner.client, lock.file)).collect();
+        had_state.extend(locked.iter().map(|(client, _)| *client));
+        shared
+            .opens
+            .revoke_where(|open| all.contains(&open.client) && locked.contains(&(open.client, open.file)));
         self.delegations.revoke_all_of(&all, scope);
         for client in clients {
             if let Some(state) = self.clients.lock().get_mut(client)
@@ -134,6 +144,7 @@ impl Shared {
     pub(crate) fn lose_lock(&self, file: FileId, client: ClientId) {
         let Some(head) = &self.head else { return self.opens.lose(file) };
         self.opens.lose_where(|open| open.file == file && open.client == client);
+        self.opens.revoke_where(|open| open.file == file && open.client == client);
         if let Some(state) = head.clients.lock().get_mut(&client) {
             std::mem::take(&mut state.has_lost).store(true, Ordering::Release);
         }

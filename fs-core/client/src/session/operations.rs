@@ -518,6 +518,10 @@ operations! {
         self.shared.opens.lend(open)
     }
 
+    fn revoked_opens(&self) -> Vec<(ClientId, OpenId)> {
+        self.shared.opens.revoked()
+    }
+
     fn give_back(&self, id: DelegationId) {
         // Started here, so that it is sent before the caller's next request.
         env::start_here(&tokio::runtime::Handle::current(), delegations::give_back(self.shared.clone(), id));

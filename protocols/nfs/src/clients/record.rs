@@ -141,9 +141,11 @@ impl Table {
             ordinal: session.ordinal,
             fore: session.fore.clone(),
         });
+        // RFC 8881 section 8.4.3: with another verifier, the next run takes it for a new client, which reclaims nothing.
+        let is_barred = state.table.has_unacknowledged_loss();
         let record = Record {
             owner: client.owner.clone().into(),
-            verifier: client.verifier,
+            verifier: if is_barred { client.verifier.map(|byte| !byte) } else { client.verifier },
             principal: client.principal.into_iter().map(|id| id as u32).collect::<Vec<_>>().into(),
             next_ordinal: state.next_ordinal,
             sessions: sessions.collect::<Vec<_>>().into(),

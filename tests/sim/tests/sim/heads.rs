@@ -13,6 +13,7 @@ mod proxy;
 mod reconnect;
 pub(crate) mod requests;
 mod resend;
+mod revocations;
 mod small_files;
 mod standalone;
 mod token_limits;

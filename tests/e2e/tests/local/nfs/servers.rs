@@ -1,5 +1,7 @@
 //! Several NFS servers on one real frontend, which restart with it and without it.
 
+mod lost_locks;
+
 use crate::local::nfs::client::*;
 use env::{SeededRandom, SystemClock};
 use frontend::{Frontend, Options};
@@ -105,6 +107,14 @@ async fn gets(client: &mut Client, offset: u64) -> bool {
     is_granted(client.on(&file, lock(open, "l", LockType::Write, offset, 1)).await)
 }
 
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !condition().await {
+        assert!(Instant::now() < deadline, "timed out");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 #[tokio::test]
 async fn servers_share_files_and_locks_but_not_clients() {
     let mut cluster = Cluster::new(LONG).await;
@@ -204,6 +214,56 @@ async fn a_client_that_stays_away_loses_its_state_for_good() {
     cluster.replace_owner(LONG).await;
     let floating = cluster.serve(FLOATING).await;
     assert_eq!(reclaim_open(&mut come_back(&floating).await, &file, 0).await, Err(Status::NoGrace));
+}
+
+#[tokio::test]
+async fn a_client_reclaims_nothing_until_it_has_freed_its_revoked_locks() {
+    let exports =
+        |paths: &[&str]| nfs::ExportTable::new(paths.iter().copied().map(export).collect()).unwrap();
+    for (frees, moves) in [(false, false), (false, true), (true, false)] {
+        let (mut cluster, id) = (Cluster::new(LONG).await, moves.then_some(FLOATING));
+        let server = cluster.serve(id).await;
+        let mut client = Client::new(server.address, "holder").await;
+        let (file, open) = client.open("f", "o").await;
+        let locked = client.on(&file, lock(open, "l", LockType::Write, 0, 10)).await;
+        let Ok(Reply::Lock(LockOutcome::Granted(locked))) = locked else { panic!("{locked:?}") };
+        let second = cluster.serve(2).await;
+        let mut other = Client::new(second.address, "other").await;
+        server.server.set_exports(exports(&["/another"]));
+        until(async || gets(&mut other, 0).await).await;
+        server.server.set_exports(exports(&["/default"]));
+        if frees {
+            assert!(
+                client.run(vec![Args::FreeStateid(FreeStateidArgs { stateid: locked.stateid })]).await[0]
+                    .is_ok()
+            );
+        }
+        server.stop().await;
+        if !moves {
+            second.stop().await;
+            cluster.replace_owner(LONG).await;
+        }
+        let server = cluster.serve(id).await;
+        let reclaimed = reclaim_open(&mut come_back(&server).await, &file, 0).await;
+        assert_eq!(reclaimed.err(), (!frees).then_some(Status::NoGrace));
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_an_owner_has_taken_is_revoked_and_never_reclaimed() {
+    let mut cluster = Cluster::new(LONG).await;
+    let session = Arc::new(lost_locks::LosesLocks::new(cluster.owner.clone().unwrap()));
+    let server = start(&session, NfsConfig { lease: LONG, ..config(100) }).await;
+    let mut client = Client::new(server.address, "holder").await;
+    let (file, open) = client.open("f", "o").await;
+    assert!(is_granted(client.on(&file, lock(open, "l", LockType::Write, 0, 10)).await));
+    session.lose();
+    until(async || vfs::Vfs::revoked_opens(&*session).is_empty()).await;
+    assert_eq!(client.on(&file, write(open, 0, b"x")).await, Err(Status::AdminRevoked));
+    server.stop().await;
+    cluster.replace_owner(LONG).await;
+    let server = cluster.serve(None).await;
+    assert_eq!(reclaim_open(&mut come_back(&server).await, &file, 0).await, Err(Status::NoGrace));
 }
 
 #[tokio::test]
