@@ -7,7 +7,43 @@ use bytes::Bytes;
 use fabric::FabricError;
 use rpc::wire::{Answer, Call};
 use types::{FileId, FsError};
-use vfs::{Ctx, FsResult, Lock, ReleaseOwner, Reply, TestLock, TestLockReply};
+use vfs::{Ctx, FsResult, Lock, LockKind, LockSpace, ReleaseOwner, Reply, TestLock, TestLockReply};
+
+/// A request in flight that may turn exclusive ranges into shared ones. A recovery assumes that it has. If the request
+/// then fails or is cancelled, its owner expects these ranges to be exclusive: they are taken again, or count as lost.
+struct Conversion<'a> {
+    shared: &'a Shared,
+    lock: &'a Lock,
+    is_granted: bool,
+}
+
+impl<'a> Conversion<'a> {
+    fn begin(shared: &'a Shared, lock: &'a Lock) -> Conversion<'a> {
+        shared.behind.begin_conversion(lock);
+        Conversion { shared, lock, is_granted: false }
+    }
+
+    async fn undo(&self, ctx: &Ctx) {
+        let ctx = Ctx { request: None, impatient: false, ..ctx.clone() };
+        for range in self.shared.behind.weakened(self.lock) {
+            let lock =
+                Lock { range, kind: LockKind::Exclusive, wait: false, reclaim: false, ..self.lock.clone() };
+            let LockAuthority::Daemon(asking) = self.shared.behind.lock(&lock) else { continue };
+            // After a failure the range stays weakened.
+            let _ = self.shared.send_lock(&ctx, asking, &lock).await;
+        }
+    }
+}
+
+impl Drop for Conversion<'_> {
+    fn drop(&mut self) {
+        if self.shared.behind.end_conversion(self.lock) && !self.is_granted {
+            let Lock { file, owner, .. } = *self.lock;
+            tracing::error!(%file, "an exclusive lock is lost: a restart has interrupted its conversion");
+            self.shared.lose_lock(file, owner.client);
+        }
+    }
+}
 
 impl Shared {
     pub(crate) async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
@@ -22,17 +58,31 @@ impl Shared {
         }
         let asking = match self.behind.lock(&request) {
             LockAuthority::Here(outcome) => return outcome,
-            LockAuthority::Daemon(asking) => self.goes(request.file, asking).await,
+            LockAuthority::Daemon(asking) => asking,
         };
-        asking.gives_up(&request);
+        let converts = request.kind == LockKind::Shared && request.space == LockSpace::Range;
+        let mut conversion = converts.then(|| Conversion::begin(self, &request));
+        let outcome = self.send_lock(ctx, asking, &request).await;
+        if let Some(conversion) = &mut conversion {
+            conversion.is_granted = outcome.is_ok();
+            if !conversion.is_granted {
+                Box::pin(conversion.undo(ctx)).await;
+            }
+        }
+        outcome
+    }
+
+    async fn send_lock(&self, ctx: &Ctx, asking: RemoteLockGuard<'_>, request: &Lock) -> FsResult<()> {
+        let asking = self.goes(request.file, asking).await;
+        asking.gives_up(request);
         match self.ask(ctx, request.clone().into()).await {
             Ok((_, _noting)) => {
-                asking.granted(&request);
+                asking.granted(request);
                 Ok(())
             }
             Err(error) => {
                 if matches!(error, FsError::LockConflict | FsError::Interrupted | FsError::Deadlock) {
-                    asking.refused(&request);
+                    asking.refused(request);
                 }
                 Err(error)
             }

@@ -8,7 +8,7 @@
 use super::file::FileBuffer;
 use super::{FLUSH_AGE, WriteBehind};
 use crate::links::Scope;
-use locking::{Answer, Client, Conflict, Event, LockMode, Locks, Space, Waits};
+use locking::{Answer, Client, Conflict, Event, LockMode, Locks, Owner, Space, Waits};
 use std::sync::Arc;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
@@ -35,6 +35,8 @@ pub(super) struct FileLocks {
     has_asked: bool,
     /// Whether the file's current owner has granted a lock of it.
     was_granted: bool,
+    /// The requests in flight for a shared range, each with the exclusive parts that a recovery has made shared.
+    conversions: Vec<(Lock, Vec<ByteRange>)>,
 }
 
 /// The daemon's view of the locks.
@@ -172,6 +174,36 @@ impl FileLocks {
         }
     }
 
+    /// The parts of `range` that `owner` holds in `mode`.
+    fn parts(&self, owner: Owner, range: ByteRange, mode: LockMode) -> Vec<ByteRange> {
+        let own = self.held.held_in(Space::Range).filter(|held| held.owner == owner && held.mode == mode);
+        own.filter(|held| held.range.overlaps(&range))
+            .map(|held| ByteRange {
+                offset: held.range.offset.max(range.offset),
+                end: held.range.end.min(range.end),
+            })
+            .collect()
+    }
+
+    /// The previous owner may have granted the conversions in flight, and then let other clients share their ranges.
+    fn assume_conversions(&mut self) {
+        let mut conversions = std::mem::take(&mut self.conversions);
+        for (lock, weakened) in &mut conversions {
+            for range in self.parts(lock.owner.into(), lock.range, LockMode::Exclusive) {
+                self.note(Lock { range, ..lock.clone() }.event(None));
+                weakened.push(range);
+            }
+        }
+        self.conversions = conversions;
+    }
+
+    /// The ranges that a recovery has made shared for `lock`, as far as they still are.
+    fn weakened(&self, lock: &Lock) -> Vec<ByteRange> {
+        let ranges =
+            self.conversions.iter().filter(|(other, _)| other == lock).flat_map(|(_, ranges)| ranges);
+        ranges.flat_map(|range| self.parts(lock.owner.into(), *range, LockMode::Shared)).collect()
+    }
+
     fn all(&self, file: FileId) -> impl Iterator<Item = Lock> {
         let of = move |space| self.held.held_in(space).map(move |held| Lock::again(file, space, held));
         SPACES.into_iter().flat_map(of)
@@ -283,6 +315,28 @@ impl WriteBehind {
         }
     }
 
+    /// Call before sending a request for a shared range. Until [`Self::end_conversion`], a recovery reclaims the
+    /// exclusive parts of that range as shared.
+    pub(crate) fn begin_conversion(&self, lock: &Lock) {
+        self.table.lock().edit(lock.file, |of| of.locks.conversions.push((lock.clone(), Vec::new())));
+    }
+
+    /// The ranges that the owner of `lock` holds shared only because of such a recovery.
+    pub(crate) fn weakened(&self, lock: &Lock) -> Vec<ByteRange> {
+        self.table.lock().edit(lock.file, |of| of.locks.weakened(lock))
+    }
+
+    /// Returns whether any range is still [`Self::weakened`].
+    pub(crate) fn end_conversion(&self, lock: &Lock) -> bool {
+        self.table.lock().edit(lock.file, |of| {
+            let is_weakened = !of.locks.weakened(lock).is_empty();
+            if let Some(at) = of.locks.conversions.iter().position(|(other, _)| other == lock) {
+                of.locks.conversions.remove(at);
+            }
+            is_weakened
+        })
+    }
+
     /// Prepares to send the [`WriteBehind::claims`] in `scope` to an owner that has no state of this mount. The
     /// mount decides none of them locally until that owner has granted a lock.
     pub(crate) fn begin_recovery(&self, scope: &Scope) {
@@ -290,6 +344,7 @@ impl WriteBehind {
         (table.is_locker, table.has_several_owners) = (false, !scope.is_all());
         for (_, of) in table.files.iter_mut().filter(|(file, _)| scope.has(**file)) {
             (of.locks.told, of.locks.was_granted) = (None, false);
+            of.locks.assume_conversions();
         }
     }
 

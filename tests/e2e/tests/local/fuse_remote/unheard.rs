@@ -178,20 +178,45 @@ async fn an_append_leaves_no_hole_before_that_of_another() {
 async fn a_lock_that_was_given_up_is_not_claimed_against_who_has_it_now() {
     use LockKind::{Exclusive, Shared, Unlock};
     use LockSpace::{Flock, Range};
-    for (space, asked, wanted) in
-        [(Range, Unlock, Exclusive), (Range, Shared, Shared), (Flock, Shared, Shared)]
-    {
+    for (space, asked, wanted, wait, end) in [
+        (Range, Unlock, Exclusive, false, 100),
+        (Range, Shared, Shared, false, 100),
+        (Range, Shared, Shared, true, 100),
+        (Range, Shared, Shared, false, 200),
+        (Flock, Shared, Shared, false, 100),
+    ] {
         let daemon = Daemon::start();
         let two = Two::at(&daemon).await;
         let of_one = |kind| Lock { space, ..lock(&two.of_one, (1, 1), kind) };
         take(&two.one, of_one(Exclusive)).await.unwrap();
         let wanted = Lock { space, wait: true, ..lock(&two.of_other, (2, 1), wanted) };
-        let _lives =
-            two.unheard(daemon, of_one(asked), async { take(&two.other, wanted).await.unwrap() }).await;
+        let asked = Lock { wait, range: ByteRange { offset: 0, end }, ..of_one(asked) };
+        let _lives = two.unheard(daemon, asked, async { take(&two.other, wanted).await.unwrap() }).await;
         // Who has lost a lock reads no more.
         read(&two.one, &two.of_one).await;
         content(&two.other, 2, &two.of_other).await;
     }
+}
+
+#[tokio::test]
+async fn a_conversion_that_is_refused_after_a_restart_leaves_the_lock_exclusive() {
+    let daemon = Daemon::start();
+    let two = Two::at(&daemon).await;
+    let (of_one, of_other) =
+        (|kind| lock(&two.of_one, (1, 1), kind), |kind| lock(&two.of_other, (2, 1), kind));
+    take(&two.one, of_one(LockKind::Exclusive)).await.unwrap();
+    let beside = Lock { range: ByteRange { offset: 100, end: 200 }, ..of_other(LockKind::Exclusive) };
+    take(&two.other, beside).await.unwrap();
+    two.loses.store(true, Ordering::SeqCst);
+    let dying = async {
+        until(async || !two.loses.load(Ordering::SeqCst)).await;
+        daemon.reborn().await
+    };
+    let larger = Lock { range: ByteRange { offset: 0, end: 200 }, ..of_one(LockKind::Shared) };
+    let (_daemon, outcome) = tokio::join!(dying, take(&two.one, larger));
+    assert_eq!(outcome, Err(FsError::LockConflict));
+    assert_eq!(take(&two.other, of_other(LockKind::Shared)).await, Err(FsError::LockConflict));
+    read(&two.one, &two.of_one).await;
 }
 
 #[tokio::test]
