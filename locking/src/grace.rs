@@ -117,6 +117,12 @@ impl Grace {
         !self.owes(client) && self.any(|holds| holds.denies)
     }
 
+    /// Whether a delete or a replacement that share reservations can deny must wait.
+    #[must_use]
+    pub fn delays_removal(&self) -> bool {
+        self.any(|holds| holds.denies)
+    }
+
     /// Whether an open of an unlinked inode may be reclaimed.
     #[must_use]
     pub fn keeps_orphans(&self) -> bool {

@@ -251,6 +251,10 @@ async fn resume(
     let registered = {
         let _pass = active.gate.read().await;
         let is_orphan = fe.inode(file).await?.links == 0;
+        // It was deleted or replaced while no server had the handle. Writes through the handle would be in no file.
+        if is_orphan && handle.mode.deny.delete {
+            return Err(FsError::Stale);
+        }
         let origin = Origin::Resumed(locks, &mut replaced);
         let registered = register(fe, ctx, Grant { file, role, handle, cache, name, origin });
         active.state.lock().orphan |= is_orphan && role == Role::Handle;

@@ -125,11 +125,15 @@ pub(super) fn is_through_handle(ctx: &Ctx) -> bool {
     ctx.origin.as_ref().is_some_and(|origin| origin.protocol == Protocol::Smb)
 }
 
-/// Whether an NFSv4 open denies writing the file. Asking another owner needs `ForeignShareModes`.
+/// Whether an NFSv4 open denies writing the file. Fails while such an open may yet be reclaimed. Asking another owner
+/// needs `ForeignShareModes`.
 pub(super) async fn is_reserved(fe: &Frontend, file: Option<FileId>) -> Result<bool, FsError> {
     let Some(file) = file else { return Ok(false) };
     match fe.holds.foreign(file) {
-        None => Ok(fe.locks.read(file, locking::Locks::is_reserved)),
+        None => {
+            fe.reclaim().clients.may_remove(file)?;
+            Ok(fe.locks.read(file, locking::Locks::is_reserved))
+        }
         Some(_) if !fe.supports(Feature::ForeignShareModes) => Ok(false),
         Some(owner) => {
             Box::pin(fe.holds.call(owner, FileCall::IsReserved(file))).await.map_err(|_| FsError::Delay)
@@ -195,11 +199,18 @@ impl Victim {
         fe.locks.check_removal(self.file, dir, name).and(ForeignInode::check_removal(self.foreign.as_ref()))
     }
 
-    /// Whether an open denies writing the file. Asking another owner needs `ForeignShareModes`.
-    pub(super) async fn denies_writing(&self, fe: &Frontend) -> Result<bool, FsError> {
+    /// Whether an open denies writing the file. Fails while such an open may yet be reclaimed. Asking another owner
+    /// needs `ForeignShareModes`.
+    pub(super) async fn denies_writing(&self, fe: &Frontend, ctx: &Ctx) -> Result<bool, FsError> {
         let Some(file) = self.file else { return Ok(false) };
         match fe.holds.foreign(file) {
-            None => Ok(fe.locks.denies(file, vfs::OpenAccess { read: false, write: true })),
+            None => {
+                // No client has the servers' own records open.
+                if ctx.origin.is_some() {
+                    fe.reclaim().clients.may_remove(file)?;
+                }
+                Ok(fe.locks.denies(file, vfs::OpenAccess { read: false, write: true }))
+            }
             Some(_) if !fe.supports(Feature::ForeignShareModes) => Ok(false),
             // The call changes nothing, so the request can be repeated.
             Some(owner) => Box::pin(fe.holds.call(owner, FileCall::DeniesWriting(file)))

@@ -138,6 +138,11 @@ impl Clients {
         self.may(Grace::delays_locks)
     }
 
+    /// Deleting or replacing `file`, in a way that a share reservation can deny.
+    pub(crate) fn may_remove(&self, file: FileId) -> Result<(), FsError> {
+        if self.is_reclaimable(file) { self.may(Grace::delays_removal) } else { Ok(()) }
+    }
+
     /// Records that `file` has just been created.
     pub(crate) fn note_new(&self, file: FileId) {
         if self.in_grace() {

@@ -93,9 +93,13 @@ impl Frontend {
                 return encode(&claims::under(claims, Box::pin(self.submit(&command, false))).await?);
             }
             FileCall::DeniesWriting(file) => {
+                self.reclaim().clients.may_remove(file)?;
                 return encode(&self.locks.denies(file, vfs::OpenAccess { read: false, write: true }));
             }
-            FileCall::IsReserved(file) => return encode(&self.locks.read(file, locking::Locks::is_reserved)),
+            FileCall::IsReserved(file) => {
+                self.reclaim().clients.may_remove(file)?;
+                return encode(&self.locks.read(file, locking::Locks::is_reserved));
+            }
             FileCall::Step(claims, step) => return Box::pin(steps::answer(self, claims, *step)).await,
             FileCall::StoreArchived(fs, pieces) => {
                 Box::pin(self.archive_restore().store_pieces(fs, pieces)).await?

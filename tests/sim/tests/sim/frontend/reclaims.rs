@@ -1,13 +1,15 @@
-//! A client reclaims exactly the locks that no owner has taken from it, over restarts, regroupings and splits.
+//! A client reclaims exactly the locks that no owner has taken from it, over restarts, regroupings and splits. Until
+//! it has, its share reservations still protect their files.
 
 use crate::frontend::owners::Tenure;
 use crate::frontend::rig::{Real, Rig, read, refused};
-use crate::heads::requests::{File, NONE, of, open, reclaimed};
+use crate::heads::requests::{BOTH, File, NONE, name, of, open, opening, putting, reclaimed};
 use env::{Random, SeededRandom};
 use sim::weather::Weather;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::{FileId, FsError};
+use types::{FileId, FsError, Mode};
+use vfs::audit::{Origin, Protocol};
 use vfs::*;
 
 const CLIENTS: u64 = 3;
@@ -157,4 +159,45 @@ async fn a_reclaim_succeeds_exactly_if_the_lock_was_never_taken_away() {
         }
     }
     assert!(refusals > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_or_a_put_waits_for_the_reclaim_of_an_open_that_denies_it() {
+    let mut rig = Rig::new(4096);
+    rig.options.grace = Duration::from_secs(3600);
+    let (real, dir) = rig.start().await;
+    let file = open(&real, 1, dir, "f", BOTH).await.unwrap().id;
+    drop(real);
+    let (real, _) = rig.start().await;
+    let s3 = Ctx { origin: Some(Origin { protocol: Protocol::S3, address: None, user: None }), ..of(2) };
+    let both_fail_with = async |error: FsError| {
+        let content = PutSource::Content { data: "new".into(), mode: Mode(0o644) };
+        refused(real.put(&s3, Put { only: PutIf::Any, ..putting(dir, "f", content) }).await, error);
+        refused(real.remove_if(&s3, RemoveIf { dir, name: name("f"), file }).await, error);
+    };
+    both_fail_with(FsError::Grace).await;
+    let reclaim =
+        Open { target: OpenTarget::File(file), create: None, reclaim: true, ..opening(dir, "f", BOTH) };
+    real.open(&of(1), reclaim).await.unwrap();
+    reclaimed(&real, 1).await;
+    both_fail_with(FsError::ShareConflict).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_persistent_handle_is_not_resumed_on_a_file_that_was_deleted_against_its_share_mode() {
+    let mut rig = Rig::new(4096);
+    let (real, dir) = rig.start().await;
+    // This open keeps the inode.
+    let file = open(&real, 1, dir, "f", NONE).await.unwrap().id;
+    real.unlink(&of(2), Unlink { dir, name: name("f") }).await.unwrap();
+    for (delete, outcome) in [(true, Err(FsError::Stale)), (false, Ok(()))] {
+        let mode = HandleMode {
+            access: Rights { write: true, ..Rights::NONE },
+            deny: Rights { delete, ..Rights::NONE },
+        };
+        let handle = Handle { id: 1, mode, delete_on_close: None };
+        let target = HandleTarget::Resume { file, name: None, locks: Vec::new() };
+        let resume = OpenHandle { handle, target, cache: CacheRequest::default() };
+        assert_eq!(real.open_handle(&of(3), resume).await.map(drop), outcome);
+    }
 }
