@@ -36,7 +36,7 @@ macro_rules! implement {
         #[env::boxed]
         impl Vfs for LosesLocks {
             $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
-                drop_open(&request);
+                self.note(&request);
                 self.inner.$method(ctx, request).await
             })*
 
