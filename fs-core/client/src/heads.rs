@@ -18,6 +18,7 @@ mod handles;
 mod operations;
 pub(crate) mod paths;
 mod recover;
+mod revocations;
 mod watch;
 mod write_order;
 
@@ -230,15 +231,6 @@ fn releases(request: &Request) -> bool {
         || matches!(request, Request::UseHandle(request) if request.op.closes())
 }
 
-/// Whether a request can record its client as entitled to reclaim locks or share reservations.
-fn entitles(request: &Request) -> bool {
-    match request {
-        Request::Lock(lock) => lock.kind != vfs::LockKind::Unlock,
-        Request::Open(open) => open.deny != vfs::OpenAccess::default(),
-        request => matches!(request, Request::Reclaimed(_)),
-    }
-}
-
 impl Shared {
     /// Whether this is the head session of a standalone node.
     pub(crate) fn is_local(&self) -> bool {
@@ -281,7 +273,7 @@ impl Shared {
                 if has_lost.as_ref().is_some_and(|has_lost| has_lost.load(Ordering::Acquire)) {
                     return Err(FsError::Io);
                 }
-                if entitles(request) && self.opens.revoked().iter().any(|(client, _)| *client == ctx.client) {
+                if head.holds_back(self, ctx.client, request, in_doubt_since.is_some()) {
                     return Err(if in_doubt_since.is_some() { FsError::Uncertain } else { FsError::Delay });
                 }
                 let is_kept = ctx.request != own_id && head.is_kept(ctx.client);

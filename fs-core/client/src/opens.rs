@@ -148,6 +148,11 @@ impl Opens {
         revoked.iter().filter_map(|id| Some((opens.get(id)?.client, *id))).collect()
     }
 
+    /// Whether any of [`Self::revoked`] is an open of `client`.
+    pub(crate) fn has_revoked(&self, client: ClientId) -> bool {
+        self.revoked().iter().any(|(other, _)| *other == client)
+    }
+
     /// Records that these clients have lost their opens in `scope`. Returns the clients that had some.
     pub(crate) fn orphan(&self, clients: &HashSet<ClientId>, scope: &Scope) -> HashSet<ClientId> {
         let mut table = self.table.lock();

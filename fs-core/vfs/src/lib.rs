@@ -76,9 +76,9 @@ macro_rules! contract {
             }
 
             /// The opens, other than handles, through which a head's clients have lost a lock or a share reservation.
-            /// The head must store that such a client may not reclaim them, and then close them. Until then, the client
-            /// gets [`FsError::Delay`] for locks, share reservations and [`Reclaimed`]. A layer that renames opens must
-            /// override this.
+            /// The head must store that such a client may not reclaim them, and then close them. Until then, a kept
+            /// client gets [`FsError::Delay`] for locks, share reservations and [`Reclaimed`]. A layer that renames opens
+            /// must override this.
             fn revoked_opens(&self) -> Vec<(ClientId, OpenId)> {
                 Vec::new()
             }

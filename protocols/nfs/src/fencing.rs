@@ -52,7 +52,7 @@ impl Shared {
                     // Only an open that had not reached the state table is still there.
                     let _ = self.vfs.close(&ctx, Close { open }).await;
                 }
-                // The session has held this back in its recovery.
+                // If an owner had deleted the record, the session takes the client for a new one that has yet to reclaim.
                 let has_reclaimed = client.state().reclaimed;
                 if has_reclaimed && let Err(error) = self.vfs.reclaimed(&ctx, Reclaimed { client: id }).await
                 {

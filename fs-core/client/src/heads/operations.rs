@@ -1,7 +1,7 @@
 //! The operations whose effects a head session records. Each runs to completion even if its caller is
 //! cancelled, so that the session's tables match the owner's.
 
-use super::HeadSession;
+use super::{HeadSession, revocations};
 use crate::links::{Connected, Scope, To};
 use crate::opens::OpenFile;
 use crate::session::{FAREWELL, Shared, all_owners};
@@ -107,13 +107,18 @@ impl Shared {
     pub(crate) async fn close_for_head(self: &Arc<Self>, ctx: &Ctx, request: Close) -> FsResult<()> {
         let close = |shared: Arc<Shared>, ctx: Ctx| async move {
             let open = request.open;
-            match shared.ask(&ctx, request.into()).await {
+            let revoked = shared.opens.revoked().into_iter().find(|(_, other)| *other == open);
+            let outcome = match shared.ask(&ctx, request.into()).await {
                 Ok((_, _guard)) => shared.opens.remove(open).map(drop),
                 // The open is lost, or the caller never had it.
                 Err(FsError::BadOpen) => shared.opens.remove(open).map(drop),
                 Err(error @ (FsError::NotDone | FsError::Delay | FsError::Grace)) => Err(error),
                 Err(error) => shared.opens.remove(open).and(Err(error)),
+            };
+            if let Some((client, _)) = revoked {
+                revocations::after_close(&shared, client);
             }
+            outcome
         };
         self.run_detached(ctx, close).await
     }

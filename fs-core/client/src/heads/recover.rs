@@ -78,9 +78,14 @@ impl HeadSession {
             shared.opens.revoked().into_iter().map(|(client, _)| client).collect();
         let reclaimed: Vec<ClientId> = {
             let clients = self.clients.lock();
-            let done =
-                clients.iter().filter(|(client, state)| !state.is_reclaiming && !revoked.contains(*client));
-            done.map(|(client, _)| *client).collect()
+            let mut done = Vec::new();
+            for (client, state) in clients.iter() {
+                let is_held_back = state.is_kept && revoked.contains(client);
+                if !state.is_reclaiming && !is_held_back {
+                    done.push(*client);
+                }
+            }
+            done
         };
         client.call(Call::Restored { reclaimed }, Bytes::new(), None).await.map(drop)
     }

@@ -30,3 +30,47 @@ async fn a_client_that_has_lost_a_lock_gets_no_other_until_its_head_closes_the_o
     assert_eq!(vfs.revoked_opens(), []);
     other.lock(vfs).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_share_reservation_at_an_unreachable_owner_holds_back_opens_that_may_be_forwarded() {
+    let (cluster, dirs) = start().await;
+    let away = cluster.node(100).await;
+    let vfs = &*away.vfs;
+    keep(vfs, 1).await;
+    let held = open(vfs, 1, dirs[2], "file", BOTH).await.unwrap();
+    away.set_to(cluster.node_of(2), Link::Down);
+    eventually("the open is held back", async || match open(vfs, 1, dirs[1], "other", BOTH).await {
+        Ok(other) => other.close(vfs).await.map(|()| false).unwrap(),
+        Err(error) => error == FsError::Delay,
+    })
+    .await;
+    open(vfs, 1, dirs[1], "plain", NONE).await.unwrap();
+    away.set(Link::Up);
+    held.read(vfs).await.unwrap();
+    open(vfs, 1, dirs[1], "other", BOTH).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_close_of_a_revoked_open_ends_the_reclaim_that_a_recovery_has_left_open() {
+    let (mut cluster, dirs) = start().await;
+    cluster.client_lease = Duration::from_secs(1);
+    cluster.fail_over().await;
+    let (away, node) = (cluster.node(100).await, cluster.node(200).await);
+    let vfs = &*away.vfs;
+    keep(vfs, 1).await;
+    let held = open(vfs, 1, dirs[1], "file", NONE).await.unwrap();
+    let lost = open(vfs, 1, dirs[2], "file", BOTH).await.unwrap();
+    away.set_to(cluster.node_of(2), Link::Down);
+    eventually("the open is released", async || open(&*node.vfs, 9, dirs[2], "file", NONE).await.is_ok())
+        .await;
+    away.set(Link::Up);
+    assert_eq!(lost.read(vfs).await, Err(FsError::Io));
+
+    (cluster.running, cluster.client_lease) = (Some(100), Duration::from_secs(90));
+    cluster.restart_owner(1).await;
+    held.read(vfs).await.unwrap();
+    let may_reclaim = || cluster.all_files()[1].may_claim(Some(ClientId(1)));
+    assert!(may_reclaim());
+    lost.close(vfs).await.unwrap();
+    eventually("the reclaim ends", async || !may_reclaim()).await;
+}
