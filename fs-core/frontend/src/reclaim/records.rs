@@ -3,6 +3,7 @@
 use super::delegations::DelegationRecord;
 use super::sessions::SessionList;
 use crate::Frontend;
+use locking::{Holds, ShareAccess};
 use types::{Feature, FsError};
 use vfs::{ClientId, OpenId};
 
@@ -32,6 +33,16 @@ impl ClientRecords {
     #[must_use]
     pub fn exempted(&self) -> Vec<ClientId> {
         self.0.reclaim().clients.exempted()
+    }
+
+    /// Records a share reservation that `client` has granted itself under a delegation, so that it may reclaim it.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    #[env::boxed]
+    pub async fn note_share_reservation(&self, client: ClientId) -> Result<(), FsError> {
+        let (this, holds) = (self.0.clone(), Holds::open(ShareAccess::WRITE));
+        crate::run_to_completion(async move { this.reclaim().note_holds(client, holds).await }).await
     }
 
     /// Whether every node that can become an owner reads the list of delegations.

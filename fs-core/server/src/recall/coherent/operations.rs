@@ -400,6 +400,14 @@ operations! {
         if known.is_none() && request.create.is_none() && !request.truncate && !denies {
             return Box::pin(self.open_by_name(ctx, request)).await;
         }
+        // The holder of a delegation grants itself share reservations, so its record need not name any.
+        if request.reclaim
+            && denies
+            && let (Some(file), Some(files)) = (known, self.frontend.as_deref())
+            && self.delegating.of_file(file).iter().any(|(holder, _)| *holder == ctx.client)
+        {
+            frontend::ClientRecords(files.clone()).note_share_reservation(ctx.client).await?;
+        }
         let denied = open_leases::denied_by_open(self, &request).await?;
         let _reported = open_leases::recall(self, ctx, denied).await?;
         let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();

@@ -1,5 +1,7 @@
 //! A client whose lock an owner has taken earns no new record of locks until its head has dealt with the loss.
+//! Without such a record, it reclaims only what a delegation covers.
 
+use crate::heads::delegations::Holder;
 use crate::heads::owners::start;
 use crate::heads::proxy::Link;
 use crate::heads::requests::*;
@@ -73,4 +75,21 @@ async fn the_close_of_a_revoked_open_ends_the_reclaim_that_a_recovery_has_left_o
     assert!(may_reclaim());
     lost.close(vfs).await.unwrap();
     eventually("the reclaim ends", async || !may_reclaim()).await;
+}
+
+#[tokio::test]
+async fn only_a_delegation_admits_the_reclaim_of_state_that_no_record_names() {
+    let (cluster, dirs) = start().await;
+    let former = Holder::start(cluster.holder(100).await, 90).await;
+    let plain = open(&*former.node.vfs, 1, dirs[2], "plain", NONE).await.unwrap();
+    let (delegated, _) = former.take(dirs[1]).await;
+    let successor = cluster.holder(300).await;
+    let vfs = &*successor.vfs;
+    vfs.adopt_clients(&of(0), AdoptClients { clients: vec![ClientId(1)] }).await.unwrap();
+    for (file, outcome) in [(plain, Err(FsError::NoGrace)), (delegated, Ok(()))] {
+        let target = OpenTarget::File(file.id);
+        let denying = Open { target, create: None, reclaim: true, ..opening(dirs[0], "unused", BOTH) };
+        assert_eq!(vfs.open(&of(1), denying).await.map(drop), outcome);
+        assert_eq!(vfs.lock(&of(1), Lock { open: None, reclaim: true, ..file.locking() }).await, outcome);
+    }
 }
