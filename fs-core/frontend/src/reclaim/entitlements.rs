@@ -99,9 +99,9 @@ impl Group {
         Some(group)
     }
 
-    /// Whether `slot` was in the group during its last tenure.
-    fn had(&self, slot: Slot) -> bool {
-        self.limits.get(&DEFAULT).is_none_or(|limit| limit.at(slot) != Holds::NOTHING)
+    /// Whether `slot` was in the group during its last tenure. `None` if the group has stored no default limit.
+    fn had(&self, slot: Slot) -> Option<bool> {
+        self.limits.get(&DEFAULT).map(|limit| limit.at(slot) != Holds::NOTHING)
     }
 
     /// What `client` may reclaim in `slot`.
@@ -145,9 +145,19 @@ impl Entitlements {
         let mut limits = Limits::new();
         for (&client, record) in merged.iter().filter(|(_, record)| record.holds != Holds::NOTHING) {
             let limit = Limit::new(&shards, |shard| {
-                let left = groups.get(&own).filter(|group| !shard.is_own && group.had(shard.first));
-                let source = left.or_else(|| groups.get(&shard.source));
-                source.map_or(Holds::NOTHING, |group| group.entitlement(client, shard.first))
+                let by_records_of = |slot: Slot| {
+                    groups.get(&slot).map_or(Holds::NOTHING, |group| group.entitlement(client, shard.first))
+                };
+                let has_left = if shard.is_own {
+                    Some(false)
+                } else {
+                    groups.get(&own).and_then(|it| it.had(shard.first))
+                };
+                match has_left {
+                    Some(true) => by_records_of(own),
+                    Some(false) => by_records_of(shard.source),
+                    None => by_records_of(own).and(by_records_of(shard.source)),
+                }
             });
             if limit != only_own(record.holds) {
                 limits.insert(client, limit);
@@ -238,6 +248,20 @@ mod tests {
         let stored = Group::decode(stored).ok_or(())?;
         let may_lock = |client: u128| shards.map(|shard| stored.entitlement(client, shard.first).locks);
         assert_eq!([1, 2, 3].map(may_lock), [[true, true, false], [false, false, true], [true, false, true]]);
+        Ok(())
+    }
+
+    /// No limits were stored so far. Shard 300 was just split off shard 200, and has another owner.
+    #[test]
+    fn a_new_shard_of_another_owner_keeps_the_clients_of_its_parent() -> Result<(), ()> {
+        let shards = [(0, true, 0), (200, true, 200), (300, false, 200)]
+            .map(|(first, is_own, source)| Shard { first: Slot(first), is_own, source: Slot(source) });
+        let group = |client: u128| Group::decode(Records::from([(client, LOCKS)])).ok_or(());
+        let groups = BTreeMap::from([(Slot(0), group(1)?), (Slot(200), group(2)?)]);
+        let merged = Records::from([(1, LOCKS), (2, LOCKS)]);
+        let (entitlements, _) =
+            Entitlements::new(shards.to_vec(), &groups, &merged, (Slot(0), &group(1)?), true);
+        assert!(entitlements.limits[&2].lock().0.at(Slot(300)).locks);
         Ok(())
     }
 }

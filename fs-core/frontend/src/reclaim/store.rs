@@ -49,22 +49,26 @@ pub(super) async fn load(
 ) -> Result<(Records, Entitlements, Inheritance), FsError> {
     let (own, mut all, mut locations) = (own_slot(owners), Vec::<Shard>::new(), Vec::new());
     for first in first_slots(|slot| (shards.shard_of(slot), owners.owns_slot(slot))) {
-        // Without a location record, it has just been split off the shard before it.
-        let parent = all.last().copied().filter(|_| shards.shard_of(first) >= FIRST_CHILD);
+        // A shard that was split off, and has no location record, has the location of the shard before it.
         if !owners.owns_slot(first) {
-            let source = parent.filter(|parent| parent.is_own).map_or(own, |parent| parent.source);
+            let parent = all.last().filter(|_| shards.shard_of(first) >= FIRST_CHILD);
+            let source = parent.map_or(own, |parent| parent.source);
             all.push(Shard { first, is_own: false, source });
             continue;
         }
         let mut stored = read(view, |map| client::client(map, first, LOCATION)).await?;
-        let parent = parent.filter(|_| stored.is_none());
-        if let Some(parent) = parent {
+        let (mut child, mut has_foreign_parent) = (first, false);
+        for parent in all.iter().rev() {
+            if stored.is_some() || shards.shard_of(child) < FIRST_CHILD {
+                break;
+            }
+            (child, has_foreign_parent) = (parent.first, has_foreign_parent || !parent.is_own);
             stored = read(view, |map| client::client(map, parent.first, LOCATION)).await?;
         }
         let source = stored.as_ref().map_or(Some(Slot(0)), decode_location).ok_or_else(damaged)?;
         all.push(Shard { first, is_own: true, source });
         // The parent's owner is about to change the parent's location.
-        if source != own || parent.is_some_and(|parent| !parent.is_own) {
+        if source != own || has_foreign_parent {
             locations.push(put(first, LOCATION, encode_location(own)));
         }
     }
