@@ -2,6 +2,7 @@
 //!
 //! Needs the superuser and /dev/fuse, and git, tar, sqlite3, fio and python3.
 
+mod discarded_reply;
 mod mounted;
 mod programs;
 mod rights;

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
+use vfs::Vfs;
 
 pub(crate) struct Mounted {
     session: Session,
@@ -21,13 +22,18 @@ impl Mounted {
     }
 
     pub(crate) fn with(options: MountOptions) -> Mounted {
+        let model = Arc::new(Model::of_today());
+        Mounted::through(model.clone(), model, options)
+    }
+
+    /// Mounts `vfs`, which is a layer above `model`.
+    pub(crate) fn through(vfs: Arc<dyn Vfs>, model: Arc<Model>, options: MountOptions) -> Mounted {
         let runtime = Runtime::new().unwrap();
         let scratch = TempDir::new().unwrap();
         let at = scratch.path().join("mount");
         std::fs::create_dir(&at).unwrap();
         std::fs::create_dir(scratch.path().join("local")).unwrap();
-        let model = Arc::new(Model::of_today());
-        let mount = Mount::new(model.clone(), model.root(), options, runtime.handle().clone());
+        let mount = Mount::new(vfs, model.root(), options, runtime.handle().clone());
         let session = mount.mount(&at).unwrap();
         Mounted { session, runtime: Some(runtime), scratch, model }
     }
