@@ -14,10 +14,13 @@ pub struct Locked {
 /// Why a map gave no answer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MapError {
-    /// The map could not be read, or what it has cannot be true. Fatal to the machine that runs on it,
+    /// The map could not be read, or has a record of an unknown version. Fatal to the machine that runs on it,
     /// never an answer to a client.
     #[error("metadata store: {0}")]
     Broken(String),
+    /// The map was read, but a record cannot be decoded or contradicts another. Only work that needs the record fails.
+    #[error("inconsistent metadata: {0}")]
+    Inconsistent(String),
     /// The map cannot be read now.
     #[error("{0}")]
     Away(String),

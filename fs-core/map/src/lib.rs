@@ -71,9 +71,16 @@ pub trait Machine: Send + Sync + 'static {
     /// nothing and says so in its reply.
     ///
     /// # Errors
-    /// The map's own, handed on at once. After [`MapError::Broken`] the host stops; after the others it
-    /// takes the command for one that it cannot run now, or not alone.
+    /// The map's own, handed on at once. After [`MapError::Broken`] the host stops, and after
+    /// [`MapError::Inconsistent`] it gives the [refusal](Machine::refusal). After the others it takes the command for
+    /// one that it cannot run now, or not alone.
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError>;
+
+    /// The reply to a command that meets [`MapError::Inconsistent`], and is therefore not logged. Without one, the
+    /// host stops.
+    fn refusal(&self) -> Option<Bytes> {
+        None
+    }
 
     /// Whether a write of `key` counts against the limit on the keys of one command. The machine must bound the
     /// other writes by a small multiple of that limit.

@@ -23,7 +23,7 @@ pub use pending::{Decided, Held, Pending};
 pub(crate) use stored::OfMachine;
 
 use crate::command::{Command, Kind};
-use crate::transaction::{Record, TxId};
+use crate::transaction::{Answer, Record, TxId};
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
 use executors::Executors;
@@ -141,8 +141,8 @@ impl Host {
     /// Applies a command: its reply, or why it changed nothing.
     ///
     /// # Errors
-    /// [`MapError::Broken`] when the store cannot be read or the command does not decode: the host is as it
-    /// was, and what was written to `stored` does not count.
+    /// [`MapError::Broken`] when the store cannot be read or the command does not decode, and
+    /// [`MapError::Inconsistent`]: the host is as it was, and what was written to `stored` does not count.
     pub fn apply(
         &mut self,
         stored: &mut dyn OrderedMapMut,
@@ -151,6 +151,18 @@ impl Host {
         match self.split.as_ref().and_then(split::State::first_leaving) {
             Some(leaving) if command.kind != Kind::Split => self.apply_journaled(stored, command, leaving),
             _ => self.dispatch(stored, command),
+        }
+    }
+
+    /// The reply to `command` if it is not to be logged, because applying it gives `error`.
+    pub(crate) fn refusal(&self, command: &Command, error: &MapError) -> Option<Bytes> {
+        let reply = matches!(error, MapError::Inconsistent(_)).then(|| self.machine.refusal())??;
+        match command.kind {
+            Kind::Machine => Some(reply),
+            // The executor logs an abort, which a delayed copy of the `Commit` cannot undo. Its next dry run then
+            // meets the record.
+            Kind::Record => Some(Answer::Blocked(None).encode()),
+            Kind::Version | Kind::Split => None,
         }
     }
 

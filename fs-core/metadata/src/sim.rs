@@ -103,7 +103,10 @@ impl MemoryShard {
         let (host, map) = &mut *self.0.state.lock();
         let mut changes = WriteSet::default();
         let below = map.clone();
-        let outcome = host.apply(&mut Overlay::new(&*below, &mut changes), command)?;
+        let outcome = match host.apply(&mut Overlay::new(&*below, &mut changes), command) {
+            Ok(outcome) => outcome,
+            Err(error) => return host.refusal(command, &error).ok_or(MetadataError::Map(error)),
+        };
         drop(below);
         let map = Arc::make_mut(map);
         for (key, change) in changes.iter() {
@@ -111,6 +114,13 @@ impl MemoryShard {
         }
         self.0.pending_transactions.show(host.pending());
         Ok(outcome?)
+    }
+
+    /// Plants damage: sets a key of [the raw store](MemoryShard::stored) without a command.
+    pub fn overwrite(&self, key: &[u8], value: Bytes) {
+        let (_, map) = &mut *self.0.state.lock();
+        let map: &mut MemoryMap = Arc::make_mut(map);
+        write(map, key, Some(value));
     }
 
     /// The live table of its pending transactions.

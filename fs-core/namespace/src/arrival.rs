@@ -216,7 +216,7 @@ pub fn archived_from(
     let mut found = Vec::new();
     for (at, (position, extent)) in extents.into_iter().enumerate() {
         let (ino, offset) =
-            position.ok_or_else(|| MapError::Broken("an extent's key is too short".into()))?;
+            position.ok_or_else(|| MapError::Inconsistent("an extent's key is too short".into()))?;
         if at == PAGE {
             return Ok((found, Some((ino, offset))));
         }

@@ -33,7 +33,7 @@ pub(crate) struct Run {
 impl Run {
     fn decode(key: &[u8], value: &[u8]) -> Result<Run, MapError> {
         let offset = keys::extent_offset(key);
-        let offset = offset.ok_or_else(|| MapError::Broken("an extent's key has no offset".into()))?;
+        let offset = offset.ok_or_else(|| MapError::Inconsistent("an extent's key has no offset".into()))?;
         Ok(Run { offset, extent: Extent::decode(value)? })
     }
 

@@ -193,6 +193,10 @@ impl Machine for Namespace {
         types::NEWEST_VERSION
     }
 
+    fn refusal(&self) -> Option<Bytes> {
+        Some(encode_outcome(&Err(FsError::Io.into())))
+    }
+
     fn is_shared(&self, key: &[u8]) -> bool {
         let kinds = [snapshots::keys::kind::STATE, clones::keys::kind::LINEAGE, quotas::keys::kind::STATE];
         kinds.contains(&snapshots::keys::kind_of(key)) || crate::id_floor::is_key(key)
@@ -212,8 +216,7 @@ impl Machine for Namespace {
         if let Some((key, request)) = &replay
             && let Some(answer) = remembered(map, key, request)?
         {
-            // A stored reply that does not decode stops the shard, as any other record does.
-            let _outcome = reply_of(&answer)?;
+            let _outcome = stored_reply(&answer)?;
             return Ok(answer);
         }
         let previous = match (&replay, &command.action) {
@@ -290,6 +293,12 @@ fn changes_range(action: &Action) -> bool {
     matches!(action, Action::Space { .. } | Action::CloneRange { .. })
 }
 
+/// The outcome in a reply that a replay record holds.
+fn stored_reply(encoded: &[u8]) -> Result<Outcome, MapError> {
+    let decoded = stored::decode_outcome(encoded).map_err(MapError::Inconsistent)?;
+    Ok(decoded.0)
+}
+
 /// What is remembered of a client's channel.
 fn last(map: &dyn OrderedMap, key: &[u8]) -> Result<Option<Replay>, MapError> {
     map.get(key)?.map(|value| Replay::decode(&value)).transpose()
@@ -298,7 +307,7 @@ fn last(map: &dyn OrderedMap, key: &[u8]) -> Result<Option<Replay>, MapError> {
 /// The reply to the channel's last request that took effect.
 fn last_reply(map: &dyn OrderedMap, key: &[u8]) -> Result<Option<Reply>, MapError> {
     let reply = last(map, key)?.and_then(|mut last| last.replies.pop());
-    Ok(reply.map(|(_, reply)| reply_of(&reply)).transpose()?.and_then(Result::ok))
+    Ok(reply.map(|(_, reply)| stored_reply(&reply)).transpose()?.and_then(Result::ok))
 }
 
 /// The answer to a request that took effect before.

@@ -36,7 +36,7 @@ impl From<Stop> for QueryError {
         match stop {
             Stop::Fail(Failure::Fs(error)) => QueryError::Fs(error),
             Stop::Fail(_) => QueryError::Fs(FsError::Delay),
-            Stop::Inconsistent(why) => QueryError::Map(MapError::Broken(why)),
+            Stop::Inconsistent(why) => QueryError::Map(MapError::Inconsistent(why)),
             Stop::Map(error) => QueryError::Map(error),
         }
     }

@@ -26,7 +26,8 @@ pub trait Record: Serialize + DeserializeOwned {
     /// Reads a stored value.
     ///
     /// # Errors
-    /// A value that is no such record, or of an unknown version: the map is damaged or from the future.
+    /// [`MapError::Broken`] for an unknown version, and [`MapError::Inconsistent`] for any other value that is no such
+    /// record.
     fn decode(value: &[u8]) -> Result<Self, MapError> {
         decode_as(Self::VERSION, value)
     }
@@ -41,13 +42,13 @@ pub(crate) fn encode_as(version: u8, fields: &impl Serialize) -> Bytes {
 }
 
 pub(crate) fn decode_as<T: DeserializeOwned>(known: u8, value: &[u8]) -> Result<T, MapError> {
-    let fail = |what: String| MapError::Broken(format!("{} record: {what}", std::any::type_name::<T>()));
+    let describe = |what: String| format!("{} record: {what}", std::any::type_name::<T>());
     match value.split_first() {
         Some((&version, rest)) if version == known => {
-            postcard::from_bytes(rest).map_err(|e| fail(e.to_string()))
+            postcard::from_bytes(rest).map_err(|e| MapError::Inconsistent(describe(e.to_string())))
         }
-        Some((version, _)) => Err(fail(format!("unknown version {version}"))),
-        None => Err(fail("empty".into())),
+        Some((version, _)) => Err(MapError::Broken(describe(format!("unknown version {version}")))),
+        None => Err(MapError::Inconsistent(describe("empty".into()))),
     }
 }
 
@@ -560,7 +561,7 @@ impl Record for Inode {
         }
         let (mut inode, split): (Inode, Split) = decode_as(Split::INODE_VERSION, value)?;
         let Body::Directory(directory) = &mut inode.body else {
-            return Err(MapError::Broken("an inode is split, and no directory".into()));
+            return Err(MapError::Inconsistent("an inode is split, and no directory".into()));
         };
         directory.split = Some(split);
         Ok(inode)

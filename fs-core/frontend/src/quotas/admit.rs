@@ -290,7 +290,7 @@ impl Quotas<'_> {
 /// command itself will tell.
 fn dry_run(map: &dyn OrderedMap, command: &Bytes) -> Answer<Option<Applied>> {
     match queries::dry_run(map, command) {
-        Err(QueryError::Map(MapError::Broken(_))) => Ok(None),
+        Err(QueryError::Map(MapError::Broken(_) | MapError::Inconsistent(_))) => Ok(None),
         ran => ran.map(Some),
     }
 }

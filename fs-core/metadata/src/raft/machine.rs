@@ -2,13 +2,15 @@
 //! progress marker atomically to the primary store. Then it publishes the locks, replies, and queues the
 //! changes for the follower stores.
 
+mod screening;
+
 use super::execute::{self, COMMIT_KEYS};
 use super::mark::Progress;
 use super::persist::Persist;
 use super::snapshot::Received;
 use super::speculation::Speculation;
 use super::types::{Entry, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::batch::{Batch, Replies};
+use crate::batch::Replies;
 use crate::command::Command;
 use crate::gate::Gate;
 use crate::host::Host;
@@ -142,14 +144,6 @@ impl Applier {
         }
     }
 
-    /// Runs a batch that is likely to be the next entry. Where the store cannot be read, applying it finds
-    /// that out again.
-    pub(crate) fn speculate(&mut self, batch: Batch) {
-        self.speculation =
-            Speculation::run(self.host.clone(), &self.stores.primary().map, self.progress.applied, batch)
-                .ok();
-    }
-
     async fn entry(&mut self, changes: &mut WriteSet, entry: &Entry) -> Result<Replies, MetadataError> {
         let mut replies = Replies::default();
         if let EntryPayload::Normal(batch) = &entry.payload {
@@ -167,7 +161,7 @@ impl Applier {
         Ok(replies)
     }
 
-    /// Applies a command, over another store replica when the primary cannot be read.
+    /// Applies a command, over another store replica when the primary cannot be read or has an undecodable record.
     async fn command(
         &mut self,
         changes: &mut WriteSet,

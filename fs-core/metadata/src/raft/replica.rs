@@ -4,7 +4,7 @@ use super::gap::Gap;
 use super::peers::Network;
 use super::snapshot::{Receiver, Sender};
 use super::types::{Membership, TypeConfig, Vote};
-use super::wire::{Append, Position, Reply, ShardState, SnapshotStep, malformed};
+use super::wire::{Append, Position, Reply, Request, ShardState, SnapshotStep, malformed};
 use super::{Applier, Peers, Raft, RaftLog};
 use crate::batch::{Batch, Replies};
 use crate::error::stopped;
@@ -13,6 +13,8 @@ use crate::stores::Stores;
 use crate::{MetadataError, ShardConfig};
 use drive::log::Mark;
 use env::SpawnOn;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
@@ -28,6 +30,9 @@ use types::ShardId;
 
 /// The pause before a write is repeated that openraft refused because no quorum has answered in this term yet.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a leader waits for the other voters to try commands that it is about to refuse.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The membership of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -59,6 +64,7 @@ pub(crate) struct Replica {
     voter: u64,
     raft: Raft,
     log: RaftLog,
+    peers: Arc<Peers>,
     sender: Arc<Sender>,
     receiver: Arc<Mutex<Receiver>>,
     /// The runtime of the shard's thread.
@@ -81,12 +87,12 @@ impl Replica {
             log.incomplete()?.map(|why| Gap { is_tail: why == Mark::TAIL_DROPPED, ..Gap::default() }).into();
         let sender = Arc::new(Sender::new(config, stores.clone()));
         let receiver = Arc::new(Mutex::new(Receiver::new(config, stores, log.clone())));
-        let network = Network { shard, peers, snapshots: sender.clone() };
+        let network = Network { shard, peers: peers.clone(), snapshots: sender.clone() };
         let raft = Raft::new(voter, settings, network, log.clone(), applier).await.map_err(stopped)?;
         // The metrics are valid once the core has answered.
         raft.is_initialized().await.map_err(stopped)?;
         let (runtime, writes) = (Handle::current(), AtomicU64::new(0));
-        Ok(Arc::new(Replica { shard, voter, raft, log, sender, receiver, runtime, writes, gap }))
+        Ok(Arc::new(Replica { shard, voter, raft, log, peers, sender, receiver, runtime, writes, gap }))
     }
 
     pub(crate) fn raft(&self) -> Raft {
@@ -270,6 +276,39 @@ impl Replica {
             .map_err(stopped)?
     }
 
+    /// See [`Request::Compare`].
+    pub(crate) async fn on_compare(&self, index: u64, batch: Batch) -> Result<Reply, MetadataError> {
+        let run = self.raft.with_state_machine(move |applier: &mut Applier| {
+            Box::pin(async move { applier.can_apply_after(index, &batch) })
+        });
+        match run.await.map_err(stopped)? {
+            Some(true) => Ok(Reply::Done),
+            Some(false) => Ok(Reply::Conflict),
+            // The leader repeats the request.
+            None => Err(stopped("this voter is at another log entry")),
+        }
+    }
+
+    /// Whether a quorum of other voters can apply all of `batch` after the entry `index`.
+    async fn others_can_apply(&self, index: u64, batch: Batch) -> bool {
+        // They answer once they know that the entry is committed.
+        self.heartbeat().await;
+        let (members, mut answers, mut able) = (self.members(), FuturesUnordered::new(), BTreeSet::new());
+        for peer in members.voters() {
+            if peer != self.voter {
+                let request = Request::Compare { shard: self.shard, index, batch: batch.clone() };
+                answers.push(async move { (peer, self.peers.deliver(peer, request).await) });
+            }
+        }
+        while let Some((peer, Ok(Reply::Done))) = answers.next().await {
+            able.insert(peer);
+            if members.is_quorum(|id| able.contains(&id)) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Deletes what has arrived of a snapshot whose sender has fallen silent.
     pub(crate) fn expire_transfer(self: &Arc<Self>) {
         let receiver = self.receiver.clone().try_lock_owned().ok();
@@ -302,7 +341,7 @@ impl Replica {
         let written = tokio::select! {
             biased;
             () = fence.end.wait() => Ok(None),
-            written = self.write_in_term(batch, fence.term) => written,
+            written = self.screen_and_write(batch, fence.term) => written,
         };
         self.writes.fetch_add(1, Ordering::Relaxed);
         if !matches!(written, Ok(Some(_))) {
@@ -311,15 +350,31 @@ impl Replica {
         written
     }
 
+    async fn screen_and_write(&self, batch: Batch, term: u64) -> Result<Option<Replies>, MetadataError> {
+        // A barrier must not wait for the backlog that it commits.
+        if batch.0.is_empty() {
+            return self.write_in_term(batch, term).await;
+        }
+        let whole = batch.clone();
+        let screening = self.raft.with_state_machine(move |applier: &mut Applier| {
+            Box::pin(async move { applier.screen(batch).await })
+        });
+        let screened = screening.await.map_err(stopped)?;
+        if let Some(index) = screened.compare_at {
+            let comparing = tokio::time::timeout(COMPARE_TIMEOUT, self.others_can_apply(index, whole));
+            if Box::pin(comparing).await == Ok(true) {
+                let why = "a record cannot be decoded, unlike its copies on the other voters";
+                return Err(MetadataError::Damaged(why.to_owned()));
+            }
+        }
+        let written = self.write_in_term(screened.batch.clone(), term).await?;
+        Ok(written.map(|replies| screened.replies(replies)))
+    }
+
     async fn write_in_term(&self, batch: Batch, term: u64) -> Result<Option<Replies>, MetadataError> {
         loop {
             let (responder, outcome) = ProgressResponder::<TypeConfig, _>::complete_only();
             self.raft.write(batch.clone()).with_leader(term).responder(responder).await.map_err(stopped)?;
-            let next = batch.clone();
-            let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
-                Box::pin(async move { applier.speculate(next) })
-            });
-            run.await.map_err(stopped)?;
             match outcome.await.map_err(|_| stopped("Raft has ended during a write"))? {
                 Ok(response) => return Ok(Some(response.data)),
                 // Refused before it was appended.

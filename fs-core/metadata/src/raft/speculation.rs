@@ -1,4 +1,4 @@
-//! Runs a batch while its entry is being written to the log, so that execution overlaps the sync.
+//! Runs a batch before it is logged. A command that meets an undecodable record is taken out and refused.
 //!
 //! Host and machine are deterministic, so the result equals that of applying the entry, unless another entry
 //! is applied first. It stays invisible until the entry is committed.
@@ -7,14 +7,19 @@ use super::execute;
 use super::types::LogId;
 use crate::batch::{Batch, Replies};
 use crate::host::Host;
+use bytes::Bytes;
 use map::{MapError, OrderedMap, WriteSet};
 use std::sync::Arc;
+
+/// The position of each refused command in its batch, in order, and its reply.
+pub(super) type Refusals = Vec<(usize, Bytes)>;
 
 /// What a batch does to a shard.
 pub(super) struct Speculation {
     /// The last entry that was applied then.
     after: Option<LogId>,
-    batch: Batch,
+    /// Without the refused commands.
+    pub(super) batch: Batch,
     pub(super) host: Host,
     pub(super) changes: WriteSet,
     pub(super) replies: Replies,
@@ -29,12 +34,21 @@ impl Speculation {
         mut host: Host,
         map: &dyn OrderedMap,
         after: Option<LogId>,
-        batch: Batch,
-    ) -> Result<Speculation, MapError> {
-        let mut changes = WriteSet::default();
-        let replies = batch.0.iter().map(|command| execute::command(&mut host, map, &mut changes, command));
-        let replies = Replies(replies.collect::<Result<_, _>>()?);
-        Ok(Speculation { after, batch, host, changes, replies })
+        batch: &Batch,
+    ) -> Result<(Speculation, Refusals), MapError> {
+        let (mut changes, mut replies, mut refusals) = (WriteSet::default(), Vec::new(), Refusals::new());
+        for (at, command) in batch.0.iter().enumerate() {
+            match execute::command(&mut host, map, &mut changes, command) {
+                Ok(reply) => replies.push(reply),
+                Err(error) => refusals.push((at, host.refusal(command, &error).ok_or(error)?)),
+            }
+        }
+        let mut batch = batch.clone();
+        if !refusals.is_empty() {
+            let kept = batch.0.iter().enumerate().filter(|(at, _)| refusals.iter().all(|it| it.0 != *at));
+            batch = Batch(kept.map(|(_, command)| command.clone()).collect());
+        }
+        Ok((Speculation { after, batch, host, changes, replies: Replies(replies) }, refusals))
     }
 
     /// Whether it is what this very batch does behind the entry `after`.

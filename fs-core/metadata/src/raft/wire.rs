@@ -4,6 +4,7 @@
 use super::encode;
 use super::types::{Entry, LogId, TypeConfig, Vote, log_id};
 use crate::MetadataError;
+use crate::batch::Batch;
 use bytes::Bytes;
 use drive::log::LogRecord;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -129,6 +130,13 @@ pub(crate) enum Request {
         index: usize,
         request: Bytes,
     },
+    /// Asks whether the receiver could apply all of `batch` after the entry `index`, which the leader cannot. The reply
+    /// is `Done` if so, and `Conflict` if not. Nothing is changed.
+    Compare {
+        shard: ShardId,
+        index: u64,
+        batch: Batch,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -196,6 +204,7 @@ impl Request {
             | Request::Offer { .. }
             | Request::Reserved
             | Request::End { .. }
+            | Request::Compare { .. }
             | Request::InGroup { .. } => true,
             Request::Poll { released: term, .. } | Request::Campaign { term, .. } => *term < NUMBER_MAX,
             Request::Ping { term }

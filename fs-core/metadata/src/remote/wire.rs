@@ -182,7 +182,7 @@ impl From<MapError> for Stopped {
             MapError::Locked(Locked { shard, holder }) => Stopped::Locked { shard, holder },
             MapError::Elsewhere(slot) => Stopped::Elsewhere(slot),
             MapError::Away(why) => Stopped::Away(why),
-            MapError::Broken(why) => Stopped::Broken(why),
+            MapError::Broken(why) | MapError::Inconsistent(why) => Stopped::Broken(why),
             MapError::Absent => Stopped::Away("the shard's metadata store is remote".to_owned()),
         }
     }

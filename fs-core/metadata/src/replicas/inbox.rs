@@ -84,6 +84,7 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             promise_leader(shard, step.term);
             replica(voter, shard)?.on_snapshot(from, step).await
         }
+        Request::Compare { shard, index, batch } => replica(voter, shard)?.on_compare(index, batch).await,
         Request::Offer { .. } | Request::Reserved | Request::End { .. } | Request::InGroup { .. } => {
             return Err("malformed Raft message: unknown request".to_owned());
         }

@@ -15,7 +15,6 @@ use crate::stores::{self, Shared, Stores};
 use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, log_replicas, raft};
 use bytes::Bytes;
 use env::answer_and_go_on;
-use futures_util::future::join;
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -389,19 +388,18 @@ impl Running {
         }
     }
 
-    /// Has `batch` written to the log, run meanwhile, and applied. `None`: its tenure ended first.
+    /// Has `batch` screened, written to the log, and applied. `None`: its tenure ended first.
     async fn write(&self, batch: Batch, fence: Option<&Fence>) -> Result<Option<Replies>, MetadataError> {
         if let Some(replica) = &self.replica {
             let Some(fence) = fence else { return Ok(None) };
             return replica.write(batch, fence).await;
         }
-        let written = self.raft.client_write(batch.clone());
-        let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
-            Box::pin(async move { applier.speculate(batch) })
+        let screening = self.raft.with_state_machine(move |applier: &mut Applier| {
+            Box::pin(async move { applier.screen(batch).await })
         });
-        // In this order, so that the log's write starts first. The write reports if Raft has ended.
-        let (written, _) = join(written, run).await;
-        Ok(Some(written.map_err(stopped)?.data))
+        let screened = screening.await.map_err(stopped)?;
+        let written = self.raft.client_write(screened.batch.clone()).await.map_err(stopped)?;
+        Ok(Some(screened.replies(written.data)))
     }
 
     /// Asks for the store to be synced and the log to be purged.

@@ -136,8 +136,8 @@ impl Filling<'_> {
                 self.waiting.push(done);
                 Ok(())
             }
-            // Only complete replicas are promoted. Dropping the channel refuses the request.
-            Step::HandOver { .. } => Ok(()),
+            // Only complete replicas are read or promoted. Dropping the channel refuses the request.
+            Step::Read { .. } | Step::HandOver { .. } => Ok(()),
         }
     }
 

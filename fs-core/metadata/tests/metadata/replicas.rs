@@ -9,4 +9,5 @@ mod journal;
 mod network;
 mod scenarios;
 mod seeds;
+mod undecodable;
 mod workload;

@@ -9,6 +9,7 @@ mod kills;
 mod lives;
 mod log_replicas;
 mod stores;
+mod undecodable;
 mod versions;
 
 use bytes::Bytes;

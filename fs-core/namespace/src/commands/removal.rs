@@ -135,8 +135,8 @@ fn remove_record(work: &mut Work<'_>, slot: Slot, key: &[u8], value: &Bytes) -> 
         }
         COPY => work.lose(slot).held += Preserved::decode(value)?.held,
         kind::STRIPE => {
-            let id =
-                keys::parse_inode(key).ok_or_else(|| MapError::Broken("a stripe without number".into()))?;
+            let id = keys::parse_inode(key)
+                .ok_or_else(|| MapError::Inconsistent("a stripe without number".into()))?;
             let stripe = Stripe::decode(value)?;
             work.lose(slot).add_live(&stripe);
             let garbage = Stripe { pieces: 0, live: 0, ..stripe };

@@ -50,7 +50,8 @@ pub(crate) fn entries(read: &Reader<'_>, ino: InodeId) -> Result<Vec<(Name, Inod
     let (from, to) = keys::streams(read.file(ino));
     let mut found = Vec::new();
     read.map.scan(&from, &to, &mut |key, value| {
-        let name = keys::system_name(key).ok_or_else(|| MapError::Broken("a stream has no name".into()));
+        let name =
+            keys::system_name(key).ok_or_else(|| MapError::Inconsistent("a stream has no name".into()));
         found.push(name.and_then(|name| Ok((name, Stream::decode(value)?.ino))));
         true
     })?;

@@ -40,8 +40,8 @@ fn values(read: &Reader<'_>, file: FileId) -> Result<Vec<(Name, SystemValue)>, M
     let (from, to) = keys::systems(file);
     let mut found = Vec::new();
     read.map.scan(&from, &to, &mut |key, value| {
-        let name =
-            keys::system_name(key).ok_or_else(|| MapError::Broken("a system attribute has no name".into()));
+        let name = keys::system_name(key)
+            .ok_or_else(|| MapError::Inconsistent("a system attribute has no name".into()));
         found.push(name.and_then(|name| Ok((name, SystemValue::decode(value)?))));
         true
     })?;
@@ -180,7 +180,7 @@ fn page(
             let is_directory = kind == FileKind::Directory;
             let name = if is_directory { listed.strip_suffix(b"/") } else { Some(listed) };
             let name = name.and_then(|name| Name::new(name.to_vec()).ok());
-            let name = name.ok_or_else(|| MapError::Broken("an entry's key has no name".into()))?;
+            let name = name.ok_or_else(|| MapError::Inconsistent("an entry's key has no name".into()))?;
             Ok(Named { name, file: read.file(ino), found: None, holder, is_directory })
         });
         if !matches!(&named, Ok(named) if system::is_hidden(holder, &named.name)) {

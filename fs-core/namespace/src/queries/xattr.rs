@@ -87,15 +87,14 @@ pub fn list(map: &dyn OrderedMap, cred: &Cred, file: FileId) -> Answer<Vec<Xattr
 pub(crate) fn names(read: &Reader<'_>, ino: InodeId) -> Result<Vec<XattrName>, MapError> {
     let (from, to) = keys::xattrs(read.file(ino));
     let mut names = Vec::new();
-    let mut broken = false;
+    let mut outcome = Ok(());
     read.map.scan(&from, &to, &mut |key, value| {
-        match (keys::xattr_name(key), Xattr::decode(value)) {
-            (Some(name), Ok(_)) => names.push(name),
-            _ => broken = true,
-        }
-        !broken
+        let name =
+            keys::xattr_name(key).ok_or_else(|| MapError::Inconsistent("an attribute has no name".into()));
+        outcome = Xattr::decode(value).and(name).map(|name| names.push(name));
+        outcome.is_ok()
     })?;
-    if broken { Err(MapError::Broken("an extended attribute cannot be read".into())) } else { Ok(names) }
+    outcome.map(|()| names)
 }
 
 /// Whether a write of `cred` makes privileges of the file fall: setuid, setgid, capabilities.

@@ -27,7 +27,8 @@ pub(super) fn count(work: &mut Work<'_>, slot: Slot) -> Step<Reply> {
     let from = live::inode(work.file(InodeId::new(slot, first)));
     let (mut found, mut records) = (Vec::new(), 0u32);
     work.map.scan(&from, &live::all_of(work.fs, slot, kind::INODE).1, &mut |key, value| {
-        let file = live::parse_inode(key).ok_or_else(|| MapError::Broken("an inode has no number".into()));
+        let file =
+            live::parse_inode(key).ok_or_else(|| MapError::Inconsistent("an inode has no number".into()));
         found.push(file.and_then(|file| {
             let inode = Inode::decode(value)?;
             records = records.saturating_add(inode.xattrs);

@@ -26,7 +26,7 @@ fn records<K, R: Record>(
 ) -> Answer<Vec<(K, R)>> {
     let mut found = Vec::new();
     map.scan(&from, &to, &mut |key, value| {
-        let key = parse(key).ok_or_else(|| MapError::Broken("a key of quotas does not parse".into()));
+        let key = parse(key).ok_or_else(|| MapError::Inconsistent("a key of quotas does not parse".into()));
         found.push(key.and_then(|key| Ok((key, R::decode(value)?))));
         true
     })?;

@@ -52,7 +52,7 @@ pub(super) fn encode(inode: &Inode) -> Bytes {
 }
 
 pub(super) fn decode(value: &[u8]) -> Result<Inode, MapError> {
-    let broken = |why: String| MapError::Broken(format!("inode record: {why}"));
+    let broken = |why: String| MapError::Inconsistent(format!("inode record: {why}"));
     let (mut inode, flags, parent, project, tagged): (Inode, u32, u64, u32, Vec<(u8, Bytes)>) =
         decode_as(VERSION, value)?;
     let parent = (parent != 0).then_some(InodeId(parent));
@@ -68,7 +68,7 @@ pub(super) fn decode(value: &[u8]) -> Result<Inode, MapError> {
                 let time = postcard::from_bytes::<Time>(&bytes);
                 inode.extension.windows_ctime = Some(time.map_err(|error| broken(error.to_string()))?);
             }
-            _ => return Err(broken(format!("unknown extension {tag}"))),
+            _ => return Err(MapError::Broken(format!("inode record: unknown extension {tag}"))),
         }
     }
     Ok(inode)

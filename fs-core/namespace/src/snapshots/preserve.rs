@@ -74,8 +74,10 @@ impl Preserver {
             return Err(failure);
         }
         // A delayed command may meet a tree that is partly trimmed. That is no damage.
-        if matches!(result, Err(Stop::Map(MapError::Broken(_)) | Stop::Inconsistent(_)))
-            && self.mode.get() != Mode::Reclaiming
+        if matches!(
+            result,
+            Err(Stop::Map(MapError::Broken(_) | MapError::Inconsistent(_)) | Stop::Inconsistent(_))
+        ) && self.mode.get() != Mode::Reclaiming
             && self.state(work.map).is_ok_and(|state| state.retired)
         {
             return Err(FsError::Stale.into());

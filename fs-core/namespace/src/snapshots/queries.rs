@@ -55,7 +55,7 @@ impl Catalog {
 }
 
 fn broken() -> MapError {
-    MapError::Broken("a snapshot's key does not parse".to_owned())
+    MapError::Inconsistent("a snapshot's key does not parse".to_owned())
 }
 
 /// Up to `limit` parsed records of a range.

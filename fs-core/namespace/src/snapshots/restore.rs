@@ -121,7 +121,8 @@ fn restore_inode(
 
 fn restore_extent(work: &mut Work<'_>, key: &[u8], live: Option<Extent>, old: Option<Extent>) -> Step<()> {
     let place = keys::parse_inode(key).zip(keys::extent_offset(key));
-    let (file, offset) = place.ok_or_else(|| MapError::Broken("an extent's key has no offset".into()))?;
+    let (file, offset) =
+        place.ok_or_else(|| MapError::Inconsistent("an extent's key has no offset".into()))?;
     if let Some(extent) = live {
         let run = Run { offset, extent };
         work.take_run(file.ino, &run);

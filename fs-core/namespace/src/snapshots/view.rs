@@ -222,7 +222,7 @@ fn copies(map: &dyn OrderedMap, number: u32, page: &mut Page) -> Result<Copies, 
         !is_full
     })?;
     if is_broken {
-        return Err(MapError::Broken("the key of a copy does not parse".to_owned()));
+        return Err(MapError::Inconsistent("the key of a copy does not parse".to_owned()));
     }
     if is_full {
         page.end_with(&copies);

@@ -1,4 +1,4 @@
-//! Commands run while their entry is written: once, and unseen until it is durable.
+//! Commands run before their entry is written: once, and unseen until it is durable.
 
 use crate::shard::cluster::{Cluster, close};
 use crate::shard::counter::{Counter, add, total};

@@ -1,0 +1,119 @@
+//! An undecodable record costs its commands if all voters have it, and its store if only one has it.
+
+use crate::replicas::cluster::Cluster;
+use crate::replicas::journal;
+use bytes::Bytes;
+use drive::log::DriveLog;
+use drive::map::DriveMap;
+use env::Workers;
+use futures_util::FutureExt;
+use map::{Machine, MapError, OrderedMapMut};
+use metadata::{Member, MetadataError, ShardConfig, Tenure};
+use std::sync::Arc;
+use std::time::Duration;
+use types::{NEWEST_VERSION, ShardId};
+
+const VOTERS: [u64; 3] = [1, 2, 3];
+const REFUSED: &[u8] = b"refused";
+
+/// The command `[key]` increments a counter of one byte. `[key, mask]` clears it, but leaves it undecodable on the
+/// voters whose bits are in the mask.
+struct Counters {
+    voter: u64,
+}
+
+impl Machine for Counters {
+    fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {
+        let key = &command[..1];
+        let value: Vec<u8> = match (command.get(1), map.get(key)?.as_deref()) {
+            (Some(mask), _) if *mask & (1_u8 << self.voter) != 0 => Vec::new(),
+            (Some(_), _) => vec![0],
+            (None, None) => vec![1],
+            (None, Some([count])) => vec![count + 1],
+            (None, Some(_)) => return Err(MapError::Inconsistent("no counter".to_owned())),
+        };
+        map.put(key, value.clone().into());
+        Ok(value.into())
+    }
+
+    fn refusal(&self) -> Option<Bytes> {
+        Some(Bytes::from_static(REFUSED))
+    }
+
+    fn newest_version(&self) -> u32 {
+        NEWEST_VERSION
+    }
+}
+
+fn configs(voter: u64, shards: u16, drive: (&DriveLog, &DriveMap), workers: &Workers) -> Vec<ShardConfig> {
+    let mut configs = journal::configs(voter, shards, drive, workers);
+    for config in &mut configs {
+        config.machine = Arc::new(Counters { voter });
+    }
+    configs
+}
+
+type Owner = (u64, Tenure);
+
+fn started() -> (Cluster, Owner) {
+    let mut cluster = Cluster::new(1, 3, 1, configs);
+    for voter in VOTERS {
+        cluster.start(voter, true).unwrap();
+    }
+    let owner = cluster.tenure();
+    let shard = owner.1.member(ShardId(0)).unwrap();
+    cluster.run(owner.0, async move { shard.raise_cluster_version(NEWEST_VERSION).await }).unwrap();
+    (cluster, owner)
+}
+
+fn submit(cluster: &mut Cluster, (voter, tenure): &Owner, command: &[u8]) -> Result<Vec<u8>, MetadataError> {
+    let (shard, command) = (tenure.member(ShardId(0)).unwrap(), Bytes::copy_from_slice(command));
+    cluster.run(*voter, async move { shard.submit(command, false).await }).map(|reply| reply.to_vec())
+}
+
+fn stopped_voters(cluster: &mut Cluster) -> Vec<u64> {
+    cluster.wait(Duration::from_secs(3));
+    let has_stopped = |voter: &u64| {
+        let set = cluster.set(*voter);
+        set.stopped().now_or_never().is_some()
+    };
+    VOTERS.into_iter().filter(has_stopped).collect()
+}
+
+#[test]
+fn a_record_that_is_damaged_on_all_voters_stops_none_and_no_restart() {
+    let (mut cluster, owner) = started();
+    submit(&mut cluster, &owner, &[b'a', 0xff]).unwrap();
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), REFUSED);
+    assert_eq!(submit(&mut cluster, &owner, b"b").unwrap(), [1]);
+    assert!(stopped_voters(&mut cluster).is_empty());
+    drop(owner);
+    VOTERS.into_iter().for_each(|voter| cluster.crash(voter));
+    VOTERS.into_iter().for_each(|voter| cluster.start(voter, false).unwrap());
+    let owner = cluster.tenure();
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), REFUSED);
+    assert_eq!(submit(&mut cluster, &owner, b"b").unwrap(), [2]);
+    assert!(stopped_voters(&mut cluster).is_empty());
+}
+
+#[test]
+fn a_follower_that_alone_has_the_damage_stops_and_skips_no_command() {
+    let (mut cluster, owner) = started();
+    let follower = owner.0 % 3 + 1;
+    submit(&mut cluster, &owner, &[b'a', 1 << follower]).unwrap();
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [1]);
+    assert_eq!(stopped_voters(&mut cluster), [follower]);
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [2]);
+}
+
+#[test]
+fn a_leader_that_alone_has_the_damage_leaves_the_record_to_the_others() {
+    let (mut cluster, owner) = started();
+    let leader = owner.0;
+    submit(&mut cluster, &owner, &[b'a', 1 << leader]).unwrap();
+    assert!(submit(&mut cluster, &owner, b"a").is_err());
+    assert_eq!(stopped_voters(&mut cluster), [leader]);
+    let others: Vec<u64> = VOTERS.into_iter().filter(|voter| *voter != leader).collect();
+    let successor = cluster.tenure_among(&others);
+    assert_eq!(submit(&mut cluster, &successor, b"a").unwrap(), [1]);
+}
