@@ -1,4 +1,4 @@
-//! Raises an alert for each file whose metadata this owner has found inconsistent, and for each of its background
+//! Raises an alert for each file or record that this owner has found inconsistent, and for each of its background
 //! jobs that keeps failing.
 
 use frontend::{Frontend, JobFailure};
@@ -17,9 +17,17 @@ pub(crate) async fn watch(files: Weak<Frontend>) {
         let mut now = Held::default();
         for path in files.maintenance().inconsistent_files().await {
             let message = format!(
-                "a change of {path:?} was refused, because the metadata are inconsistent; run `plexus fsck`"
+                "the metadata of {path:?} are inconsistent: requests for it can fail, and snapshots lack the data that \
+                 it cannot store; run `plexus fsck`"
             );
             now.raise("metadata_inconsistent", format!("file {path:?}"), Severity::Critical, message);
+        }
+        for key in files.maintenance().undecodable_keys() {
+            let subject = format!("record {}", hex::encode(key));
+            let message = format!(
+                "the metadata {subject} cannot be decoded: requests that need it fail; run `plexus fsck`"
+            );
+            now.raise("metadata_inconsistent", subject, Severity::Critical, message);
         }
         for failure in files.maintenance().failing_jobs() {
             let Some(subject) = subject_of(&files, &failure).await else { continue };

@@ -12,6 +12,7 @@ use crate::inode::locks::LockTable;
 use crate::inode::name_locks::NameLocks;
 use crate::inode::opens::Opens;
 use crate::maintenance::{self, MaintenanceState};
+use crate::metadata_read::{Undecodable, read};
 use crate::ops::Counted;
 use crate::owners::holds::Holds;
 use crate::owners::peers::PeerState;
@@ -135,6 +136,7 @@ pub struct Core {
     pub(crate) counted: AsyncMutex<Option<Counted>>,
     /// Space usage of files.
     pub(crate) ledger: Ledger,
+    pub(crate) undecodable: Arc<Undecodable>,
     services: Services,
     /// Dropped with the frontend, which stops the background work.
     _running: oneshot::Sender<Infallible>,
@@ -165,8 +167,13 @@ impl Frontend {
         random: &dyn Random,
         frees_early: bool,
     ) -> Result<Frontend, FsError> {
+        let undecodable = Arc::new(Undecodable::default());
         let ((reclaim, inheritance), removals) = {
-            let view = shards.view(Locking::Nobody);
+            let view = undecodable.skipping_view(shards.view(Locking::Nobody));
+            if options.owners.is_first() {
+                // Only this read reports a damaged record of a filesystem's name: the others use its twin.
+                read(&view, namespace::queries::inode::filesystems).await?;
+            }
             (
                 ReclaimState::load(&*shards, &view, &options).await?,
                 Arc::new(RemovalState::recall(&view).await?),
@@ -212,6 +219,7 @@ impl Frontend {
             spread: Spread::default(),
             counted: AsyncMutex::default(),
             ledger: Ledger::default(),
+            undecodable,
             services,
             _running: running,
         }));

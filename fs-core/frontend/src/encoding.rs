@@ -138,6 +138,10 @@ pub struct Compressed {
 
 impl Encodings<'_> {
     pub(crate) async fn load_encodings(self) -> Result<(), FsError> {
+        if self.core.query_stale(encoding::all_settings).await.is_err() {
+            // Undecodable settings may have a key. Writes must read them, and fail, instead of storing plain data.
+            self.state.expect_any(true);
+        }
         for (_, settings) in self.all_encodings().await? {
             self.state.expect_any(settings.key.is_some());
             if settings.is_converting {
@@ -147,13 +151,13 @@ impl Encodings<'_> {
         Ok(())
     }
 
-    /// The settings of all filesystems that have any.
+    /// The settings of all filesystems that have any, unless they are undecodable.
     ///
     /// # Errors
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn all_encodings(&self) -> Result<Vec<(FsId, Settings)>, FsError> {
-        self.core.query_stale(encoding::all_settings).await
+        self.core.query_decodable(encoding::all_settings).await
     }
 
     /// Whether a filesystem's new data are encrypted.

@@ -1,6 +1,7 @@
 //! Queries for where data is stored, used by operators and by rebuild.
 
 use crate::{Frontend, PlacedStripe};
+use map::OrderedMap;
 use namespace::queries::content::{Place, locate};
 use namespace::queries::pending::{self, StripeAt};
 use namespace::queries::{accounts, inode};
@@ -83,10 +84,10 @@ impl Frontend {
         from: StripeId,
         page: usize,
     ) -> Result<(Vec<PlacedStripe>, Option<StripeId>), FsError> {
-        let (found, end) = self
-            .peers()
-            .read_run(InodeId(from.0).slot(), |map| pending::live_stripes(map, fs, from, page))
-            .await?;
+        let look = |map: &dyn OrderedMap| {
+            self.undecodable.skip(map, |map| pending::live_stripes(map, fs, from, page))
+        };
+        let (found, end) = self.peers().read_run(InodeId(from.0).slot(), look).await?;
         let next = match found.last().filter(|_| found.len() >= page) {
             Some((last, _)) => last.0.checked_add(1),
             None => end.map(|slot| InodeId::new(slot, 0).0),
@@ -109,7 +110,7 @@ impl Frontend {
             found.get(page - 1).and_then(|(last, _)| last.0.checked_add(1)).map(StripeId)
         };
         if self.owners().is_alone() {
-            let found = self.query_stale(|map| pending::live_stripes(map, fs, first, page)).await?;
+            let found = self.query_decodable(|map| pending::live_stripes(map, fs, first, page)).await?;
             let next = after_full(&found);
             return Ok((found, next));
         }
@@ -117,7 +118,7 @@ impl Frontend {
         let slot = InodeId(first.0).slot();
         let start = |slot| StripeId(InodeId::new(slot, 0).0);
         let after = Some(StripeAt { fs, stripe: start(slot).max(StripeId(first.0.saturating_sub(1))) });
-        let found = self.query_stale(|map| pending::live_in(map, slot, after, page)).await?;
+        let found = self.query_decodable(|map| pending::live_in(map, slot, after, page)).await?;
         let own = found.into_iter().filter(|(at, _)| at.fs == fs);
         let found: Vec<(StripeId, Stripe)> = own.map(|(at, record)| (at.stripe, record)).collect();
         let mut next = after_full(&found);

@@ -2,6 +2,9 @@
 //! to change; `split_directory` has the exception.
 
 mod split_directory;
+mod undecodable;
+
+pub(crate) use undecodable::Undecodable;
 
 use crate::Frontend;
 use crate::View;
@@ -202,6 +205,7 @@ impl Frontend {
         torn: usize,
         query: &dyn Fn(&dyn OrderedMap) -> Answer<()>,
     ) -> Result<Glance<()>, Stop> {
+        let query = |map: &dyn OrderedMap| self.undecodable.report(map, query);
         if !attempt.recorded {
             let hiding = self.removals().state.hide(&attempt.views);
             let found = self.snapshots().query(&hiding, query);
@@ -267,7 +271,7 @@ impl Frontend {
     ) -> Result<T, Stop> {
         let look = |map: &dyn OrderedMap| {
             let hiding = self.removals().state.hide(map);
-            let found = self.snapshots().query(&hiding, &query);
+            let found = self.snapshots().query(&hiding, |map| self.undecodable.report(map, &query));
             if hiding.is_undecided() { Ok(None) } else { found.map(Some) }
         };
         fetching(&self.shards.view(locking), look).await?.ok_or(Stop::Away)
@@ -278,7 +282,8 @@ impl Frontend {
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
-        fetching(&self.shards.view(Locking::AllOthers(None)), query).await
+        let view = self.shards.view(Locking::AllOthers(None));
+        fetching(&view, move |map| self.undecodable.report(map, &query)).await
     }
 
     /// Like [`Self::query`], for queries that probably need several shards. The shards are read one after
@@ -359,7 +364,15 @@ impl Frontend {
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, FsError> {
-        read(&self.stale_view(), query).await
+        read(&self.stale_view(), move |map| self.undecodable.report(map, &query)).await
+    }
+
+    /// Like [`Self::query_stale`], for finding work: it [skips](Undecodable::skip) undecodable records.
+    pub(crate) async fn query_decodable<T>(
+        &self,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+    ) -> Result<T, FsError> {
+        read(&self.stale_view(), move |map| self.undecodable.skip(map, &query)).await
     }
 
     /// Like [`Self::stale_view`], but takes every shard's snapshot now instead of on first read.

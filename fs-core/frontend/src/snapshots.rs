@@ -36,19 +36,22 @@ pub use restore::RestoreError;
 pub(crate) use receive::ReplicaCall;
 pub(crate) use sweep::run;
 
+use crate::metadata_read::Undecodable;
 use crate::owners::peers::Notice;
 use crate::removals::RemovalProgress;
 use map::{MapError, OrderedMap};
 use namespace::queries::{Answer, QueryError};
+use namespace::records::Record;
 use namespace::replica::{LANES, Role};
 use namespace::snapshots::queries::{Catalog, catalog};
-use namespace::snapshots::{Origin, SnapshotView};
+use namespace::snapshots::records::State;
+use namespace::snapshots::{Origin, SnapshotView, keys};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
-use types::{FsError, FsId, Time};
+use types::{FsError, FsId, Slot, Time};
 
 crate::core::service! {
     /// Snapshots and clones.
@@ -176,12 +179,24 @@ impl SnapshotState {
     }
 }
 
+/// A filesystem's catalog without its undecodable snapshots and schedules.
+fn decodable_catalog(undecodable: &Undecodable, map: &dyn OrderedMap, fs: FsId) -> Answer<Catalog> {
+    undecodable.retry(catalog(map, fs).map_err(QueryError::Map), map, |decodable| {
+        let (mut found, key) = (catalog(decodable, fs)?, keys::state(fs, Slot(0)));
+        if decodable.get(&key)? != map.get(&key)? {
+            // Without its state, a replica or a half-restored filesystem would pass for a live one. All copies are equal.
+            found.state = State::decode(&map.get(&keys::state(fs, Slot(u16::MAX)))?.unwrap_or_default())?;
+        }
+        Ok(found)
+    })
+}
+
 impl Snapshots<'_> {
     /// Reads all catalogs at the start, and hides the filesystems whose restore was interrupted.
     pub(crate) async fn load_snapshots(self) -> Result<(), FsError> {
         for fs in self.filesystems_with_stripes().await? {
-            let found =
-                self.core.unlocked(|| self.core.query_with_removed(|map| Ok(catalog(map, fs)?))).await?;
+            let look = |map: &dyn OrderedMap| decodable_catalog(&self.core.undecodable, map, fs);
+            let found = self.core.unlocked(|| self.core.query_with_removed(look)).await?;
             if found.state.restore.is_some() {
                 self.hide_for_restore(fs);
             }
@@ -218,7 +233,7 @@ impl Snapshots<'_> {
     async fn read_catalog(self, fs: FsId) -> Result<Arc<Catalog>, FsError> {
         let look = |map: &dyn OrderedMap| {
             let exists = map.get(&namespace::keys::filesystem(fs))?.is_some();
-            Ok(exists.then_some(catalog(map, fs)?))
+            Ok(exists.then_some(decodable_catalog(&self.core.undecodable, map, fs)?))
         };
         let found = self.core.unlocked(|| self.core.query_with_removed(look)).await?.map(Arc::new);
         if let Some(found) = &found {

@@ -282,7 +282,8 @@ impl<'a> Tier<'a> {
     }
 
     pub(crate) async fn load_tier_policies(self) -> Result<(), FsError> {
-        let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
+        let look = |map: &dyn map::OrderedMap| self.core.undecodable.skip(map, queries::policies);
+        let policies = self.core.unlocked(|| self.core.query_with_removed(look)).await?;
         if !policies.is_empty() {
             self.state.reads.get_or_init(|| table(READS_MAX));
         }

@@ -3,6 +3,7 @@
 
 use crate::Frontend;
 use crate::metadata_read::read;
+use map::OrderedMap;
 use namespace::queries::accounts;
 use namespace::records::Account;
 use parking_lot::Mutex;
@@ -190,7 +191,9 @@ impl Frontend {
         } else {
             let view = self.stale_view();
             for slot in slots {
-                sums.set(slot, read(&view, |map| accounts::of_slot(map, slot)).await?);
+                let look =
+                    |map: &dyn OrderedMap| self.undecodable.skip(map, |map| accounts::of_slot(map, slot));
+                sums.set(slot, read(&view, look).await?);
             }
         }
         unread.has_been();
@@ -205,10 +208,9 @@ impl Frontend {
         *sums = Sums::default();
         let mut from = Some(Slot(0));
         while let Some(slot) = from {
-            let (found, next) = self
-                .peers()
-                .read_owned(&self.stale_view(), |map| accounts::of_slots(map, slot, SLOTS))
-                .await?;
+            let look =
+                |map: &dyn OrderedMap| self.undecodable.skip(map, |map| accounts::of_slots(map, slot, SLOTS));
+            let (found, next) = self.peers().read_owned(&self.stale_view(), look).await?;
             found.into_iter().for_each(|(slot, account)| sums.set(slot, account));
             from = next;
         }

@@ -34,6 +34,7 @@ pub mod snapshots;
 mod split;
 mod stored;
 pub mod tier;
+pub mod undecodable;
 mod version;
 
 pub use batch::{BatchStep, Reservation};

@@ -94,19 +94,23 @@ impl Session {
         if rights.attr.kind == FileKind::Directory && rights.granted != AccessMask::EXECUTE {
             return Err(Errno::ACCESS.into());
         }
-        let page = |max: usize| {
-            self.vfs.readdir(&self.ctx, ReadDir { dir, after, limit: limit.min(max) as u32, attrs: true })
-        };
-        let page = match within(self.timeout, page(READDIR_ENTRIES_MAX)).await? {
-            Err(FsError::Io) => self.reply(page(SHORT_PAGE)).await?,
-            outcome => outcome.map_err(errors::errno)?,
-        };
-        let mut entries = Vec::with_capacity(page.entries.len());
-        for entry in &page.entries {
-            let stat = self.key.stat(entry.attr.as_ref().ok_or(Errno::ACCESS)?);
-            entries.push((OsString::from_vec(entry.name.as_bytes().to_vec()), stat));
+        let mut entries = Vec::new();
+        // An empty result ends the listing, and an entry whose inode is damaged is left out.
+        while entries.is_empty() && *cursor != END_OF_LISTING {
+            let after = Cookie(*cursor);
+            let page = |max: usize| {
+                self.vfs.readdir(&self.ctx, ReadDir { dir, after, limit: limit.min(max) as u32, attrs: true })
+            };
+            let page = match within(self.timeout, page(READDIR_ENTRIES_MAX)).await? {
+                Err(FsError::Io) => self.reply(page(SHORT_PAGE)).await?,
+                outcome => outcome.map_err(errors::errno)?,
+            };
+            for entry in &page.entries {
+                let Some(attr) = &entry.attr else { continue };
+                entries.push((OsString::from_vec(entry.name.as_bytes().to_vec()), self.key.stat(attr)));
+            }
+            *cursor = page.entries.last().filter(|_| !page.end).map_or(END_OF_LISTING, |last| last.cookie.0);
         }
-        *cursor = page.entries.last().filter(|_| !page.end).map_or(END_OF_LISTING, |last| last.cookie.0);
         Ok(entries)
     }
 }

@@ -156,7 +156,9 @@ impl Maintenance<'_> {
             let now = self.core.clock.now();
             let changing = (!age.is_zero()).then(|| (before(now, age), now));
             let look = Look { fs, slot, bytes: most - bytes, longest: most, extents: LOOK, changing };
-            let (found, next) = self.core.query_stale(|map| runs(map, &look, from)).await?;
+            let (mut found, next) = self.core.query_decodable(|map| runs(map, &look, from)).await?;
+            // A refused move would hold up the other files of its stripe.
+            found.retain(|run| !self.core.undecodable.affects(FileId { fs, ino: run.ino }));
             let length = found.iter().map(Run::length).sum::<usize>();
             pace.step(length / 2).await;
             bytes += length;

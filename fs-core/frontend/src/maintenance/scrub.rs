@@ -114,7 +114,7 @@ async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, 
         let mut at = Frontend(core).maintenance().begin_slot(slot, at);
         loop {
             let Some(this) = weak.upgrade().map(Frontend) else { return Ok(false) };
-            let page = this.query_stale(|map| pending::live_in(map, slot, at.after, PAGE)).await;
+            let page = this.query_decodable(|map| pending::live_in(map, slot, at.after, PAGE)).await;
             // A slot with unreadable records does not hold up the others.
             if matches!(page, Err(FsError::Io)) {
                 result = Err(FsError::Io);
@@ -198,7 +198,7 @@ impl Maintenance<'_> {
         let (slots, total) = found.await?;
         let (mut due, mut left, mut oldest) = (Vec::new(), 0, Some(now));
         {
-            let view = self.core.stale_view();
+            let view = self.core.undecodable.skipping_view(self.core.stale_view());
             for &(slot, stored) in &slots {
                 let at = read(&view, |map| pending::scrub(map, slot)).await?;
                 oldest = oldest.min(at.whole);

@@ -6,6 +6,7 @@ use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
 use namespace::queries::system::{self, From, Named};
 use namespace::records::{Inode, SystemValue};
+use namespace::undecodable::is_inconsistent;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{FileId, FsError, InodeId, Name};
 use vfs::{Ctx, List, ListEntry, ListReply};
@@ -21,7 +22,13 @@ pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<List
         let look = || async {
             let at = From { from: &from, past, limit };
             let value = request.value.as_ref();
-            let look = |map: &dyn OrderedMap| system::list(map, &ctx.cred, request.dir, at, value, near);
+            let look = |map: &dyn OrderedMap| {
+                let first = system::list(map, &ctx.cred, request.dir, at, value, near);
+                // After damage the inodes are read one by one, so that each costs only its own entry.
+                fe.undecodable.retry(first, map, |map| {
+                    system::list(map, &ctx.cred, request.dir, at, value, |_, _| false)
+                })
+            };
             let (named, end) = fe.query_page(look).await?;
             let next = named.last().map(|last| last.listed().collect());
             let entries: Vec<Result<ListEntry, (Name, FileId)>> = named
@@ -50,6 +57,15 @@ pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<List
     }
 }
 
+/// Fails with [`FsError::Io`] unless the inode, or its system attribute `value`, is undecodable.
+pub(super) async fn confirm_damage(fe: &Frontend, file: FileId, value: Option<&Name>) -> Result<(), FsError> {
+    let look = |map: &dyn OrderedMap| {
+        let found = system::of(map, file, value);
+        if is_inconsistent(&found) { Ok(true) } else { found.map(|_| false) }
+    };
+    if fe.unlocked(|| fe.query_across(look)).await? { Ok(()) } else { Err(FsError::Io) }
+}
+
 impl Frontend {
     pub(super) fn share_shard(&self, one: InodeId, other: InodeId) -> bool {
         self.shards.shard_of(one.slot()) == self.shards.shard_of(other.slot())
@@ -61,8 +77,8 @@ impl Frontend {
         ListEntry { name, attr, value }
     }
 
-    /// Reads an entry whose inode is in another shard. Returns `None` if the name has been removed since, and
-    /// the new file if it has been replaced.
+    /// Reads an entry whose inode is in another shard. Returns `None` if the name has been removed since or the
+    /// inode is undecodable, and the new file if it has been replaced.
     async fn read_remote_entry(
         &self,
         dir: FileId,
@@ -76,6 +92,7 @@ impl Frontend {
             };
             match self.read_stable(look).await {
                 Err(FsError::Stale) => {}
+                Err(FsError::Io) => return confirm_damage(self, file, value).await.map(|()| None),
                 found => return found.map(Some),
             }
             let now = self.unlocked(|| self.query_across(|map| directory::named(map, dir, &name))).await?;

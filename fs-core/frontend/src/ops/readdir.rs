@@ -18,8 +18,13 @@ pub(crate) async fn readdir(fe: &Frontend, ctx: &Ctx, request: ReadDir) -> Resul
     loop {
         let near = |holder, ino| request.attrs && fe.share_shard(holder, ino);
         let list = || async {
-            let look =
-                |map: &dyn OrderedMap| directory::list(map, &ctx.cred, request.dir, after, limit, near);
+            let look = |map: &dyn OrderedMap| {
+                let first = directory::list(map, &ctx.cred, request.dir, after, limit, near);
+                // After damage the inodes are read one by one, so that each costs only its own attributes.
+                fe.undecodable.retry(first, map, |map| {
+                    directory::list(map, &ctx.cred, request.dir, after, limit, |_, _| false)
+                })
+            };
             let (mut listed, end) = fe.query_page(look).await?;
             for entry in &mut listed {
                 entry.attr = entry.attr.take().map(|attr| fe.with_dirty_data(attr));
@@ -37,7 +42,7 @@ pub(crate) async fn readdir(fe: &Frontend, ctx: &Ctx, request: ReadDir) -> Resul
 }
 
 /// Adds the attributes of entries whose inodes are in another shard than the directory. A name that has been
-/// removed since is left out; one that has been replaced gives the new file.
+/// removed since is left out; one that has been replaced gives the new file. An undecodable inode has none.
 async fn with_attributes(
     fe: &Frontend,
     dir: FileId,
@@ -52,6 +57,7 @@ async fn with_attributes(
                     Some(attr) => Some(attr),
                     None => continue,
                 },
+                Err(FsError::Io) => super::list::confirm_damage(fe, file, None).await.map(|()| None)?,
                 found => Some(found?),
             },
             attr => attr,

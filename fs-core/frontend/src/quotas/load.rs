@@ -92,12 +92,13 @@ impl Quotas<'_> {
         Ok(())
     }
 
-    /// Reads records of quotas, which stay readable while a restore hides the files.
+    /// Reads records of quotas, which stay readable while a restore hides the files. It skips undecodable ones.
     pub(super) async fn read_quotas<T>(
         self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, FsError> {
-        self.core.unlocked(|| self.core.query_with_removed(&query)).await
+        let look = |map: &dyn OrderedMap| self.core.undecodable.skip(map, &query);
+        self.core.unlocked(|| self.core.query_with_removed(look)).await
     }
 
     /// The slots that have any record, or are about to get one.

@@ -72,7 +72,18 @@ async fn count(weak: Weak<Core>, fs: FsId) {
     let counted = async {
         let slots = frontend()?.quotas().slots_in_use().await?;
         for slot in slots {
-            while frontend()?.quotas().count_some(fs, slot).await? {}
+            loop {
+                match frontend()?.quotas().count_some(fs, slot).await {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    // The quotas apply without the rest of this slot, until the next start counts again.
+                    Err(FsError::Io) => {
+                        tracing::warn!(fs = fs.0, slot = slot.0, "damaged metadata keep files out of quotas");
+                        break;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
         }
         frontend()?.quotas().books.lock().get_mut(fs).ok_or(FsError::Stale)?.counting = false;
         Ok(())

@@ -97,7 +97,7 @@ impl Snapshots<'_> {
                     queries::replaced(map, fs)?,
                 ))
             };
-            let (bases, inherited, replaced) = self.core.query_stale(look).await?;
+            let (bases, inherited, replaced) = self.core.query_decodable(look).await?;
             let Some(base) = bases.first() else { continue };
             let of = |fs| all.get(&fs).map(|(it, _)| Usage { inodes: it.inodes, used: it.used });
             let inherited = inherited.or(of(base.fs)).unwrap_or_default();

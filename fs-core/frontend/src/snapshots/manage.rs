@@ -7,6 +7,7 @@ use crate::owners::peers::Upkeep;
 use crate::propose::{run_to_completion, unexpected};
 use crate::writeback::flush::graver;
 use futures_util::StreamExt;
+use namespace::replica::Role;
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::records::Snapshot;
 use namespace::{Action, Reply};
@@ -90,11 +91,31 @@ impl Snapshots<'_> {
         while let Some(flushed) = flushes.next().await {
             result = graver(result, flushed);
         }
+        // A filesystem that becomes a replica would drop the dirty data for good.
+        if result == Err(FsError::Io) && self.state.catalog(fs).state.replication.role != Role::Closing {
+            return Box::pin(self.flush_undamaged_files(fs)).await;
+        }
         result
     }
 
-    /// Takes a snapshot with everything that any owner has acknowledged. For what clients have buffered,
-    /// see the server's `create_snapshot`.
+    /// After a failed write-back: succeeds if only files with damaged metadata fail. Their data stay dirty.
+    async fn flush_undamaged_files(self, fs: FsId) -> Result<(), FsError> {
+        let mut dirty = self.core.inodes.chosen(|state| !state.is_clean());
+        dirty.retain(|active| active.file.fs == fs);
+        for active in dirty {
+            match self.core.write_back().flush(&active).await {
+                Err(FsError::Io) if self.core.maintenance().is_damaged(active.file) => {
+                    let path = self.core.maintenance().name_of_file(active.file).await.unwrap_or_default();
+                    tracing::warn!(path, "snapshots lack the unwritten data of a file with damaged metadata");
+                }
+                flushed => flushed?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a snapshot with everything that any owner has acknowledged, except what a file with damaged metadata
+    /// cannot store. For what clients have buffered, see the server's `create_snapshot`.
     ///
     /// # Errors
     /// [`FsError::Invalid`] for a bad name, [`FsError::Exists`], [`FsError::QuotaExceeded`] if there are too

@@ -12,8 +12,9 @@ use map::OrderedMap;
 use namespace::queries::accounts;
 use namespace::replica::Role;
 use namespace::snapshots::SnapshotAction;
-use namespace::snapshots::queries::changed_keys;
+use namespace::snapshots::queries::{self, changed_keys};
 use namespace::{Action, Reply};
+use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Weak;
 use std::time::Duration;
@@ -23,6 +24,8 @@ use types::{FsError, FsId, Slot};
 const RETRY: Duration = Duration::from_secs(1);
 /// The interval otherwise. It finds commands that took effect after their outcome was reported as unknown.
 const IDLE: Duration = Duration::from_secs(60);
+/// The refused steps after which a round gives a slot up. One damaged copy makes up to 100 steps fail.
+const REFUSALS_MAX: usize = 1000;
 
 pub(crate) async fn run(weak: Weak<Core>) {
     while let Some(this) = weak.upgrade().map(Frontend) {
@@ -36,7 +39,8 @@ pub(crate) async fn run(weak: Weak<Core>) {
                 Ok(false) | Err(FsError::Stale) => {}
                 Err(error) => {
                     tracing::warn!(fs = fs.0, %error, "background work on snapshots failed; will retry");
-                    wait = wait.min(RETRY);
+                    // Damaged metadata stay until they are repaired.
+                    wait = wait.min(if error == FsError::Io { IDLE } else { RETRY });
                 }
             }
         }
@@ -49,6 +53,8 @@ impl Snapshots<'_> {
     /// Does one piece of work for a filesystem. Returns whether there was any.
     async fn maintain_snapshots(self, fs: FsId) -> Result<bool, FsError> {
         let catalog = self.reload_own_catalog(fs).await?;
+        // It lacks an undecodable snapshot, whose copies a sweep would then drop.
+        self.core.query_stale(|map| Ok(queries::catalog(map, fs)?)).await?;
         if catalog.state.retired || catalog.snapshots.iter().any(|(_, snapshot)| snapshot.deleted) {
             // From here on, all owners refuse to read what this catalog has as deleted.
             self.core.peers().await_all_owners().await?;
@@ -65,23 +71,51 @@ impl Snapshots<'_> {
         }
         self.measure_clones(&catalog, fs).await?;
         // The newest first: a snapshot that may still receive copies from a sweep is not forgotten.
-        let Some((number, _)) = catalog.snapshots.iter().rfind(|(_, snapshot)| snapshot.deleted) else {
+        let deleted: Vec<u32> =
+            catalog.snapshots.iter().rev().filter(|it| it.1.deleted).map(|it| it.0).collect();
+        if deleted.is_empty() {
             return self.trim_retired(&catalog, fs).await;
-        };
-        let number = *number;
-        let older = catalog.kept().map(|(other, _)| other).rfind(|other| *other < number).unwrap_or(0);
-        let slots = self.slots_with_copies(fs, number..number + 1).await?;
-        if slots.is_empty() {
-            self.change_catalog(fs, SnapshotAction::Forget { number }).await?;
-            tracing::info!(fs = fs.0, number, "deleted snapshot fully reclaimed");
         }
-        for slot in slots {
-            self.in_steps(fs, true, |from| {
-                Action::Snapshot(SnapshotAction::Sweep { slot, number, older, from })
-            })
-            .await?;
+        let mut is_whole = true;
+        for number in deleted {
+            let older = catalog.kept().map(|(other, _)| other).rfind(|other| *other < number).unwrap_or(0);
+            let slots = self.slots_with_copies(fs, number..number + 1).await?;
+            if slots.is_empty() && is_whole {
+                self.change_catalog(fs, SnapshotAction::Forget { number }).await?;
+                tracing::info!(fs = fs.0, number, "deleted snapshot fully reclaimed");
+            }
+            for slot in slots {
+                is_whole &= self.sweep_slot(fs, slot, number, older).await?;
+            }
+            if is_whole {
+                return Ok(true);
+            }
         }
-        Ok(true)
+        Err(FsError::Io)
+    }
+
+    /// Sweeps a slot, and goes on behind damaged copies. Returns whether it has left none.
+    async fn sweep_slot(self, fs: FsId, slot: Slot, number: u32, older: u32) -> Result<bool, FsError> {
+        let position = Mutex::new(Bytes::new());
+        for refusals in 0..REFUSALS_MAX {
+            let step = |next: Bytes| {
+                let mut position = position.lock();
+                if !next.is_empty() {
+                    *position = next;
+                }
+                Action::Snapshot(SnapshotAction::Sweep { slot, number, older, from: Bytes::clone(&position) })
+            };
+            match self.in_steps(fs, true, step).await {
+                Err(FsError::Io) => {}
+                swept => return swept.map(|()| refusals == 0),
+            }
+            let from = Bytes::clone(&position.lock());
+            let look =
+                |map: &dyn OrderedMap| Ok(changed_keys(map, (fs, slot), number..number + 1, &from, 1)?);
+            let Some(skipped) = self.core.query_stale(look).await?.pop() else { break };
+            *position.lock() = skipped.next();
+        }
+        Ok(false)
     }
 
     /// Repeats a command until its reply has no position to go on from. With `rests`, leaves time for clients.

@@ -167,7 +167,8 @@ impl Tier<'_> {
             let (mut after, mut unmarked) =
                 (Some(StripeAt { fs, stripe: StripeId(InodeId::new(slot, 0).0) }), None);
             while after.is_some() {
-                let mut page = self.core.query_stale(|map| pending::live_in(map, slot, after, PAGE)).await?;
+                let mut page =
+                    self.core.query_decodable(|map| pending::live_in(map, slot, after, PAGE)).await?;
                 page.retain(|(at, _)| at.fs == fs);
                 after = page.get(PAGE - 1).map(|(at, _)| *at);
                 let now = self.core.clock.earliest().seconds;

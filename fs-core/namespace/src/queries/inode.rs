@@ -5,9 +5,10 @@ use crate::commands::{retention, setattr};
 use crate::inodes::allow;
 use crate::keys;
 use crate::records::{Body, Filesystem, Inode, Record};
+use crate::undecodable::is_inconsistent;
 use bytes::Bytes;
 use map::OrderedMap;
-use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, SetAttr, Time};
+use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, SetAttr, Slot, Time};
 
 /// The inode as it is stored; a split directory together with its parts.
 ///
@@ -88,15 +89,29 @@ pub fn readlink(map: &dyn OrderedMap, file: FileId) -> Answer<Bytes> {
 /// # Errors
 /// [`FsError::NotFound`].
 pub fn filesystem(map: &dyn OrderedMap, name: &str) -> Answer<Filesystem> {
-    reader(map, FsId(0)).record(&keys::filesystem_name(name))?.ok_or_else(|| FsError::NotFound.into())
+    let mut found: Answer<Option<Filesystem>> =
+        reader(map, FsId(0)).record(&keys::filesystem_name(name)).map_err(Into::into);
+    if is_inconsistent(&found) {
+        found = filesystems(map).map(|all| all.into_iter().find(|filesystem| filesystem.name == name));
+    }
+    found?.ok_or_else(|| FsError::NotFound.into())
 }
 
-/// All filesystems by name.
+/// All filesystems by name. If a record by name is undecodable, the records by number stand in.
 ///
 /// # Errors
 /// Those of the map.
 pub fn filesystems(map: &dyn OrderedMap) -> Answer<Vec<Filesystem>> {
-    let (from, to) = keys::filesystem_names();
+    let by_name = filesystems_between(map, keys::filesystem_names());
+    if !is_inconsistent(&by_name) {
+        return by_name;
+    }
+    let mut all = filesystems_between(map, keys::all_of(FsId(0), Slot(0), keys::kind::FILESYSTEM))?;
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(all)
+}
+
+fn filesystems_between(map: &dyn OrderedMap, (from, to): (Vec<u8>, Vec<u8>)) -> Answer<Vec<Filesystem>> {
     let mut found = Vec::new();
     map.scan(&from, &to, &mut |_, value| {
         found.push(Filesystem::decode(value));

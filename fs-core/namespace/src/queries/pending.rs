@@ -4,6 +4,7 @@ use super::Answer;
 use crate::command::Channels;
 use crate::keys;
 use crate::records::{Counters, Record, Scrub, Stripe};
+use crate::undecodable::is_inconsistent;
 use map::{MapError, OrderedMap};
 use types::{FileId, FsId, InodeId, Slot, StripeId};
 
@@ -189,9 +190,14 @@ pub fn replays(map: &dyn OrderedMap, fs: FsId, slot: Slot, wanted: &[Channels]) 
 }
 
 fn inodes_of(map: &dyn OrderedMap, fs: FsId, kind: u8) -> Answer<Vec<FileId>> {
+    // A clone inherits the orphans and intents of its snapshot. If it cannot read them, they wait for the repair.
+    let all = inodes_in(&crate::clones::CloneView::new(map), fs, kind);
+    if is_inconsistent(&all) { inodes_in(map, fs, kind) } else { all }
+}
+
+fn inodes_in(map: &dyn OrderedMap, fs: FsId, kind: u8) -> Answer<Vec<FileId>> {
     let mut found = Vec::new();
-    // A clone inherits the orphans and intents of its snapshot.
-    in_every_slot(&crate::clones::CloneView::new(map), fs, kind, &mut |key, _| {
+    in_every_slot(map, fs, kind, &mut |key, _| {
         found.push(keys::parse_inode(key).ok_or_else(|| MapError::Broken("a key has no sequence".into()))?);
         Ok(())
     })?;

@@ -114,8 +114,9 @@ impl Found<'_> {
             return Ok(true);
         }
         let value = self.map.get(&keys::extent(FileId { fs: self.look.fs, ino }, offset))?;
-        let extent = value.map(|value| Extent::decode(&value)).transpose()?;
-        let Some(Extent { source: Source::Inline(content), .. }) = extent else {
+        // The map may hide an undecodable extent.
+        let Some(value) = value else { return Ok(true) };
+        let Source::Inline(content) = Extent::decode(&value)?.source else {
             return Err(MapError::Broken(format!(
                 "the extent of {ino} at {offset} is not queued for destaging"
             ))

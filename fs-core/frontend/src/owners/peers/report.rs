@@ -128,7 +128,9 @@ impl Peers<'_> {
         let (mut sums, mut from) = (BTreeMap::new(), Some(Slot(0)));
         while let Some(slot) = from {
             let (found, next) = self
-                .read_owned(&self.core.stale_view(), |map| accounts::of_filesystems(map, slot, SLOTS))
+                .read_owned(&self.core.stale_view(), |map| {
+                    self.core.undecodable.skip(map, |map| accounts::of_filesystems(map, slot, SLOTS))
+                })
                 .await?;
             found.into_iter().for_each(|part| add(&mut sums, part));
             from = next;
