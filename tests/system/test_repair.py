@@ -1,6 +1,8 @@
 """Repair never makes things worse: drives and nodes that return, full drives, lost stripes, and maintenance."""
 
+import contextlib
 import json
+import os
 import shutil
 import time
 
@@ -43,6 +45,27 @@ class Repair(Nodes):
     def check(self):
         for key, size in self.objects.items():
             self.assertTrue(self.s3.get_object(Bucket="bucket", Key=key)["Body"].read() == content(key, size), key)
+
+    def scrub_a_damaged_store(self, daemon):
+        """Changes the last byte of the tables of shard 0, which only scrubbing and a start read."""
+        daemon.process.terminate()
+        daemon.process.wait()
+        daemon.start()
+        settled(daemon)
+        (store,) = (daemon.data / "drive-0/map/shards.4").glob("0.*")
+
+        def is_found():
+            # A compaction may replace a table before it is scrubbed.
+            for table in store.glob("tables/*"):
+                with contextlib.suppress(OSError), table.open("r+b") as file:
+                    file.seek(-1, os.SEEK_END)
+                    file.write(b"\xff")
+            return (now := status(daemon)) and now["integrity"]["found"]
+
+        wait_for("the damage to be found", is_found, retry_on=OSError)
+        wait_for("the store to be replaced", lambda: not any(store.glob("tables/*")), retry_on=OSError)
+        settled(daemon, lambda now: now["integrity"]["repaired"])
+        self.check()
 
     def restart(self, daemon, without=(), again=()):
         daemon.kill()
@@ -132,6 +155,11 @@ class OneNode(Repair):
         daemon.plexus("filesystem", "delete", "copy", "--yes")
         settled(daemon)
 
+    def test_scrubbing_rebuilds_a_damaged_store(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 2', "64M")
+        self.put(daemon, 2)
+        self.scrub_a_damaged_store(daemon)
+
     def test_narrow_stripes_are_widened(self):
         daemon = self.node(1, 'drives = 3\nprotection = "2+1"', "64M")
         self.restart(daemon, without=[2])
@@ -171,6 +199,11 @@ class AllOwners(Repair):
             self.s3.create_bucket(Bucket=bucket)
             self.s3.put_object(Bucket=bucket, Key="file", Body=content(bucket, 2 * SIZE))
         return buckets
+
+    def test_scrubbing_replaces_a_voter_with_a_damaged_store(self):
+        nodes = self.form(3, "scrub.period = 2", size="64M")
+        self.put(nodes[0], 2)
+        self.scrub_a_damaged_store(nodes[2])
 
     def test_no_chunk_is_missed_although_owners_restart_during_each_kind_of_work(self):
         nodes = self.form(3, f"{SLOW}\nscrub.period = 0", "--protection", "1+1", size="64M")

@@ -611,8 +611,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "604800",
         unit: "seconds",
-        meaning: "The scrub period: within this time all data is read from the drives, and damaged or \
-                  missing chunks are repaired; the rate is set to fit. 0 turns scrubbing off.",
+        meaning: "The scrub period: within this time all data and all metadata stores are read from the \
+                  drives, and any damage is repaired; the rate is set to fit. 0 turns scrubbing off.",
         fits: "a number from 0 to 31536000",
         reload: Reload::Cold,
         read: |config, value| {

@@ -21,7 +21,7 @@ use env::{Random, SystemRandom};
 use heads::separate::HeadsSocket;
 use heads::{Heads, Host, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::join::Enrolment;
-use node::cluster_node::{ClusterNode, Standalone};
+use node::cluster_node::{ClusterNode, Standalone, scrub_stores};
 use operations::{ClusterMember, MountTokenStore, NodeParts, ReplicationNode};
 use settings::tenants::Tenants;
 use std::error::Error;
@@ -115,7 +115,7 @@ struct Daemon {
     requests: mpsc::Receiver<enrol::Request>,
     context: Arc<Context>,
     _services: [fabric::Registration; 5],
-    _network_monitor: JoinSet<()>,
+    _monitors: JoinSet<()>,
     _membership: JoinSet<()>,
     /// Whether a node that founds a cluster has the same listeners afterwards.
     keeps_listeners: bool,
@@ -153,8 +153,9 @@ async fn start(mut config: Config, options: &Options) -> Result<Daemon, Box<dyn 
         AdminListeners::open(&config.data, config.admin_listen).await?.offering(has_api, has_metrics);
     let management = management::Management::open(&config, Some(node.clone()), live.clone()).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
-    let mut network_monitor = JoinSet::new();
-    network_monitor.spawn(addresses::health::monitor(node.clone(), addresses.clone()));
+    let mut monitors = JoinSet::new();
+    monitors.spawn(addresses::health::monitor(node.clone(), addresses.clone()));
+    monitors.spawn(scrub_stores(node.clone(), config.scrub_period));
     let mount_tokens = Arc::new(MountTokenStore::open(node.clone(), management.tenants())?);
     let mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
     let of_relay = node.clone();
@@ -242,7 +243,7 @@ async fn start(mut config: Config, options: &Options) -> Result<Daemon, Box<dyn 
         requests,
         context,
         _services: [client_service, chunks, relay, token_relay, mount_nodes],
-        _network_monitor: network_monitor,
+        _monitors: monitors,
         _membership,
         keeps_listeners: roles.frontend && roles.management && roles.telemetry && heads_socket.is_none(),
         prepared,

@@ -12,6 +12,7 @@ mod fence;
 mod large_tables;
 mod open;
 mod recent;
+mod scrub;
 mod sealed;
 mod sealing;
 mod shard;
@@ -24,6 +25,7 @@ mod verify;
 mod workers;
 
 pub use open::DriveMap;
+pub use scrub::StoreTable;
 pub use sealing::unencrypted_stores;
 pub use shard::{MARK_KEY, MapSnapshot, ShardMap};
 pub use tables::COPIES;

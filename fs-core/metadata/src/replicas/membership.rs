@@ -4,10 +4,11 @@
 //! sets of voters among its own: the others enter the joint configuration before the anchor, and leave it after.
 //! Every step starts from what the logs say, so any tenure can resume a change or turn it to another goal.
 
-use super::{Group, Tenure, Voter};
+use super::{Group, ReplicaSet, Tenure, Voter, gather};
 use crate::MetadataError;
 use crate::fence::tenure_ended;
 use crate::raft::Members;
+use env::SpawnOn;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,6 +24,26 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Voters = BTreeSet<u64>;
+
+impl ReplicaSet {
+    /// Whether the other voters that answer now are a quorum in every shard.
+    #[env::boxed]
+    pub async fn can_be_spared(&self) -> bool {
+        let voter = self.0.0.clone();
+        let asking = self.0.0.runtime.spawn_boxed(async move {
+            let mut peers: Voters = voter.replicas().flat_map(|it| it.members().voters()).collect();
+            peers.remove(&voter.id);
+            let states = gather::survey(&voter, peers).await;
+            voter.replicas().all(|own| {
+                let votes = |id: u64| {
+                    states.iter().any(|(peer, it)| *peer == id && it.shard == own.shard && it.is_voter)
+                };
+                own.members().is_quorum(votes)
+            })
+        });
+        asking.await.unwrap_or(false)
+    }
+}
 
 /// This voter, and the peers that answered lately and are caught up.
 pub(super) fn current_nodes(group: &Group) -> Voters {

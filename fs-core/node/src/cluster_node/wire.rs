@@ -117,13 +117,16 @@ pub struct DriveReport {
     pub stat: Result<DriveStat, String>,
     /// Its log and metadata store work.
     pub can_vote: bool,
-    /// Damage that was found in its log or store when it was opened.
+    /// Damage that was found in its log or store, when it was opened or since.
     pub damage: Vec<String>,
     /// Bytes of its log and store; only in a detailed report.
     pub metadata_bytes: u64,
 }
 
 impl DriveReport {
+    /// Ends the description of damage in a store that has not been rebuilt yet.
+    pub const IN_USE: &'static str = "; the store is still in use";
+
     /// Whether the drive takes reads and writes.
     pub fn serves(&self) -> bool {
         self.stat.as_ref().is_ok_and(|stat| !stat.failed)

@@ -107,6 +107,19 @@ fn a_follower_that_alone_has_the_damage_stops_and_skips_no_command() {
 }
 
 #[test]
+fn a_voter_can_be_spared_only_while_the_others_are_a_quorum() {
+    let (mut cluster, (leader, _tenure)) = started();
+    cluster.wait(Duration::from_secs(3));
+    let can_be_spared = |cluster: &mut Cluster| {
+        let set = cluster.set(leader);
+        cluster.run(leader, async move { set.can_be_spared().await })
+    };
+    assert!(can_be_spared(&mut cluster));
+    cluster.crash(leader % 3 + 1);
+    assert!(!can_be_spared(&mut cluster));
+}
+
+#[test]
 fn a_leader_that_alone_has_the_damage_leaves_the_record_to_the_others() {
     let (mut cluster, owner) = started();
     let leader = owner.0;
