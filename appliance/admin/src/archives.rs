@@ -17,9 +17,13 @@ pub struct SetArchive {
     /// How many of that schedule's snapshots the archive keeps; required with a schedule.
     #[arg(long, value_name = "N", requires = "schedule")]
     pub keep: Option<u32>,
+    /// Download and verify the whole archive once in so many days; 0 for never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "DAYS")]
+    pub verify_days: Option<u32>,
     /// Take the archive back from another copy of this cluster, which can then no longer change it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    #[arg(long, conflicts_with_all = ["store", "schedule"])]
+    #[arg(long, conflicts_with_all = ["store", "schedule", "verify_days"])]
     pub take_over: bool,
 }
 
@@ -92,6 +96,12 @@ pub struct ArchiveReport {
     pub schedule: Option<String>,
     /// How many of these the archive keeps.
     pub keep: Option<u32>,
+    /// The days between its scheduled verifications; null if it has none.
+    #[serde(default)]
+    pub verify_days: Option<u32>,
+    /// When the last of these that reached its end began.
+    #[serde(default)]
+    pub verified: Option<i64>,
     /// In the order of their uploads.
     pub snapshots: Vec<ArchivedSnapshot>,
     /// The snapshots that are known to be damaged.

@@ -11,7 +11,7 @@ use archive::{Activity, ArchiveError, Archiver, Retention, Status, Summary, Veri
 use frontend::Frontend;
 use server::Coherent;
 use std::sync::Arc;
-use types::FsId;
+use types::{Feature, FsId};
 
 pub(crate) struct ArchiveAdmin {
     files: Arc<Frontend>,
@@ -42,6 +42,8 @@ fn report(filesystem: String, status: Status) -> ArchiveReport {
         locator: status.locator,
         schedule,
         keep,
+        verify_days: status.verify_schedule.map(|it| it.days),
+        verified: status.verify_schedule.and_then(|it| it.last),
         snapshots: status.snapshots.into_iter().map(snapshot).collect(),
         damaged: status.damaged,
         suspect: status.suspect,
@@ -121,12 +123,19 @@ impl ArchiveHandler for ArchiveAdmin {
         };
         let fs = self.filesystem(&name).await?;
         if request.take_over {
-            if request.store.is_some() || retention.is_some() {
+            if request.store.is_some() || retention.is_some() || request.verify_days.is_some() {
                 return Err(ControlError::new(ErrorKind::Invalid, "a take-over changes no other setting"));
             }
             self.archiver.take_over(fs).await.map_err(refused)?;
         }
+        if request.verify_days.is_some_and(|days| days > 0) {
+            // A refusal must not follow the other changes.
+            self.files.require(Feature::ArchiveVerification).map_err(|error| refused(error.into()))?;
+        }
         let (locator, key) = self.archiver.set(fs, request.store, retention).await.map_err(refused)?;
+        if let Some(days) = request.verify_days {
+            self.archiver.set_verify_days(fs, days).await.map_err(refused)?;
+        }
         Ok(ArchiveAccess { locator, key: Password(key) })
     }
 

@@ -262,6 +262,10 @@ fn list(archives: &[ArchiveReport]) -> String {
                 .zip(archive.keep)
                 .map(|(it, keep)| format!("  schedule {it}, keeps {keep}")),
         );
+        if let Some(days) = archive.verify_days {
+            let last = archive.verified.map_or_else(|| "never".to_owned(), utc);
+            lines.push(format!("  days between verifications: {days}; last verified: {last}"));
+        }
         lines.extend(
             archive
                 .restoring

@@ -5,10 +5,10 @@ use crate::claim::{Writer, require_original};
 use crate::damage::Damage;
 use crate::format::Summary;
 use crate::jobs::{self, Jobs};
-use crate::record::{self, Archive, Place, Record, Restore, Retention, SNAPSHOTS_MAX};
+use crate::record::{self, Archive, Place, Record, Restore, Retention, SNAPSHOTS_MAX, VerifySchedule};
 use crate::repository::Repository;
 use crate::verify::{Verification, Verifications};
-use crate::{ArchiveError, Result, restore};
+use crate::{ArchiveError, Result, restore, verify_schedule};
 use crypto::Key;
 use frontend::Frontend;
 use namespace::arrival::Stage;
@@ -17,7 +17,7 @@ use server::Coherent;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use types::{Cookie, Cred, FileId, FsId};
+use types::{Cookie, Cred, Feature, FileId, FsId};
 use vfs::{Ctx, Vfs};
 
 /// Uploads that can wait for one filesystem.
@@ -32,7 +32,7 @@ pub struct Archiver {
     stores: Stores,
     jobs: Arc<Jobs>,
     verifications: Verifications,
-    task: JoinHandle<()>,
+    tasks: [JoinHandle<()>; 2],
 }
 
 /// How far a job is.
@@ -53,6 +53,8 @@ pub struct Status {
     pub locator: Option<String>,
     /// What is uploaded without a request.
     pub retention: Option<Retention>,
+    /// How often it is verified without a request.
+    pub verify_schedule: Option<VerifySchedule>,
     /// In the order of their uploads.
     pub snapshots: Vec<Summary>,
     /// Those that are known to be damaged.
@@ -89,7 +91,7 @@ fn archive_of(record: &mut Record) -> Result<&mut Archive> {
 
 impl Drop for Archiver {
     fn drop(&mut self) {
-        self.task.abort();
+        self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -104,8 +106,9 @@ impl Archiver {
             stores.clone(),
             jobs.clone(),
         ));
+        let tasks = [task, env::spawn(verify_schedule::run(Arc::downgrade(files), stores.clone()))];
         let verifications = Verifications::default();
-        Archiver { files: files.clone(), shared: shared.clone(), stores, jobs, verifications, task }
+        Archiver { files: files.clone(), shared: shared.clone(), stores, jobs, verifications, tasks }
     }
 
     async fn update<T>(&self, fs: FsId, change: impl Fn(&mut Record) -> Result<T>) -> Result<T> {
@@ -182,6 +185,7 @@ impl Archiver {
                     snapshots,
                     needs_pruning,
                     damage: Damage::default(),
+                    verify_schedule: None,
                 });
             }
             let Some(archive) = &mut record.archive else {
@@ -195,6 +199,24 @@ impl Archiver {
             archive.retention = retention.clone().unwrap_or_else(|| archive.retention.clone());
             archive.expire();
             Ok((archive.place.locator()?, archive.place.key()?.to_text()))
+        };
+        self.update(fs, change).await
+    }
+
+    /// Has a filesystem's archive verified once in so many days, at first within a minute. Zero ends that.
+    ///
+    /// # Errors
+    /// There is no archive, or the cluster's version is too low.
+    #[env::boxed]
+    pub async fn set_verify_days(&self, fs: FsId, days: u32) -> Result<()> {
+        if days > 0 {
+            self.files.require(Feature::ArchiveVerification)?;
+        }
+        let change = |record: &mut Record| -> Result<()> {
+            let schedule = &mut archive_of(record)?.verify_schedule;
+            let last = schedule.and_then(|old| old.last);
+            *schedule = (days > 0).then_some(VerifySchedule { days, last });
+            Ok(())
         };
         self.update(fs, change).await
     }
@@ -298,6 +320,7 @@ impl Archiver {
             requested: local.filter(|it| is_requested(it.id)).map(|it| it.name).collect(),
             snapshots: archive.snapshots.into_iter().map(|(summary, _)| summary).collect(),
             retention: archive.retention,
+            verify_schedule: archive.verify_schedule,
             ..status
         }))
     }
@@ -348,9 +371,9 @@ impl Archiver {
     #[env::boxed]
     pub async fn verify_own(&self, fs: FsId, name: Option<&str>) -> Result<Verification> {
         let (mut record, _) = record::read(&self.files, fs).await?;
-        let Archive { place, snapshots, .. } = archive_of(&mut record)?;
-        let wanted = snapshots.iter().map(|(summary, _)| (summary.upload, summary.name.clone())).collect();
-        self.start_verification(place.clone(), Repository::open(&self.stores, place)?, wanted, name)
+        let archive = archive_of(&mut record)?;
+        let repository = Repository::open(&self.stores, &archive.place)?;
+        self.start_verification(archive.place.clone(), repository, archive.uploads(), name)
     }
 
     fn start_verification(

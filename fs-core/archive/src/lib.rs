@@ -8,7 +8,7 @@
 //! - `claim`: which copy of a cluster may write. `catalog`: the snapshots in a store, and their order.
 //! - `upload`, `restore`: one snapshot each way.
 //! - `staged`, `reader`: a restore that is served before its data have arrived, and reading these.
-//! - `verify`: checking an archive without a restore. `damage`: what is known to be damaged.
+//! - `verify`, `verify_schedule`: checking an archive without a restore. `damage`: what is known to be damaged.
 //! - [`Archiver`]: the operations. `jobs`, `worker`: the background task, and one upload, restore or pruning.
 //! - [`Replicator`]: sends the same diff to a replica in another cluster, and receives it there.
 //!
@@ -35,13 +35,14 @@ mod staged;
 mod tests;
 mod upload;
 mod verify;
+mod verify_schedule;
 mod worker;
 
 pub use archiver::{Activity, Archiver, Status};
 pub use catalog::Catalog;
 pub use format::Summary;
 pub use reader::open_archive;
-pub use record::{Retention, has_archives, user_of_store};
+pub use record::{Retention, VerifySchedule, has_archives, user_of_store};
 pub use replication::{Keep, Link, MESSAGE_BYTES_MAX, ReplicaStatus, Replicator, SendOptions, Sent, message};
 pub use verify::Verification;
 

@@ -21,9 +21,12 @@ pub(crate) struct Record {
 
 impl Record {
     pub(crate) fn to_bytes(&self) -> Result<Vec<u8>> {
-        match self.archive.as_ref().filter(|it| it.damage != Damage::default()) {
-            Some(archive) => encode(&(self, &archive.damage)),
-            None => encode(self),
+        match &self.archive {
+            Some(Archive { damage, verify_schedule: Some(schedule), .. }) => {
+                encode(&(self, damage, schedule))
+            }
+            Some(Archive { damage, .. }) if *damage != Damage::default() => encode(&(self, damage)),
+            _ => encode(self),
         }
     }
 
@@ -31,7 +34,8 @@ impl Record {
         let Ok((Record { archive, restore }, damage)) = decode::<(Record, Damage)>(bytes) else {
             return decode(bytes);
         };
-        Ok(Record { archive: archive.map(|archive| Archive { damage, ..archive }), restore })
+        let verify_schedule = decode::<(Record, Damage, VerifySchedule)>(bytes).ok().map(|all| all.2);
+        Ok(Record { archive: archive.map(|archive| Archive { damage, verify_schedule, ..archive }), restore })
     }
 }
 
@@ -75,6 +79,15 @@ pub struct Retention {
     pub keep: u32,
 }
 
+/// How often an archive is verified without a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VerifySchedule {
+    /// The period.
+    pub days: u32,
+    /// When the last of these verifications that reached its end began, in seconds since 1970.
+    pub last: Option<i64>,
+}
+
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Archive {
     pub(crate) place: Place,
@@ -92,11 +105,19 @@ pub(crate) struct Archive {
     /// It is stored after the record.
     #[serde(skip)]
     pub(crate) damage: Damage,
+    /// It is stored after the damage.
+    #[serde(skip)]
+    pub(crate) verify_schedule: Option<VerifySchedule>,
 }
 
 impl Archive {
     pub(crate) fn has(&self, name: &str) -> bool {
         self.snapshots.iter().any(|(summary, _)| summary.name == name)
+    }
+
+    /// The number and the snapshot's name of each complete upload.
+    pub(crate) fn uploads(&self) -> Vec<(u64, String)> {
+        self.snapshots.iter().map(|(summary, _)| (summary.upload, summary.name.clone())).collect()
     }
 
     /// Drops the schedule's oldest snapshots beyond the number to keep. The newest undamaged one stays, since it may

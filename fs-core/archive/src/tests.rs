@@ -6,7 +6,7 @@ use crate::format::{
     Attribute, AttributeKind, Blob, Block, Entry, List, Node, Page, Rank, Run, Stamp, Summary, Table, decode,
     decode_summary, encode,
 };
-use crate::record::{Archive, Place, Record, Restore, Retention};
+use crate::record::{Archive, Place, Record, Restore, Retention, VerifySchedule};
 use crate::repository::{Repository, decompress, stated_length};
 use crate::{ArchiveError, Catalog};
 use objects::{Store, Stores};
@@ -48,6 +48,7 @@ fn archive(snapshots: Vec<(Summary, bool)>) -> Archive {
         snapshots,
         needs_pruning: false,
         damage: Damage::default(),
+        verify_schedule: None,
     }
 }
 
@@ -198,6 +199,15 @@ fn the_newest_snapshot_is_found_without_a_clock_or_not_at_all() {
         assert_eq!(newest([(1, first), (2, second)], None), Some(4));
         assert_eq!(newest([(2, first), (1, second)], None), None);
     }
+}
+
+#[test]
+fn the_verify_schedule_follows_the_damage_and_is_frozen() {
+    let verify_schedule = Some(VerifySchedule { days: 7, last: Some(3) });
+    let record = Record { archive: Some(Archive { verify_schedule, ..archive(Vec::new()) }), restore: None };
+    let bytes = [encode(&record).unwrap(), vec![0, 0, 0, 7, 1, 6]].concat();
+    assert_eq!(record.to_bytes().unwrap(), bytes);
+    assert!(Record::from_bytes(&bytes).unwrap() == record);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use crate::damage::{self, Verdict};
 use crate::format::{Attribute, Block, Entry, INODE_PAGE_BITS, Item, List, Node, Page, Table, page_at};
 use crate::packs::{Fetch, PackReader};
-use crate::record::Place;
+use crate::record::{Archive, Place};
 use crate::repository::Repository;
 use crate::{ArchiveError, Result};
 use env::SpawnIn;
@@ -91,6 +91,12 @@ impl Verifications {
     pub(crate) fn all(&self) -> Vec<Verification> {
         self.0.lock().0.iter().map(|it| it.lock().clone()).collect()
     }
+}
+
+/// Verifies all snapshots of one of this cluster's archives, and records any damage. That is no error.
+pub(crate) async fn all(files: Arc<Frontend>, archive: &Archive, repository: &Repository) -> Result<()> {
+    let (place, packs) = (archive.place.clone(), PackReader::new(repository));
+    Verifier { files, place, packs, report: Shared::default() }.run(archive.uploads()).await
 }
 
 struct Verifier {

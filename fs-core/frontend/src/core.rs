@@ -248,6 +248,12 @@ impl Frontend {
         &self.options.owners
     }
 
+    /// The clock, which a simulation replaces.
+    #[must_use]
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.clock
+    }
+
     /// The threads that run background work, which a simulation replaces.
     #[must_use]
     pub fn workers(&self) -> &env::Workers {

@@ -3,6 +3,7 @@
 use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, attr, commit, directory, file, read, root, write};
 use ::archive::Archiver;
+use env::sim::SimClock;
 use env::{Random, SeededRandom};
 use objects::{Faults, Store, Stores};
 use server::Coherent;
@@ -179,6 +180,41 @@ async fn a_damaged_file_does_not_stop_the_restore_of_the_others() {
     store.put(&key, vec![pack]).await.unwrap();
     finish(&node, restored.fs).await;
     assert!(content("large").await == noise);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scheduled_verification_finds_damage_when_it_is_due() {
+    let (mut rig, (_, store, stores), clock) = (Rig::new(8192), store(), Arc::new(SimClock::new()));
+    rig.clock = clock.clone();
+    let (node, top) = start(&mut rig, &stores).await;
+    let mut noise = vec![0; 200_000];
+    SeededRandom::new(1).fill(&mut noise);
+    write(&node.real, file(&node.real, top, "large").await, 0, &noise).await.unwrap();
+    node.archiver.set(top.fs, Some("s".to_owned()), None).await.unwrap();
+    node.archiver.set_verify_days(top.fs, 7).await.unwrap();
+    node.real.snapshots().create_snapshot(top.fs, "one", None, None).await.unwrap();
+    node.archiver.upload(top.fs, "one").await.unwrap();
+    finish(&node, top.fs).await;
+    let after_a_round = async |node: &Node| {
+        sleep(Duration::from_secs(70)).await;
+        let status = node.archiver.status(top.fs).await.unwrap().unwrap();
+        (status.verify_schedule.unwrap().last.unwrap(), status.damaged)
+    };
+    let (first, damaged) = after_a_round(&node).await;
+    assert!(damaged.is_empty());
+
+    let (key, length) = store.list("snapshots", 10).await.unwrap().into_iter().max_by_key(|it| it.1).unwrap();
+    let mut pack = store.get(&key, length).await.unwrap().to_vec();
+    let middle = pack.len() / 2;
+    pack[middle] ^= 1;
+    store.put(&key, vec![pack.into()]).await.unwrap();
+    drop(node);
+    let (node, _) = start(&mut rig, &stores).await;
+    clock.jump(6 * 86_400);
+    assert_eq!(after_a_round(&node).await, (first, Vec::new()));
+    clock.jump(86_400);
+    let (second, damaged) = after_a_round(&node).await;
+    assert!(second > first && damaged == ["one"], "{damaged:?}");
 }
 
 #[tokio::test(start_paused = true)]
