@@ -5,7 +5,7 @@ use crate::part::Uses;
 use crate::{keys, records};
 use map::{MapError, OrderedMap};
 use std::collections::{HashMap, HashSet};
-use types::{FileId, FsId, InodeId, StripeId};
+use types::{FileId, Flaw, FsId, InodeId, StripeId};
 
 /// An inode that has not as many names in its own slot as it should have in all.
 struct Unsettled {
@@ -123,6 +123,7 @@ impl Across {
         short.sort_by_key(|(place, _)| *place);
         for ((fs, stripe, at), Short { says, found }) in short.into_iter().filter(|(_, s)| s.says != s.found)
         {
+            findings.suspect(&keys::stripe(fs, stripe), Flaw::Contradicted);
             findings.add(Kind::References, None, || {
                 format!(
                     "the piece at {at} of stripe {} of filesystem {} records {says} references, but has {found}",
@@ -151,6 +152,7 @@ impl Across {
             // The walk came back to where it has been, and not to a root.
             let root = at.ino == InodeId::ROOT || !self.parents.contains_key(&at);
             if path.contains(&at) && !settled.contains(&at) && !root {
+                findings.suspect(&keys::inode(at), Flaw::Contradicted);
                 findings.add(Kind::Loop, None, || {
                     format!("directory {at} is its own ancestor: it and its contents are unreachable from the root")
                 });
@@ -171,6 +173,7 @@ pub(crate) fn missing_piece(
     if length.is_some_and(|length| uses.end <= u64::from(length)) {
         return;
     }
+    findings.suspect(&keys::stripe(fs, stripe), Flaw::Contradicted);
     let file = FileId { fs, ino: uses.ino };
     let stripe = InodeId(stripe.0);
     findings.add(Kind::MissingPiece, Some(file), || match length {

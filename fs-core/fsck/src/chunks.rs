@@ -85,6 +85,18 @@ impl Chunks {
         }));
     }
 
+    /// The different groups and shapes that the chunks of a stripe have.
+    #[must_use]
+    pub fn places(&self, stripe: StripeId) -> Vec<(types::GroupId, Shape)> {
+        let mut places = Vec::new();
+        for chunk in self.all.iter().filter(|chunk| chunk.key.chunk.stripe == stripe) {
+            if !places.contains(&(chunk.key.group, chunk.shape)) {
+                places.push((chunk.key.group, chunk.shape));
+            }
+        }
+        places
+    }
+
     pub(crate) fn cluster(&self) -> &ClusterMap {
         &self.map
     }

@@ -94,7 +94,7 @@ impl<'a> Merged<'a> {
         Ok(Merged { stored, lineages })
     }
 
-    fn bases(&self, fs: FsId) -> &[(u32, u32)] {
+    pub(crate) fn bases(&self, fs: FsId) -> &[(u32, u32)] {
         self.lineages.get(&fs).map_or(&[], |lineage| &lineage.0)
     }
 
@@ -306,7 +306,9 @@ impl Walk<'_> {
             for (first, end) in [(keys::INODE, keys::UNFOLDED), (keys::XATTR, keys::REPLAY)] {
                 let (view, mut outcome) = (self.view, Ok(()));
                 view.scan(&key(slot, fs, first, &[]), &key(slot, fs, end, &[]), &mut |raw, value| {
+                    let before = self.findings.count();
                     outcome = self.of_tree(raw, value);
+                    self.findings.blame(before, raw);
                     outcome.is_ok()
                 })?;
                 outcome?;
@@ -322,7 +324,7 @@ impl Walk<'_> {
         match (key.kind, key.inode_and_number()) {
             (keys::EXTENT, Some((ino, offset))) => {
                 if let Ok(Extent { length, source }) = decode(value) {
-                    self.run(ino, offset, length, &source);
+                    self.run_in_file(ino, offset, length, &source)?;
                 }
                 Ok(())
             }

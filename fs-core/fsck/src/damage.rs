@@ -1,8 +1,8 @@
 //! What can be wrong, and the bounded list of what is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use types::{FileId, StripeId};
+use types::{FileId, Flaw, StripeId, Suspects};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $word:literal,)*) => {
@@ -120,14 +120,48 @@ pub(crate) struct Findings {
     pub(crate) omitted: u64,
     /// The position in `found` of each lost stripe.
     pub(crate) lost: BTreeMap<StripeId, usize>,
+    /// The keys that a repair has to examine.
+    pub(crate) suspects: Suspects,
+    /// The files with bytes that a repair has given up.
+    pub(crate) given_up: BTreeSet<FileId>,
 }
 
 impl Findings {
     pub(crate) fn add(&mut self, kind: Kind, file: Option<FileId>, what: impl FnOnce() -> String) {
+        if let Some(file) = file {
+            self.suspect(&crate::keys::inode(file), Flaw::Contradicted);
+        }
         if self.found.len() < DAMAGE_MAX {
             self.found.push((kind, file, what()));
         } else {
             self.omitted += 1;
+        }
+    }
+
+    /// The number of findings so far.
+    pub(crate) fn count(&self) -> u64 {
+        self.found.len() as u64 + self.omitted
+    }
+
+    /// Beyond [`DAMAGE_MAX`] keys, the rest waits for the next pass of the repair.
+    pub(crate) fn suspect(&mut self, key: &[u8], flaw: Flaw) {
+        if let Some(known) = self.suspects.get_mut(key) {
+            *known = flaw.max(*known);
+        } else if self.suspects.len() < DAMAGE_MAX {
+            self.suspects.insert(key.to_vec(), flaw);
+        }
+    }
+
+    /// Suspects `key` if there are more findings than `before`.
+    pub(crate) fn blame(&mut self, before: u64, key: &[u8]) {
+        if self.count() > before {
+            self.suspect(key, Flaw::Contradicted);
+        }
+    }
+
+    pub(crate) fn give_up(&mut self, file: FileId) {
+        if self.given_up.len() < DAMAGE_MAX {
+            self.given_up.insert(file);
         }
     }
 

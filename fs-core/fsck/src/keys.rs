@@ -122,6 +122,10 @@ fn sequence(id: u64) -> [u8; 6] {
     [bytes[2], bytes[3], bytes[4], bytes[5], bytes[6], bytes[7]]
 }
 
+pub(crate) fn counters(fs: FsId, slot: Slot) -> Vec<u8> {
+    whole(slot, fs, COUNTERS, &[])
+}
+
 pub(crate) fn inode(file: FileId) -> Vec<u8> {
     whole(file.ino.slot(), file.fs, INODE, &[&sequence(file.ino.0)])
 }

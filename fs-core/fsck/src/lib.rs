@@ -1,7 +1,7 @@
 //! What an independent reader finds wrong with a file system.
 //!
 //! It reads a consistent view of the shards' maps and the listings of the drives by `docs/formats/` alone, with
-//! code of its own: a mistake in the code that writes them shows here. Nothing is changed or repaired.
+//! code of its own: a mistake in the code that writes them shows here. It changes nothing; [`suspects`] guides a repair.
 //!
 //! The map is read once, in the order of its keys, with a point read for each record that another one names. Held
 //! meanwhile are about 150 bytes for each inode and 50 for each piece referred to of the slot that is being read,
@@ -27,6 +27,7 @@ mod paths;
 mod quotas;
 mod records;
 mod removal;
+mod repairs;
 mod shards;
 mod snapshots;
 mod split;
@@ -38,6 +39,7 @@ mod walk;
 
 pub use chunks::Chunks;
 pub use damage::{DAMAGE_MAX, Damage, Kind};
+pub use repairs::{paths_of, suspects};
 pub use shards::Shards;
 
 use chunks::Doubts;
@@ -61,6 +63,8 @@ pub struct Report {
     pub removing: u64,
     /// Replicas with a transfer in progress, whose inodes and entries are neither checked nor counted.
     pub receiving: Vec<String>,
+    /// The files with bytes that a repair has given up, and that cannot be read.
+    pub given_up: Vec<String>,
     /// Empty when clean.
     pub damage: Vec<Damage>,
     /// The stripes that `damage` lists as lost.
@@ -140,8 +144,8 @@ impl Checked {
     /// When the map cannot be read.
     pub fn finish(mut self, view: &dyn OrderedMap) -> Result<Report, MapError> {
         std::mem::take(&mut self.doubts).finish(&mut self.findings);
-        let Findings { mut found, omitted, lost } = std::mem::take(&mut self.findings);
-        let files = found.iter().filter_map(|(_, file, _)| *file);
+        let Findings { mut found, omitted, lost, given_up, .. } = std::mem::take(&mut self.findings);
+        let files = found.iter().filter_map(|(_, file, _)| *file).chain(given_up.iter().copied());
         let users = losses::users(view, &lost.keys().copied().collect())?;
         let files = files.chain(users.values().flat_map(|it| &it.files).map(|(file, _)| *file));
         let paths = paths::paths(view, files, &self.filesystems)?;
@@ -156,7 +160,11 @@ impl Checked {
         if omitted > 0 {
             damage.push(Damage { kind: Kind::More, what: format!("{omitted} more problems are not listed") });
         }
+        let path_or_inode = |file: &FileId| {
+            paths.get(file).and_then(|it| it.first().cloned()).unwrap_or_else(|| format!("inode {file}"))
+        };
+        let (given_up, lost) = (given_up.iter().map(path_or_inode).collect(), lost.into_keys().collect());
         let Checked { inodes, entries, chunks, removing, receiving, .. } = self;
-        Ok(Report { inodes, entries, chunks, removing, receiving, damage, lost: lost.into_keys().collect() })
+        Ok(Report { inodes, entries, chunks, removing, receiving, given_up, damage, lost })
     }
 }

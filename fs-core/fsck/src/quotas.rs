@@ -127,7 +127,9 @@ impl Walk<'_> {
         }
         let is_of_usage = matches!(key.kind, COUNTED | USAGE | STREAM_CHARGE);
         if is_of_usage && !std::mem::replace(&mut self.part.has_quota_usage, true) {
+            let before = self.findings.count();
             self.quota_usage(key.slot, key.fs)?;
+            self.blame_sums(before);
         }
         Ok(true)
     }

@@ -8,7 +8,7 @@ use crate::records::{self, Buried, Extent, Piece, Reserved, Source, Stripe, Unfo
 use crate::walk::Walk;
 use map::MapError;
 use types::limits::{BLOCK_BYTES, FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
-use types::{FileId, InodeId, StripeId};
+use types::{FileId, Flaw, FsId, InodeId, StripeId};
 
 impl Walk<'_> {
     pub(crate) fn extent(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) -> Result<(), MapError> {
@@ -23,7 +23,20 @@ impl Walk<'_> {
         if matches!(source, Source::Unwritten) {
             self.is_reserved(self.part.file(ino), offset, length)?;
         }
-        self.run(ino, offset, length, &source);
+        self.run_in_file(ino, offset, length, &source)
+    }
+
+    pub(crate) fn run_in_file(
+        &mut self,
+        ino: InodeId,
+        offset: u64,
+        length: u64,
+        source: &Source,
+    ) -> Result<(), MapError> {
+        self.run(ino, offset, length, source);
+        if matches!(source, Source::Missing) {
+            self.missing_range(self.part.file(ino), offset, length)?;
+        }
         Ok(())
     }
 
@@ -96,7 +109,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    pub(crate) fn run(&mut self, ino: InodeId, offset: u64, length: u64, source: &Source) {
+    fn run(&mut self, ino: InodeId, offset: u64, length: u64, source: &Source) {
         let file = self.part.file(ino);
         let end = offset.checked_add(length).filter(|end| *end <= FILE_BYTES_MAX && length > 0);
         let Some(end) = end else {
@@ -115,9 +128,6 @@ impl Walk<'_> {
                 format!("there is an extent at {offset} of inode {file}, which does not exist")
             });
         };
-        self.findings.must(!matches!(source, Source::Missing), Kind::Extent, file, || {
-            format!("inode {file} lacks {length} bytes at {offset}, which the source of the replica could not read")
-        });
         seen.extents = seen.extents.saturating_add(length);
         if let Some(says) = seen.says {
             let is_file = says.kind == records::Kind::File;
@@ -199,6 +209,7 @@ impl Walk<'_> {
     pub(crate) fn number(&mut self, kind: Kind, stripe: StripeId) {
         let (id, fs, granted) = (InodeId(stripe.0), self.part.fs, self.granted);
         if id.sequence() > granted {
+            self.findings.suspect(&keys::counters(FsId(0), id.slot()), Flaw::Contradicted);
             self.findings.add(Kind::Counter, None, || {
                 format!(
                     "stripe {id} of filesystem {} exists, but only those up to {granted} were granted",
@@ -284,6 +295,7 @@ impl Walk<'_> {
             missing_piece(&mut self.findings, fs, place, &uses, None);
         }
         for (stripe, sums) in std::mem::take(&mut self.part.sums) {
+            self.findings.suspect(&keys::stripe(fs, stripe), Flaw::Contradicted);
             self.findings.add(Kind::Stripe, None, || {
                 let id = InodeId(stripe.0);
                 format!("stripe {id} of filesystem {} does not exist, but has {} pieces", fs.0, sums.pieces)

@@ -20,6 +20,7 @@ mod retention;
 mod sacl;
 mod sid;
 mod snapshot;
+mod suspect;
 mod time;
 mod windows_ctime;
 
@@ -40,4 +41,5 @@ pub use retention::{Guard, Retention};
 pub use sacl::{Sacl, SystemAce};
 pub use sid::Sid;
 pub use snapshot::{RECYCLE_BIN_NAME, SNAPSHOTS_NAME};
+pub use suspect::{Flaw, Suspects};
 pub use time::Time;
