@@ -517,6 +517,8 @@ pub enum Action {
     },
     /// Like [`Action::MakeSystem`], but keeps the root's modification time, since no client sees the new entry.
     MakeSystemKeepingMtime,
+    /// One step of `plexus fsck --repair`.
+    Repair(crate::repair::Patch),
 }
 
 /// Channels of a client.
@@ -593,6 +595,7 @@ impl Action {
             | Action::Restripe { .. }
             | Action::NoteScrub { .. }
             | Action::Tier(_)
+            | Action::Repair(_)
             | Action::Bury { .. }
             | Action::Unbury { .. } => Claim::Other,
             // What is committed was promised, and what a client may have has to be known before it can remove anything.

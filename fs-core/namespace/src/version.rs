@@ -38,6 +38,7 @@ impl Action {
             }
             Action::Encoding(_) => Feature::Encoding,
             action if action.has_encoded_stripe() => Feature::Encoding,
+            Action::Repair(_) => Feature::MetadataRepair,
             Action::Tier(_) => Feature::Tier,
             Action::CreateUnnamed { .. } => Feature::UnnamedFiles,
             Action::NoteRead { .. } => Feature::AccessTimes,

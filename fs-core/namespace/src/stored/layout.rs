@@ -95,6 +95,7 @@ mod clones;
 mod encoding;
 mod quotas;
 mod recycle;
+mod repair;
 mod replica;
 mod snapshots;
 mod tier;
@@ -234,6 +235,7 @@ enums! {
         24 => Bury { stripes: Vec<StripeId> },
         25 => Unbury { stripes: Vec<StripeId> },
         148 => Tier(value: crate::tier::TierAction),
+        244 => Repair(value: crate::repair::Patch),
         149 => CreateUnnamed { near: InodeId, modes: (Mode, Mode), uid: u32 },
         150 => NoteRead { ino: InodeId },
         151 => NoteListed { ino: InodeId },
