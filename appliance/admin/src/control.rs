@@ -139,6 +139,10 @@ crate::declare::operations! {
     group Filesystems: FilesystemHandler {
         /// Checks metadata and data while they are in use.
         fsck() -> FsckReport, POST "/v1/fsck", Admin, CLUSTER;
+        /// Checks, and lists the steps that a repair would take. It changes nothing.
+        fsck_repair_plan() -> FsckSteps, POST "/v1/fsck/repair/plan", Admin, CLUSTER, needs MetadataRepair;
+        /// Repairs the metadata while they are in use, and checks again.
+        fsck_repair(body request: FsckRepair) -> FsckSteps, POST "/v1/fsck/repair", Admin, CLUSTER, needs MetadataRepair;
         /// All filesystems.
         filesystems() -> Filesystems, GET "/v1/filesystems", ReadOnly, shared(&[], &["/filesystems/*/name"]);
         /// Creates a filesystem.

@@ -289,8 +289,41 @@ pub struct FsckReport {
     /// Replicas with a transfer in progress, whose inodes and entries are neither checked nor counted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub receiving: Vec<String>,
+    /// The files with bytes that a repair has given up, and that cannot be read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub given_up: Vec<String>,
     /// The findings; empty when clean.
     pub damage: Vec<Damage>,
+}
+
+/// One step of a repair.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FsckStep {
+    /// The same step has the same id in every plan.
+    pub id: String,
+    /// What it does, for people.
+    pub what: String,
+    /// A path of its file, which begins with the filesystem's name.
+    pub path: Option<String>,
+    /// It gives up data or a setting, so it is taken only if it is accepted.
+    pub loses_data: bool,
+}
+
+/// The plan or the result of `plexus fsck --repair`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FsckSteps {
+    /// The steps, in order.
+    pub steps: Vec<FsckStep>,
+    /// The check before the planned steps, or after those that were taken.
+    pub check: FsckReport,
+}
+
+/// `plexus fsck --repair`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FsckRepair {
+    /// The ids of the planned steps that may lose data. Steps that lose nothing need not be listed.
+    #[serde(default)]
+    pub accepted: Vec<String>,
 }
 
 /// One chunk of a file.

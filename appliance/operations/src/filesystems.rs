@@ -1,7 +1,7 @@
 //! Status and filesystems, on a single node or on the first owner of a cluster.
 
 use crate::capacity::Sums;
-use crate::fsck::{Checker, Subject};
+use crate::fsck::{Checker, Subject, free_orphans, parse_ids};
 use admin::errors::failed;
 use admin::{
     Background, Capacity, ControlError, CreateFilesystem, DataCache, DeleteFilesystem, DriveFault, ErrorKind,
@@ -326,6 +326,26 @@ impl FilesystemHandler for CoreAdmin {
         // Nothing has moved under a map without tables.
         let has_copies = self.rebuilt.has_copies() && !self.checker.map().tables.is_empty();
         self.checker.run(has_copies).await
+    }
+
+    async fn fsck_repair_plan(&self) -> Result<admin::FsckSteps, ControlError> {
+        let check = self.fsck().await?;
+        let _paused = self.rebuilt.pause_moves().await;
+        let steps = self.checker.plan(&self.files, &check).await?;
+        Ok(admin::FsckSteps { steps, check })
+    }
+
+    async fn fsck_repair(&self, request: admin::FsckRepair) -> Result<admin::FsckSteps, ControlError> {
+        let accepted = parse_ids(&request.accepted)?;
+        let paused = self.rebuilt.pause_moves().await;
+        let mut steps = self.checker.repair(&self.files, &self.shared, accepted.clone()).await?;
+        drop(paused);
+        let mut check = self.fsck().await?;
+        if let Some(step) = free_orphans(&self.files, &check, &accepted).await? {
+            steps.push(step);
+            check = self.fsck().await?;
+        }
+        Ok(admin::FsckSteps { steps, check })
     }
 
     async fn space(&self, path: String) -> Result<admin::SpaceReport, ControlError> {

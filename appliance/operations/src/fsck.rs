@@ -1,8 +1,10 @@
 //! `plexus fsck`: runs the independent checker on the drives and the metadata while they are in use.
 
 mod owners;
+mod repairs;
 
 pub use owners::answer_checks;
+pub(crate) use repairs::{free_orphans, parse_ids};
 
 use admin::{ControlError, ErrorKind, FsckReport};
 use bytes::Bytes;
@@ -145,7 +147,7 @@ impl Checker {
             other => {
                 let message = format!(
                     "the last `plexus fsck` found {all} damaged (lost stripes: {lost}, degraded stripes: {degraded}, \
-                     other inconsistencies: {other}); run it for details"
+                     other inconsistencies: {other}); run `plexus fsck --repair`"
                 );
                 alerts::raise("damage_found", "fsck", alerts::Severity::Critical, message);
             }
@@ -195,17 +197,18 @@ impl Checker {
         }
         let lost = self.parts.lost_stripes();
         let recorded = lost.clone();
-        let Report { inodes, entries, chunks, removing, receiving, damage, lost } = blocking(move || {
-            checked.add_lost(&shards, &lost)?;
-            checked.finish(&shards)
-        })
-        .await?;
+        let Report { inodes, entries, chunks, removing, receiving, given_up, damage, lost } =
+            blocking(move || {
+                checked.add_lost(&shards, &lost)?;
+                checked.finish(&shards)
+            })
+            .await?;
         self.remember(&damage, &lost - &recorded, saw_all_drives);
         let damage = damage
             .into_iter()
             .map(|d| admin::Damage { kind: d.kind.word().to_owned(), what: d.what })
             .collect();
-        Ok(FsckReport { inodes, entries, chunks, removing, receiving, damage })
+        Ok(FsckReport { inodes, entries, chunks, removing, receiving, given_up, damage })
     }
 }
 

@@ -213,7 +213,14 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Upgrade(crate::layout::UpgradeCommand),
     /// Check metadata and data online; exits 0 when clean, 1 on damage
-    Fsck,
+    Fsck {
+        /// Show how the damage can be repaired, ask, and repair it
+        #[arg(long)]
+        repair: bool,
+        /// Do not ask for confirmation
+        #[arg(long, requires = "repair")]
+        yes: bool,
+    },
     /// Show diagnostic details
     #[command(subcommand)]
     Explain(ExplainCommand),

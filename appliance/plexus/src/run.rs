@@ -88,13 +88,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::ObjectStore(command) => crate::object_store::run(command, &client, &out).await?,
         Command::Protection(command) => crate::layout::protection(command, &client, &out).await?,
         Command::Upgrade(command) => crate::layout::upgrade(command, &client, &out).await?,
-        Command::Fsck => {
-            let report = fsck::run(&client).await?;
-            out.report(&report, text::fsck)?;
-            if !report.damage.is_empty() {
-                return Ok(ExitCode::from(1));
-            }
-        }
+        Command::Fsck { repair: false, .. } => return fsck::check(&client, &out).await,
+        Command::Fsck { repair: true, yes } => return fsck::repair(yes, &client, &out).await,
         Command::Explain(ExplainCommand::Placement { path }) => {
             out.report(&client.placement(&path).await?, text::placement)?;
         }

@@ -86,6 +86,9 @@ pub(crate) fn fsck(report: &FsckReport) -> String {
     for name in &report.receiving {
         let _ = writeln!(text, "not checked: the tree of {}, which is receiving a snapshot", printable(name));
     }
+    for path in &report.given_up {
+        let _ = writeln!(text, "partly unreadable since a repair: {}", printable(path));
+    }
     if report.removing > 0 {
         let _ = writeln!(text, "{} records of filesystems that are being removed", report.removing);
     }
@@ -226,6 +229,7 @@ mod tests {
             chunks: 1,
             removing: 9,
             receiving: Vec::new(),
+            given_up: Vec::new(),
             damage: vec![damage],
         };
         assert_eq!(

@@ -77,6 +77,7 @@ impl Damaged {
             chunks: 7,
             removing: 0,
             receiving: Vec::new(),
+            given_up: Vec::new(),
             damage: vec![damage],
         })
     }
@@ -90,6 +91,16 @@ impl Control for Damaged {
             }
             ControlCall::status {} => self.status().map(|reply| json!(reply)),
             ControlCall::fsck {} => self.fsck().map(|reply| json!(reply)),
+            ControlCall::fsck_repair_plan {} => self.fsck().map(|check| {
+                let step =
+                    |id: &str, loses_data: bool| json!({ "id": id, "what": "act", "loses_data": loses_data });
+                json!({ "check": check, "steps": [step("1", false), step("2", true)] })
+            }),
+            ControlCall::fsck_repair { request } => self.fsck().map(|check| {
+                let what = format!("accept {}", request.accepted.join(" "));
+                let check = FsckReport { damage: Vec::new(), ..check };
+                json!({ "check": check, "steps": [{ "id": "2", "what": what, "loses_data": true }] })
+            }),
             other => return other.unsupported(),
         };
         Box::pin(std::future::ready(reply))
@@ -167,6 +178,17 @@ fn fsck_ends_with_1_on_damage_and_names_it() {
     let output = with_daemon(&["fsck"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stdout).contains("orphan: inode 9 has no name"));
+}
+
+#[test]
+fn a_repair_shows_its_steps_and_needs_a_confirmation() {
+    let asked = with_daemon(&["fsck", "--repair"]);
+    assert_eq!(asked.status.code(), Some(1));
+    let shown = text(&asked.stderr);
+    assert!(shown.contains("LOSS: will act") && shown.contains("nothing was changed"), "{shown}");
+    let done = with_daemon(&["fsck", "--repair", "--yes"]);
+    assert_eq!(done.status.code(), Some(0), "{}", text(&done.stderr));
+    assert!(text(&done.stdout).starts_with("LOSS: did accept 2\nclean"), "{}", text(&done.stdout));
 }
 
 #[test]

@@ -107,6 +107,8 @@ pub(crate) enum Upkeep {
     DemandQuota(QuotaKey, [u64; 2]),
     /// Whether a client reads a file that went to the recycle bin at that time.
     IsReadSince(FileId, types::Time),
+    /// A repair has changed these filesystems. Needs `MetadataRepair`.
+    Repaired(Vec<FsId>),
 }
 
 /// The reply to an [`Upkeep`] request.
@@ -281,6 +283,9 @@ impl Peers<'_> {
             Upkeep::Scrub => self.core.maintenance().scrub_own().await?,
             Upkeep::AuditUsage => {
                 return self.core.maintenance().audit_own_usage().await.map(Answer::Audited);
+            }
+            Upkeep::Repaired(filesystems) => {
+                Box::pin(self.core.maintenance().follow_repair(filesystems)).await
             }
             Upkeep::FlushQuota(key) => self.core.quotas().flush_soon(key),
             Upkeep::QuotaLevels(keys) => return Ok(Answer::QuotaLevels(self.core.quotas().own_levels(keys))),

@@ -1,5 +1,6 @@
 //! Damage planted into good shards, one of each kind: fsck must name it. And good ones must be clean.
 
+mod repair;
 mod transactions;
 
 use crate::frontend::rig::{Rig, attr, commit, directory, file, name, open, root, unlink, write};
