@@ -216,7 +216,7 @@ impl Worker {
         let old = rank
             .map(|rank| rank.number)
             .filter(|old| has_diff && *old <= number && pages > 0 && pages == base.pages.len());
-        let oldest = self.files.snapshots().oldest_base().await?;
+        let oldest = self.files.snapshots().oldest_base(self.fs).await?;
         let since =
             self.last_uploaded(&archive).filter(|(id, _)| *id >= oldest && id.snapshot_number() == old);
         let since = since.map(|(_, summary)| (Span { fs: self.fs, old, new: number }, summary));

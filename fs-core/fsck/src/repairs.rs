@@ -14,13 +14,20 @@ use types::{FileId, Flaw, FsId, Slot, Suspects};
 
 const QUARANTINE: u8 = 0xf4;
 const REPAIRS: u8 = 0xf5;
+const BASE_FLOOR: u8 = 0xf6;
 
 #[derive(Deserialize)]
 struct Repairs {
     _count: u64,
 }
 
+#[derive(Deserialize)]
+struct BaseFloor {
+    _last: u32,
+}
+
 impl Record for Repairs {}
+impl Record for BaseFloor {}
 
 /// Checks the metadata alone, and returns the keys at which it has found damage.
 ///
@@ -63,6 +70,10 @@ impl Walk<'_> {
             Some([0, 0, 0, 0, QUARANTINE]) => true,
             Some([0, 0, 0, 0, REPAIRS]) if raw == key(Slot(0), FsId(0), REPAIRS, &[&LAYER]) => {
                 self.read::<Repairs>(raw, value);
+                true
+            }
+            Some([0, 0, 0, 0, BASE_FLOOR]) if raw.starts_with(&[0, 0]) && raw[11..] == LAYER => {
+                self.read::<BaseFloor>(raw, value);
                 true
             }
             _ => false,

@@ -23,7 +23,7 @@ mod stripes;
 mod sums;
 
 pub(crate) use patch::run;
-pub use patch::{Edit, Patch};
+pub use patch::{Edit, Patch, base_floor};
 pub use planner::plan;
 
 use crate::records::Stripe;

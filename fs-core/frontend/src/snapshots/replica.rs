@@ -72,24 +72,27 @@ impl SnapshotInfo {
     }
 }
 
-/// The last snapshot number that the cluster has given out or skipped.
-fn last_number(map: &dyn OrderedMap) -> Answer<u32> {
-    match map.get(&namespace::snapshots::keys::numbers())? {
-        Some(value) => Ok(Numbers::decode(&value)?.last),
-        None => Ok(0),
-    }
+/// The highest snapshot number that is too old for a base.
+fn last_unfit_base(map: &dyn OrderedMap, fs: FsId) -> Answer<u32> {
+    let last = match map.get(&namespace::snapshots::keys::numbers())? {
+        Some(value) => Numbers::decode(&value)?.last,
+        None => 0,
+    };
+    Ok(last.saturating_sub(NUMBER_GAP).max(namespace::repair::base_floor(map, fs)?))
 }
 
 impl Snapshots<'_> {
     /// The lowest ID of a snapshot that may be the base of an increment. It is above all IDs from before the last
-    /// recovery, which can bring back a deleted snapshot whose copies some shards have swept.
+    /// recovery, which can bring back a deleted snapshot whose copies some shards have swept, and from before the last
+    /// repair of the filesystem's tree.
     ///
     /// # Errors
     /// Any error from reading the metadata.
     #[env::boxed]
-    pub async fn oldest_base(&self) -> Result<FsId, FsError> {
-        let last = self.core.unlocked(|| self.core.query_with_removed(last_number)).await?;
-        Ok(FsId::snapshot(last.saturating_sub(NUMBER_GAP) + 1))
+    pub async fn oldest_base(&self, fs: FsId) -> Result<FsId, FsError> {
+        let last =
+            self.core.unlocked(|| self.core.query_with_removed(|map| last_unfit_base(map, fs))).await?;
+        Ok(FsId::snapshot(last + 1))
     }
 
     async fn replication(self, fs: FsId) -> Result<Replication, FsError> {
@@ -240,7 +243,7 @@ impl Snapshots<'_> {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn offer(&self, fs: FsId, snapshot: &SnapshotInfo) -> Result<Offer, FsError> {
-        let oldest = self.oldest_base().await?;
+        let oldest = self.oldest_base(fs).await?;
         let bases = self
             .list(fs)
             .snapshots
@@ -264,7 +267,7 @@ impl Snapshots<'_> {
         if find(&offer.snapshot).is_some_and(|it| it.id == FsId::snapshot(now.shown)) {
             return Ok(Acceptance::Shown);
         }
-        let oldest = self.oldest_base().await?;
+        let oldest = self.oldest_base(fs).await?;
         let intact = |mark: &Mark| find(mark).filter(|it| it.id >= oldest && !self.is_damaged(it.id));
         let mut common = offer.bases.iter().rev().take(namespace::snapshots::SNAPSHOTS_MAX).find_map(intact);
         if let Some(found) = common

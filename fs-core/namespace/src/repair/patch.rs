@@ -10,7 +10,8 @@ use crate::outcome::Reply;
 use crate::quotas::keys::kind::USAGE;
 use crate::quotas::records::Usage;
 use crate::records::{Account, Body, Counters, Directory, Entry, Inode, Record};
-use crate::snapshots::keys::{kind_of, whole};
+use crate::snapshots::keys::{kind_of, numbers, whole};
+use crate::snapshots::records::Numbers;
 use crate::split::whole_of;
 use bytes::Bytes;
 use map::{MapError, OrderedMap};
@@ -21,6 +22,8 @@ use types::{FileKind, FsError, FsId, Guard, InodeId, Mode, Name, Slot, Time};
 pub(super) const QUARANTINE: u8 = 0xf4;
 /// The kind of [`Repairs`].
 pub(super) const REPAIRS: u8 = 0xf5;
+/// The kind of a filesystem's [`base_floor`].
+pub(super) const BASE_FLOOR: u8 = 0xf6;
 /// The most edits, and the most expected records, in one patch.
 const EDITS_MAX: usize = 400;
 /// How many names are tried for `lost+found`, if users have taken the first.
@@ -69,6 +72,11 @@ pub enum Edit {
         /// The inode.
         ino: InodeId,
     },
+    /// Raises the [`base_floor`] of a filesystem above all its snapshots.
+    RaiseBaseFloor {
+        /// The filesystem.
+        fs: FsId,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -87,13 +95,22 @@ pub(super) fn serial(map: &dyn OrderedMap) -> Result<u64, MapError> {
     Ok(map.get(&serial_key())?.and_then(|value| Repairs::decode(&value).ok()).map_or(0, |it| it.count))
 }
 
+/// The last snapshot number from before a repair of the filesystem's tree. A replica's copy of such a snapshot lacks the
+/// damage, so the changes since then do not fit it.
+///
+/// # Errors
+/// Those of the map.
+pub fn base_floor(map: &dyn OrderedMap, fs: FsId) -> Result<u32, MapError> {
+    map.get(&whole(fs, Slot(0), BASE_FLOOR, &[]))?.map_or(Ok(0), |it| Numbers::decode(&it).map(|it| it.last))
+}
+
 impl Patch {
     pub(crate) fn home(&self) -> Slot {
         match self.edits.first() {
             Some(Edit::Set { key, .. } | Edit::Raise { key, .. } | Edit::Lower { key, .. }) => {
                 keys::parse_slot(key).unwrap_or_default()
             }
-            Some(Edit::Adopt { .. }) | None => Slot(0),
+            Some(Edit::Adopt { .. } | Edit::RaiseBaseFloor { .. }) | None => Slot(0),
         }
     }
 }
@@ -117,6 +134,10 @@ pub(crate) fn run(work: &mut Work<'_>, patch: Patch) -> Step<Reply> {
             Edit::Raise { key, by } => adjust(work, &key, &by, u64::saturating_add)?,
             Edit::Lower { key, by } => adjust(work, &key, &by, u64::saturating_sub)?,
             Edit::Adopt { ino } => adopt(work, ino)?,
+            Edit::RaiseBaseFloor { fs } => {
+                let last: Numbers = work.read().record(&numbers())?.unwrap_or_default();
+                work.put(&whole(fs, Slot(0), BASE_FLOOR, &[]), &last);
+            }
         }
     }
     work.put(&serial_key(), &Repairs { count: patch.serial.wrapping_add(1) });
@@ -270,11 +291,12 @@ mod tests {
             Edit::Raise { key: "d".into(), by: vec![3] },
             Edit::Lower { key: "e".into(), by: Vec::new() },
             Edit::Adopt { ino: InodeId(9) },
+            Edit::RaiseBaseFloor { fs: FsId(7) },
         ];
         let action = Action::Repair(Patch { serial: 2, expected: vec![("a".into(), None)], edits });
         assert_eq!(action.required_version(), 13);
         let encoded = Command::new(Time::default(), Cred::root(), FsId(0), action).encode().unwrap();
-        assert!(hex::encode(&encoded).ends_with("f4010201016100040001620101630101640103020165000309"));
+        assert!(hex::encode(encoded).ends_with("f40102010161000500016201016301016401030201650003090407"));
         assert_eq!(hex::encode(serial_key()), "00000000000000000000f5ffffffff");
         assert_eq!(hex::encode(Repairs { count: 3 }.encode()), "0103");
     }

@@ -8,7 +8,7 @@ use crate::keys::{self, kind};
 use crate::queries::stream::Stream;
 use crate::quotas::keys::kind::QUOTA;
 use crate::records::{Entry, EntryName, Filesystem, Record};
-use crate::snapshots::keys::kind_of;
+use crate::snapshots::keys::{is_preserved, kind_of};
 use crate::split::whole_of;
 use crate::{Action, Command, Namespace, reply_of};
 use bytes::Bytes;
@@ -233,6 +233,17 @@ impl Planner<'_> {
     }
 }
 
+/// Whether a step leaves names, inodes or attributes other than they were before the damage. Extents do not count: a
+/// replica may keep the bytes that its source has lost.
+fn changes_tree(step: &Step) -> bool {
+    let is_of_tree = |edit: &Edit| match edit {
+        Edit::Set { key, .. } => is_preserved(key) && kind_of(key) != kind::EXTENT,
+        other => matches!(other, Edit::Adopt { .. }),
+    };
+    let is_exact_rewrite = step.command_fs == FsId(0) && !step.is_lossy;
+    step.fs != FsId(0) && !is_exact_rewrite && step.patch.edits.iter().any(is_of_tree)
+}
+
 /// A step that is being built.
 #[must_use]
 pub(super) struct Draft<'a> {
@@ -305,6 +316,9 @@ impl Draft<'_> {
         let mut pass = planner.pass.borrow_mut();
         if pass.steps.len() >= STEPS_MAX {
             return Ok(());
+        }
+        if changes_tree(&step) {
+            step.patch.edits.push(Edit::RaiseBaseFloor { fs: step.fs });
         }
         step.patch.serial = pass.serial.wrapping_add(pass.steps.len() as u64);
         let action = Action::Repair(step.patch.clone());

@@ -3,7 +3,7 @@
 //! The replacement is written in place, since the snapshots and clones that share the record cannot read it either.
 
 use super::census::{entries, entry_at, extent_at, extents};
-use super::patch::REPAIRS;
+use super::patch::{BASE_FLOOR, REPAIRS};
 use super::planner::{Done, Draft, Planner, each, exists, intact, record};
 use crate::clones::keys::kind as clone;
 use crate::clones::records::{Pin, Whiteout};
@@ -18,7 +18,7 @@ use crate::records::{
 };
 use crate::snapshots::archive::{self, Archive};
 use crate::snapshots::keys::{body, is_preserved, kind as snapshot, kind_of, whole};
-use crate::snapshots::records::{Schedule, Snapshot};
+use crate::snapshots::records::{Numbers, Schedule, Snapshot};
 use crate::split::whole_of;
 use crate::tier::records::{AGES, Object, POLICY};
 use bytes::Bytes;
@@ -148,6 +148,7 @@ impl Planner<'_> {
             kind::COUNTERS => self.rewrite(key, &self.fresh_counters(fs, slot)?),
             kind::RENAMES => self.rewrite(key, &Renames { count: micros }),
             kind::BURIED => self.rewrite(key, &Buried),
+            BASE_FLOOR => self.rewrite(key, &Numbers { last: self.census.last_snapshot }),
             clone::WHITEOUT => self.rewrite(key, &Whiteout),
             clone::PIN => self.rewrite(key, &Pin),
             quota::COUNTED => self.rewrite(key, &Counted::ALL),

@@ -3,7 +3,7 @@
 use crate::repair::{Edit, Patch};
 use crate::stored::{Decoded, Stored};
 use bytes::Bytes;
-use types::InodeId;
+use types::{FsId, InodeId};
 
 structs! {
     Patch { serial: u64, expected: Vec<(Bytes, Option<Bytes>)>, edits: Vec<Edit> }
@@ -15,5 +15,6 @@ enums! {
         1 => Raise { key: Bytes, by: Vec<u64> },
         2 => Lower { key: Bytes, by: Vec<u64> },
         3 => Adopt { ino: InodeId },
+        4 => RaiseBaseFloor { fs: FsId },
     }
 }

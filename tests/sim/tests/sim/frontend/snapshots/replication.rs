@@ -5,6 +5,7 @@ mod exact;
 mod faults;
 mod guards;
 mod messages;
+mod repaired;
 
 use super::model::Tree;
 use super::owners::{Site, policy};
