@@ -27,6 +27,7 @@ pub use patch::{Edit, Patch, base_floor};
 pub use planner::plan;
 
 use crate::records::Stripe;
+use bytes::Bytes;
 use map::{MapError, OrderedMap, Overlay, WriteSet};
 use types::{FileId, FsId, StripeId, Suspects, Time};
 
@@ -65,6 +66,8 @@ impl Step {
 pub struct Pass {
     /// The serial number of the first step that is applied.
     pub serial: u64,
+    /// The keys and values of the records that do not decode. Each is [probed](Patch::probe) before the steps.
+    pub undecodable: Vec<(Bytes, Bytes)>,
     /// At most 1,000, in order.
     pub steps: Vec<Step>,
     /// What they would write to the view.

@@ -2,6 +2,7 @@
 
 use super::Maintenance;
 use crate::owners::peers::Upkeep;
+use bytes::Bytes;
 use namespace::Action;
 use namespace::repair::{PASSES_MAX, Pass, Patch, Step};
 use std::collections::BTreeSet;
@@ -51,6 +52,21 @@ impl<'a> Maintenance<'a> {
         self.core.clock.now()
     }
 
+    /// Whether the shards confirm these damaged values. A shard replaces a store that alone has such a value.
+    async fn is_damaged_in_all_stores(self, records: Vec<(Bytes, Bytes)>) -> Result<bool, FsError> {
+        let mut is_confirmed = true;
+        for (key, value) in records {
+            let probe = Action::Repair(Patch::probe(key, value));
+            match Box::pin(self.core.propose_as(Cred::root(), FsId(0), probe)).await {
+                // The second: the value is too large for any command, so no step replaces it.
+                Err(FsError::Io | FsError::Invalid) => {}
+                Ok(_) | Err(FsError::Busy | FsError::Delay) => is_confirmed = false,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(is_confirmed)
+    }
+
     /// Reads again what this owner keeps in memory of repaired filesystems.
     pub(crate) async fn follow_repair(self, filesystems: Vec<FsId>) {
         let core = self.core;
@@ -90,15 +106,18 @@ impl Repair<'_> {
     ///
     /// # Errors
     /// A step has an unknown outcome or no space, or an owner is absent. The steps before it have been applied.
+    #[env::boxed]
     pub async fn apply(&mut self, pass: Pass) -> Result<bool, FsError> {
         let (core, earlier) = (self.maintenance.core, std::mem::take(&mut self.lowerings));
-        let (mut serial, mut has_more, mut result) = (pass.serial, false, Ok(()));
+        let (mut serial, mut result) = (pass.serial, Ok(()));
         self.changed.clear();
-        for step in pass.steps {
-            if step.is_lossy && !self.accepted.contains(&step.id()) {
-                continue;
-            }
-            has_more = true;
+        let mut steps = pass.steps;
+        steps.retain(|step| !step.is_lossy || self.accepted.contains(&step.id()));
+        let has_more = !steps.is_empty();
+        if has_more && !self.maintenance.is_damaged_in_all_stores(pass.undecodable).await? {
+            steps.clear();
+        }
+        for step in steps {
             if let Some(excess) = step.excess.clone() {
                 let lowering = (step.id(), excess);
                 let is_confirmed = earlier.contains(&lowering);

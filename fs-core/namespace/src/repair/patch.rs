@@ -4,7 +4,7 @@
 //! planned before another repair, never applies. That makes it safe to change a busy count by a difference: clients'
 //! commands change the count and what it counts alike, so only a repair changes the difference.
 
-use crate::inodes::{Step, Work};
+use crate::inodes::{Step, Stop, Work};
 use crate::keys::{self, kind};
 use crate::outcome::Reply;
 use crate::quotas::keys::kind::USAGE;
@@ -33,6 +33,9 @@ const NAMES_MAX: u32 = 10;
 ///
 /// As a command of filesystem 0 it works on the stored keys of any filesystem: snapshots and clones that share a key
 /// see the change. As a command of another filesystem it is preserved, metered and refused like any change of files.
+///
+/// A patch without edits is a *probe* of a damaged record. It fails as a command that needs the record would, which
+/// makes the shard compare its stores. A repair of damage that only some stores have would make them diverge.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Patch {
     /// The number of patches that have been applied before.
@@ -105,12 +108,23 @@ pub fn base_floor(map: &dyn OrderedMap, fs: FsId) -> Result<u32, MapError> {
 }
 
 impl Patch {
+    /// Fails with [`FsError::Io`] if the record has this damaged value, and otherwise with [`FsError::Busy`].
+    #[must_use]
+    pub fn probe(key: Bytes, value: Bytes) -> Patch {
+        Patch { expected: vec![(key, Some(value))], ..Patch::default() }
+    }
+
+    pub(crate) fn is_probe(&self) -> bool {
+        self.edits.is_empty()
+    }
+
     pub(crate) fn home(&self) -> Slot {
         match self.edits.first() {
             Some(Edit::Set { key, .. } | Edit::Raise { key, .. } | Edit::Lower { key, .. }) => {
                 keys::parse_slot(key).unwrap_or_default()
             }
-            Some(Edit::Adopt { .. } | Edit::RaiseBaseFloor { .. }) | None => Slot(0),
+            Some(Edit::Adopt { .. } | Edit::RaiseBaseFloor { .. }) => Slot(0),
+            None => self.expected.first().and_then(|(key, _)| keys::parse_slot(key)).unwrap_or_default(),
         }
     }
 }
@@ -119,13 +133,16 @@ pub(crate) fn run(work: &mut Work<'_>, patch: Patch) -> Step<Reply> {
     if patch.edits.len().max(patch.expected.len()) > EDITS_MAX {
         return Err(FsError::Invalid.into());
     }
-    if serial(work.map)? != patch.serial {
+    if !patch.is_probe() && serial(work.map)? != patch.serial {
         return Err(FsError::Busy.into());
     }
     for (key, value) in &patch.expected {
         if work.map.get(key)? != *value {
             return Err(FsError::Busy.into());
         }
+    }
+    if patch.is_probe() {
+        return Err(Stop::Inconsistent("a probed record is damaged".into()));
     }
     for edit in patch.edits {
         match edit {

@@ -82,9 +82,12 @@ pub fn plan(
     locate: &Locate<'_>,
     now: Time,
 ) -> Result<Pass, MapError> {
-    let pass = Pass { serial: patch::serial(view)?, ..Pass::default() };
+    let mut pass = Pass { serial: patch::serial(view)?, ..Pass::default() };
     if suspects.is_empty() {
         return Ok(pass);
+    }
+    for (key, _) in suspects.iter().filter(|(_, flaw)| **flaw == Flaw::Undecodable) {
+        pass.undecodable.extend(view.get(key)?.map(|value| (Bytes::copy_from_slice(key), value)));
     }
     let (merged, mut subjects) = (CloneView::new(view), Subjects::default());
     for key in suspects.keys() {

@@ -348,6 +348,10 @@ async fn several_owners_lower_in_the_second_pass_and_give_up_only_what_is_accept
     session.apply(Pass { steps: vec![step], ..Pass::default() }).await.unwrap();
 
     let next = async || plan(&rig.shards.recovered().await.unwrap(), &rig.stripes.ids());
+    let mut other = next().await;
+    other.undecodable[0].1 = "the damage of one store".into();
+    assert_eq!(session.apply(other).await, Ok(true));
+    assert_eq!(session.done.len(), 1, "no step is taken unless the shards confirm the damage");
     assert_eq!(session.apply(next().await).await, Ok(true));
     assert_eq!(attr(vfs, linked).await.unwrap().links, 5, "one pass lowers nothing");
     while session.apply(next().await).await.unwrap() {}
