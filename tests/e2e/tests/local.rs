@@ -15,6 +15,7 @@ mod local_users;
 mod mount;
 pub(crate) mod nfs;
 mod old_nfs;
+mod repair;
 mod restarts;
 mod s3;
 mod s3_heads;

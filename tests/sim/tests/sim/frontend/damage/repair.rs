@@ -1,7 +1,7 @@
 //! A repair makes fsck clean, leaves the other files alone, and yields to clients.
 
 use super::{Good, PLANTS, good};
-use crate::frontend::rig::{Rig, attr, commit, file, name, read, root, write};
+use crate::frontend::rig::{Rig, attr, commit, file, name, read, refused, root, write};
 use bytes::Bytes;
 use map::{Machine, MemoryMap, OrderedMap, OrderedMapMut};
 use namespace::clones::CloneAction;
@@ -24,9 +24,9 @@ use sim::weather::Weather;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use types::{
-    ByteRange, Cred, FileId, FsError, FsId, GroupId, Guard, RequestId, Slot, StripeId, Suspects, Time,
+    ByteRange, Cred, FileId, Flaw, FsError, FsId, GroupId, Guard, RequestId, Slot, StripeId, Suspects, Time,
 };
-use vfs::{Lookup, SetXattr, SetXattrHow, Vfs};
+use vfs::{Ctx, Lookup, SetXattr, SetXattrHow, Vfs};
 
 const NOW: Time = Time { seconds: 2_000_000_000, nanoseconds: 0 };
 /// No record has this version.
@@ -247,6 +247,15 @@ async fn a_record_of_each_kind_that_does_not_decode_is_repaired_and_other_files_
 }
 
 #[tokio::test(start_paused = true)]
+async fn intact_records_get_no_step_even_if_all_are_suspected() {
+    let good = rich().await;
+    assert_eq!(suspects(&good.map), Ok(Suspects::new()));
+    let all: Suspects = records(&good.map).into_iter().map(|(key, _)| (key, Flaw::Contradicted)).collect();
+    let steps = repair::plan(&good.map, &all, &|_| Location::Nowhere, NOW).unwrap().steps;
+    assert!(steps.is_empty(), "{steps:#?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn planted_contradictions_are_repaired() {
     let good = good().await;
     let of_chunks = [fsck::Kind::Lost, fsck::Kind::WrongChunk, fsck::Kind::OrphanChunk];
@@ -362,6 +371,10 @@ async fn several_owners_lower_in_the_second_pass_and_give_up_only_what_is_accept
         found = vfs.lookup(&root(), Lookup { dir: found, name: name(&part) }).await.unwrap().attr.file;
     }
     assert_eq!(read(vfs, found, 0, 10).await, "kept");
+    let dir =
+        vfs.lookup(&root(), Lookup { dir: tenure.top, name: name("lost+found") }).await.unwrap().attr.file;
+    let guess = Lookup { dir, name: name(&format!("#{}", orphan.ino)) };
+    refused(vfs.lookup(&Ctx::new(Cred::user(7, 7)), guess).await, FsError::AccessDenied);
 
     let left = next().await.steps;
     assert!(matches!(&left[..], [step] if step.is_lossy && step.file == Some(marked)), "{left:#?}");
