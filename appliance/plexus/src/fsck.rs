@@ -11,6 +11,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// As many ids as fit into a request. The other steps that lose data wait for the next repair.
+const ACCEPTED_MAX: usize = 1500;
 
 /// Checks, and prints the report.
 pub(crate) async fn check(client: &Client, out: &Output) -> Result<ExitCode, Failure> {
@@ -27,8 +29,8 @@ pub(crate) async fn repair(yes: bool, client: &Client, out: &Output) -> Result<E
         if !yes && !is_agreed()? {
             return Err(io::Error::other("nothing was changed; to repair, add --yes").into());
         }
-        let accepted = outcome.steps.into_iter().filter(|step| step.loses_data).map(|step| step.id).collect();
-        let request = FsckRepair { accepted };
+        let lossy = outcome.steps.into_iter().filter(|step| step.loses_data);
+        let request = FsckRepair { accepted: lossy.take(ACCEPTED_MAX).map(|step| step.id).collect() };
         outcome = with_progress(client, "repairing", client.fsck_repair(&request)).await?;
     }
     out.report(&outcome, |outcome| steps("did", &outcome.steps) + &text::fsck(&outcome.check))?;

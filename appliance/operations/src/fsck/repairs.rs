@@ -176,7 +176,8 @@ pub(crate) async fn free_orphans(
     report: &FsckReport,
     accepted: &BTreeSet<u128>,
 ) -> Result<Option<FsckStep>, ControlError> {
-    let may_refer = has(report, fsck::Kind::Record) || has(report, fsck::Kind::Stripe);
+    let kinds = [fsck::Kind::Record, fsck::Kind::Stripe, fsck::Kind::MissingPiece];
+    let may_refer = kinds.into_iter().any(|kind| has(report, kind));
     if may_refer || !has(report, fsck::Kind::OrphanChunk) || !accepted.contains(&AUDIT_ID) {
         return Ok(None);
     }

@@ -245,7 +245,11 @@ impl Planner<'_> {
         draft = match (stays, is_live) {
             (true, true) => draft.put(&live, &right)?,
             (true, false) if needed.is_empty() => draft.put(&garbage, &right)?.depend_on(&live)?,
-            (true, false) => draft.replace(&live, Some(right.encode()))?.set(&garbage, None)?,
+            (true, false) => {
+                // A tombstone since the view means that the chunks are being freed.
+                let draft = draft.depend_on(&keys::buried(stripe))?;
+                draft.replace(&live, Some(right.encode()))?.set(&garbage, None)?
+            }
             (false, _) => draft.put(&garbage, &right)?.set(&live, None)?,
         };
         // Never all zero, so that every such step needs two passes.
