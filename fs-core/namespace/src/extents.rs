@@ -302,7 +302,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Takes over stripes that a commit brings.
+    /// Takes over stripes that a commit brings. The frontend's `new_stripes` must list every action that gets here.
     pub(crate) fn adopt(&mut self, stripes: &[NewStripe]) -> Step<()> {
         if stripes.len() > STRIPES_PER_COMMAND {
             return Err(FsError::Invalid.into());

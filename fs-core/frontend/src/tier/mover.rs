@@ -84,6 +84,10 @@ pub(super) async fn run(weak: Weak<Core>) {
 impl Tier<'_> {
     /// One pass. A filesystem whose store fails does not hold up the others.
     async fn move_due(self, schedule: &mut Schedule, is_starved: bool) -> Result<(), TierError> {
+        if !self.may_free() {
+            // The drives would stay as full as they are, so every stripe would be moved in the end.
+            return Ok(());
+        }
         let policies = self.state.policies.read().clone();
         schedule.scans.retain(|fs, (policy, _)| policies.get(fs) == Some(policy));
         let Usage { total, free, .. } = self.core.stripes.usage();
