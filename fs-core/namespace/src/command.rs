@@ -496,6 +496,13 @@ pub enum Action {
     },
     /// Removes a name, into or out of the recycle bin.
     Recycle(crate::recycle::Recycle),
+    /// As [`Action::RefreshBin`], but seals a bin whose entries further users could then reach.
+    RefreshOrSealBin {
+        /// The index of the recycle bin.
+        index: InodeId,
+        /// The directory.
+        dir: InodeId,
+    },
     /// Gives a directory's bin, if it has one, the directory's permissions and project.
     RefreshBin {
         /// The index of the recycle bin.

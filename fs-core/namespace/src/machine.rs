@@ -55,6 +55,7 @@ impl Command {
             | Action::Rename { from_dir: dir, .. }
             | Action::Put(Put { dir, .. }) => self.places[0].of(*dir).slot(),
             Action::Encoding(_) => Slot(0),
+            Action::RefreshOrSealBin { dir, .. } => dir.slot(),
             Action::SplitDirectory { dir } | Action::RefreshBin { dir, .. } => dir.slot(),
             Action::ReserveInodes { root, .. }
             | Action::ReserveInExisting { root }
@@ -123,11 +124,11 @@ impl Command {
             Action::Recycle(Recycle {
                 directory: false,
                 seen,
-                disposal: Disposal::Keep { bin: Some(bin) },
+                disposal: Disposal::Keep { bin: Some(bin) } | Disposal::KeepSealing { bin: Some(bin) },
                 ..
             }) => away(*seen) || away(*bin),
             Action::Recycle(Recycle { seen, disposal: Disposal::Purge { .. }, .. }) => away(*seen),
-            Action::Recycle(_) | Action::RefreshBin { .. } => true,
+            Action::Recycle(_) | Action::RefreshBin { .. } | Action::RefreshOrSealBin { .. } => true,
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
             Action::Clone(action) => matches!(action, CloneAction::Create { .. }),
             Action::Snapshot(action) => action.crosses(),
@@ -440,7 +441,8 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
             remove::remove(work, places[0], dir, &name, directory, seen, keep)
         }
         Action::Recycle(args) => recycle::run(work, places[0], &args),
-        Action::RefreshBin { index, dir } => recycle::refresh(work, index, dir),
+        Action::RefreshBin { index, dir } => recycle::refresh(work, index, dir, false),
+        Action::RefreshOrSealBin { index, dir } => recycle::refresh(work, index, dir, true),
         Action::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep } => rename::rename(
             work,
             places,

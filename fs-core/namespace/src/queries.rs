@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod client;
 pub mod content;
 pub mod directory;
+pub mod highest_id;
 pub mod inode;
 pub mod pending;
 pub mod removal;

@@ -439,7 +439,7 @@ pub enum Intent {
     },
     /// Remove everything of the inode.
     Delete {
-        /// An offset in the file.
+        /// An offset in the file. For a directory: 0, or the inode in the recycle bin that gets its attributes.
         from: u64,
     },
 }

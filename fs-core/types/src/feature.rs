@@ -147,6 +147,8 @@ features! {
         SplitChunks: "a chunk in several runs",
         DriveFiles: "a drive of several files",
         JoinProbe: "probing the port of a joining node",
+        TrustAnchors: "a trust anchor",
+        SealedBins: "keeping the earlier permissions and the attributes of directories in the recycle bin",
         PortSurvey: "watching the ports of other nodes",
     }
 }
