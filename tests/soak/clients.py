@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import socket
 import subprocess
 import tempfile
 import time
@@ -133,6 +134,9 @@ class Nfs(nfs_gss.Client):
             if ("nfs", int.from_bytes(reply.data[:4], "big")) not in self.TRY_AGAIN:
                 break
             time.sleep(0.2)
+            # The server closes a connection that is older than a fence.
+            self.socket.close()
+            self.socket = socket.create_connection(("127.0.0.1", self.port), 120)
         return reply
 
     def entry(self, path: str) -> tuple[bytes, str]:

@@ -49,7 +49,7 @@ crate::declare::operations! {
             DELETE "/v1/filesystems/{name}", Admin, shared(&["/request/name"], &["/name"]);
         /// Waits until clients that have lost their NFS export or mount token can no longer change the filesystem.
         filesystem_fence(path name: String) -> (),
-            POST "/v1/filesystems/{name}/fence", Admin, shared(&["/name"], &[]), needs Fences;
+            POST "/v1/filesystems/{name}/fence", Admin, shared(&["/name"], &[]);
         /// Permanently removes a node that is down or drained.
         node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin, CLUSTER;
         /// Puts a node into another rack or zone. Data follow in the background.

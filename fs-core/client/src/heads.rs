@@ -322,10 +322,13 @@ impl Shared {
                 }
             };
             match answer {
-                // The newer documents are on their way to this node.
+                // The newer documents are on their way to this node, or the request is older than the fence.
                 Ok((_, Some(Piggyback::Outdated)))
                     if deferred_since.is_none_or(|since| since.elapsed() < OWNER_TIMEOUT) =>
                 {
+                    if let Some(admission) = &ctx.admission {
+                        admission.note_outdated();
+                    }
                     deferred_since.get_or_insert_with(Instant::now);
                 }
                 Ok((Err(error @ (FsError::Delay | FsError::Grace | FsError::Uncertain)), _)) => {

@@ -132,7 +132,6 @@ features! {
         SecondNetwork: "a second network",
         TopologyPages: "a topology of several documents",
         ParallelNfs: "pNFS",
-        Fences: "a fence",
     }
     13 {
         PinnedAccounts: "a setting that records the identity of an account",
@@ -149,6 +148,8 @@ features! {
         JoinProbe: "probing the port of a joining node",
         TrustAnchors: "a trust anchor",
         SealedBins: "keeping the earlier permissions and the attributes of directories in the recycle bin",
+        DrainedRestores: "draining the clients of a filesystem before its restore",
+        StoredMounts: "the list of mounts in the metadata of a single node",
         PortSurvey: "watching the ports of other nodes",
     }
 }
@@ -169,7 +170,7 @@ impl Feature {
     }
 }
 
-/// The refusal of a feature until the switch. CSI drivers recognise the words "needs cluster version".
+/// The refusal of a feature until the switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{} needs cluster version {}: run `plexus upgrade finish` first", .0.subject(), .0.version())]
 pub struct NeedsUpgrade(pub Feature);

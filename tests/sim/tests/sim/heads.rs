@@ -7,6 +7,7 @@ mod fail_over;
 mod floating;
 mod former_owner;
 mod handles;
+mod late_writes;
 mod owners;
 mod paths;
 mod proxy;
