@@ -122,6 +122,7 @@ impl Client {
 
     /// Creates a new, empty file that is to be renamed over `original`. It gets the original's mode and ACL, and
     /// its group and owner as far as the caller may set them. With another group, it gives no user more rights.
+    /// It also gets the `user.` attributes that the caller may read.
     ///
     /// # Errors
     /// As for `open` with `O_CREAT | O_EXCL`, and `EACCES` if the caller may not write `original`.
