@@ -13,6 +13,7 @@
 //! verifier changes if a tenure ends without a flush.
 
 pub(crate) mod break_polls;
+mod deadline;
 pub(crate) mod delegations;
 mod handles;
 mod operations;
@@ -23,7 +24,7 @@ mod watch;
 mod write_order;
 
 use crate::channels::Channels;
-use crate::links::{Connected, Links, RecoveryGuard, To};
+use crate::links::{Links, RecoveryGuard, To};
 use crate::resend::skip_applied;
 use crate::retained::Noted;
 use crate::session::{Backoff, Shared, exchange};
@@ -41,7 +42,6 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use types::{FileId, FsError};
-use vfs::audit::Protocol;
 use vfs::{ClientId, Ctx, FsResult, Reply, Request, Target, Verifier};
 use write_order::WriteOrder;
 
@@ -52,7 +52,7 @@ const CHANGES_MAX: usize = 512;
 const BLOCKED_LOCKS_MAX: usize = 2048;
 /// The limit on files with a write verifier of their own. Beyond it, the verifier of all files changes.
 const LOSSES_MAX: usize = 1 << 16;
-/// How long a request of NFS or S3 waits for one of several owners before its client is told to try again.
+/// How long a request of NFS or S3 waits for its owner before its client is told to try again.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(20);
 /// An owner that the session has not reached for so long may be about to end it, and to delete its stored replies.
 const EXPIRY_POSSIBLE: Duration = Duration::from_secs(3);
@@ -216,15 +216,6 @@ fn announce(links: &Arc<Links>, client: HeadClient, state: &ClientState) {
     }
 }
 
-/// Waits for an owner. With one owner, a head has checked before the request that there is a connection.
-async fn reach(links: &Links, to: To, ctx: &Ctx, may_refuse: bool) -> FsResult<Connected> {
-    let retries = ctx.impatient || ctx.origin.as_ref().is_some_and(|origin| origin.protocol == Protocol::S3);
-    if may_refuse && retries && links.count() > 1 {
-        return tokio::time::timeout(OWNER_TIMEOUT, links.reach(to)).await.unwrap_or(Err(FsError::Delay));
-    }
-    links.reach(to).await
-}
-
 /// Whether a request only gives state up, which is right whatever its client has lost.
 fn releases(request: &Request) -> bool {
     matches!(request, Request::Close(_) | Request::ReleaseOwner(_) | Request::EndClient(_))
@@ -264,7 +255,8 @@ impl Shared {
         let mut in_doubt_since: Option<u64> = None;
         let (mut deferred_since, mut pauses) = (None::<Instant>, Backoff::new());
         loop {
-            let owner = reach(&self.links, to, &ctx, in_doubt_since.is_none() && !releases(request)).await?;
+            let owner =
+                deadline::reach(&self.links, to, &ctx, in_doubt_since.is_some(), releases(request)).await?;
             let permit = owner.link.limits.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;
             let Some(mut guard) = owner.guard().await else { continue };
             let client = &owner.member;

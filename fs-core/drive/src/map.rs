@@ -10,6 +10,7 @@ mod dead;
 mod fence;
 #[cfg(test)]
 mod large_tables;
+mod no_space;
 mod open;
 mod recent;
 mod scrub;

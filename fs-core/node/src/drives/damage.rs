@@ -83,6 +83,7 @@ impl DriveManager {
             for damage in bay.store_damage() {
                 faults.push(fault(&damage.reason, is_redundant && (damage.is_deleted || has_moved)));
             }
+            faults.extend(current.hang_fault(bay.drive).map(|reason| fault(&reason, false)));
             faults.extend(bay.open.as_ref().err().map(|reason| fault(reason, false)));
         }
         faults

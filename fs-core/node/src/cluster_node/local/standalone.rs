@@ -121,7 +121,7 @@ async fn start(node: &ClusterNode, running: &mut Running, epoch: u32) -> Result<
         // A missing half must be recorded before anything is acknowledged without it.
         manager.move_failed_replicas().await.map_err(NodeError::failed)?;
     }
-    running.monitor = Some(env::spawn(replica_monitor::run(manager)));
+    running.monitor = Some(env::spawn(replica_monitor::run_with_watchdog(manager, node.headrooms.clone())));
     Ok(())
 }
 
