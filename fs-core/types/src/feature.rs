@@ -150,6 +150,7 @@ features! {
         SealedBins: "keeping the earlier permissions and the attributes of directories in the recycle bin",
         DrainedRestores: "draining the clients of a filesystem before its restore",
         StoredMounts: "the list of mounts in the metadata of a single node",
+        StoredEntitlements: "the record of the shards in which a client may reclaim",
         PortSurvey: "watching the ports of other nodes",
     }
 }

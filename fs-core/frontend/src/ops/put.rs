@@ -178,7 +178,7 @@ async fn put_source(
         // To the caller a put is a write, and to the old file a removal. A share mode may deny either.
         let check = if only == PutIf::Absent {
             Ok(())
-        } else if victim.denies_writing(fe).await? {
+        } else if victim.denies_writing(fe, ctx).await? {
             Err(FsError::ShareConflict)
         } else {
             victim.check_removal(fe, dir, &name)

@@ -28,6 +28,7 @@ mod puts;
 mod quotas;
 mod random;
 mod reads;
+mod reclaims;
 mod remote_reads;
 mod removal;
 mod replays;
