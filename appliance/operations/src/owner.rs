@@ -145,7 +145,10 @@ impl OwnerAdmin {
                 reason: reason.clone(),
                 repaired,
             };
-            faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
+            for reason in &drive.damage {
+                let is_in_use = reason.ends_with(node::cluster_node::DriveReport::IN_USE);
+                faults.push(fault(reason, is_redundant && drive.can_vote && !is_in_use));
+            }
             faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
         }
         let (count, mut seen) = (self.ownership.owners().map().count(), BTreeSet::new());

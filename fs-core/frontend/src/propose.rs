@@ -286,6 +286,8 @@ fn report_inconsistency(frontend: &Frontend, command: &Command) {
     let files = match command.action {
         Action::Remove { seen: ino, .. }
         | Action::Recycle(namespace::recycle::Recycle { seen: ino, .. })
+        | Action::SetXattr { ino, .. }
+        | Action::Touch { ino, .. }
         | Action::Drain { ino }
         | Action::DropOrphan { ino } => {
             vec![FileId { fs: command.fs, ino }]

@@ -188,6 +188,15 @@ impl Stores {
         }
     }
 
+    /// A snapshot of the follower that [`Self::promote`] would choose, with everything that was committed.
+    pub(crate) async fn follower_snapshot(&self) -> Option<MapSnapshot> {
+        let feeds = self.feeds.lock().clone();
+        let status = &self.shared.status_table;
+        let next =
+            feeds.iter().find(|feed| status.store_state(feed.incarnation) == Some(StoreState::Whole))?;
+        next.snapshot().await.ok()
+    }
+
     /// Puts a follower in the place of the primary, which failed with `why`. It has everything that was
     /// committed.
     ///

@@ -35,6 +35,7 @@ mod wire;
 mod witness;
 mod workers;
 
+pub use local::store_scrub::scrub_stores;
 pub use locator::networks::{neighbours, serve_second_network};
 pub use ownership::Ownership;
 pub use peers::{Availability, ClusterClock, GroupOutage};

@@ -151,6 +151,8 @@ features! {
         DrainedRestores: "draining the clients of a filesystem before its restore",
         StoredMounts: "the list of mounts in the metadata of a single node",
         StoredEntitlements: "the record of the shards in which a client may reclaim",
+        StoreComparison: "comparing the stores of voters",
+        ArchiveVerification: "a schedule for verifying an archive",
         PortSurvey: "watching the ports of other nodes",
     }
 }

@@ -1,6 +1,6 @@
 //! What a drive's maps are kept in: the LSM, or memory in a simulation.
 
-use super::{MapOpenError, StoreDamage};
+use super::{MapOpenError, StoreDamage, StoreTable};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, WriteSet};
 use std::sync::Arc;
@@ -34,6 +34,11 @@ pub(super) trait Copies: Send + Sync {
 
     /// See [`super::DriveMap::interrupt`].
     fn interrupt(&self) {}
+
+    /// See [`super::DriveMap::tables`].
+    fn tables(&self) -> Vec<StoreTable> {
+        Vec::new()
+    }
 
     /// The first damage found in each store since the drive was opened.
     fn damage(&self) -> Vec<StoreDamage> {

@@ -3,7 +3,7 @@
 use super::cells::Copies;
 use super::fence::Fences;
 use super::tables::Tables;
-use super::{MapOpenError, MapOptions, ShardMap, StoreDamage};
+use super::{MapOpenError, MapOptions, ShardMap, StoreDamage, StoreTable};
 use crate::directory::Keeper;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -148,7 +148,13 @@ impl DriveMap {
         all.into_iter().collect()
     }
 
-    /// The first damage that reads and compactions have found in each store since the drive was opened.
+    /// The table files of all stores, for scrubbing. May block on the disk.
+    #[must_use]
+    pub fn tables(&self) -> Vec<StoreTable> {
+        self.copies.tables()
+    }
+
+    /// The first damage that reads, compactions and scrubbing have found in each store since the drive was opened.
     #[must_use]
     pub fn damage(&self) -> Vec<StoreDamage> {
         self.copies.damage()

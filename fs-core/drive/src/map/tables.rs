@@ -5,7 +5,7 @@ use super::dead::Last;
 use super::sealing::SealingCells;
 use super::tree::{self, CLOSED, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
-use super::{MapOpenError, MapOptions, StoreDamage, verify};
+use super::{MapOpenError, MapOptions, StoreDamage, StoreTable, scrub, verify};
 use crate::directory::Keeper;
 use bytes::Bytes;
 use crypto::cluster_key::{self, ENVELOPE_FILE};
@@ -302,6 +302,11 @@ impl Copies for Tables {
 
     fn interrupt(&self) {
         self.common.interrupts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn tables(&self) -> Vec<StoreTable> {
+        let trees: Vec<Arc<Tree>> = self.copies.lock().values().cloned().collect();
+        trees.iter().flat_map(scrub::tables_of).collect()
     }
 
     fn damage(&self) -> Vec<StoreDamage> {

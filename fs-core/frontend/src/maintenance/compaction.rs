@@ -228,7 +228,7 @@ impl<'a> Maintenance<'a> {
     ) -> Result<(Leaving, Option<StripeAt>), FsError> {
         let (mut found, mut tables) = (Leaving::new(), 0);
         while found.len() < STRIPES && tables < env::share::budget(TABLE_BYTES) {
-            let page = self.core.query_stale(|map| pending::live_in(map, slot, after, LOOK)).await?;
+            let page = self.core.query_decodable(|map| pending::live_in(map, slot, after, LOOK)).await?;
             let Some((last, _)) = page.last() else { return Ok((found, None)) };
             after = Some(*last);
             let encodings =
@@ -258,7 +258,7 @@ impl<'a> Maintenance<'a> {
         let mut from = None;
         loop {
             let start = self.core.clock.monotonic();
-            let (found, next) = self.core.query_stale(|map| parts(map, fs, slot, from, LOOK)).await?;
+            let (found, next) = self.core.query_decodable(|map| parts(map, fs, slot, from, LOOK)).await?;
             for part in &found {
                 if let Some(counted) = stripes.get_mut(&part.stripe) {
                     counted.count(part);
@@ -284,7 +284,7 @@ impl<'a> Maintenance<'a> {
         let (mut taken, mut bytes, mut from) = (Vec::new(), 0, None);
         loop {
             let start = self.core.clock.monotonic();
-            let (found, next) = self.core.query_stale(|map| parts(map, fs, slot, from, LOOK)).await?;
+            let (found, next) = self.core.query_decodable(|map| parts(map, fs, slot, from, LOOK)).await?;
             let took = self.core.clock.monotonic().saturating_sub(start);
             for part in found {
                 let length = part.length as usize;
@@ -331,7 +331,7 @@ impl<'a> Maintenance<'a> {
         };
         let chosen = stripes.into_iter().filter(|(_, it)| worth(it) && it.longest as usize <= most);
         for (n, (stripe, counted)) in chosen.enumerate() {
-            if self.core.query_stale(|map| references(map, fs, stripe)).await? == counted.extents {
+            if self.core.query_decodable(|map| references(map, fs, stripe)).await? == counted.extents {
                 leaving.insert(stripe, counted);
             }
             if n % LOOK == LOOK - 1 {

@@ -12,6 +12,7 @@ use super::Maintenance;
 use crate::metadata_read::read;
 use crate::propose::{ProposalResult, unexpected};
 use crate::{PlacedStripe, StripeError, View};
+use map::OrderedMap;
 use metadata::Locking;
 use namespace::queries::accounts;
 use namespace::queries::pending::{self, StripeAt};
@@ -116,7 +117,10 @@ impl Maintenance<'_> {
         limit: usize,
     ) -> Result<Vec<Garbage>, FsError> {
         let mut garbage = Vec::new();
-        for (at, record) in read(view, |map| pending::garbage(map, slot, after, limit)).await? {
+        let look = |map: &dyn OrderedMap| {
+            self.core.undecodable.skip(map, |map| pending::garbage(map, slot, after, limit))
+        };
+        for (at, record) in read(view, look).await? {
             let chunks = (!record.is_tiered()).then(|| Unreferenced(PlacedStripe::of(at.stripe, &record)));
             garbage.push(Garbage { at, chunks, stored: record.stored_bytes() });
         }
@@ -125,9 +129,12 @@ impl Maintenance<'_> {
 
     /// Looks up the record of a stripe. Take `view` after the chunks at `place` have been seen.
     pub(crate) async fn recorded(self, view: &View, place: PlacedStripe) -> Result<Recorded, FsError> {
-        let Some(known) = read(view, |map| accounts::find_stripe(map, place.stripe)).await? else {
-            return Ok(Recorded::Nowhere);
+        let look = |map: &dyn OrderedMap| {
+            self.core.undecodable.unless_damaged(map, |map| accounts::find_stripe(map, place.stripe))
         };
+        // An undecodable record may name this place.
+        let Some(known) = read(view, look).await? else { return Ok(Recorded::Here) };
+        let Some(known) = known else { return Ok(Recorded::Nowhere) };
         let (named, stripes) = (PlacedStripe::of(place.stripe, &known.record), &self.core.stripes);
         Ok(if named.group == place.group {
             Recorded::Here
@@ -151,7 +158,10 @@ impl Maintenance<'_> {
         if matches!(recorded, Recorded::Here | Recorded::MayMoveHere) {
             return Ok(None);
         }
-        let is_old = read(born, |map| pending::was_granted(map, place.stripe)).await?;
+        let look = |map: &dyn OrderedMap| {
+            self.core.undecodable.unless_damaged(map, |map| pending::was_granted(map, place.stripe))
+        };
+        let is_old = read(born, look).await? == Some(true);
         Ok((is_old || self.state.frees_early).then_some(Unreferenced(place)))
     }
 

@@ -156,7 +156,7 @@ impl Maintenance<'_> {
                 let found = next.step(map, STEP)?;
                 Ok((next, found))
             };
-            let (next, found) = read(view, step).await?;
+            let (next, found) = read(view, |map| self.core.undecodable.skip(map, step)).await?;
             *recount = next;
             view.forget();
             let Some(found) = found else { return Ok(None) };
@@ -175,7 +175,10 @@ impl Maintenance<'_> {
     }
 
     async fn classify(self, view: &View, listed: &ListedStripe) -> Result<OnDrives, FsError> {
-        let known = read(view, |map| accounts::find_stripe(map, listed.place.stripe)).await?;
+        let look = |map: &dyn OrderedMap| {
+            self.core.undecodable.unless_damaged(map, |map| accounts::find_stripe(map, listed.place.stripe))
+        };
+        let Some(known) = read(view, look).await? else { return Ok(OnDrives::default()) };
         let known =
             known.filter(|known| PlacedStripe::of(listed.place.stripe, &known.record) == listed.place);
         let (present, strays) = (u64::from(listed.present.count_ones()), u64::from(listed.strays));

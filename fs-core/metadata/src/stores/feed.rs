@@ -7,6 +7,7 @@ use super::{STALLED, Shared};
 use crate::MetadataError;
 use crate::raft::Progress;
 use crate::replica_status::StoreState;
+use drive::map::MapSnapshot;
 use env::{Running, awake};
 use map::WriteSet;
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub(super) enum Step {
     Apply { changes: Arc<WriteSet>, progress: Progress, _room: OwnedSemaphorePermit },
     /// Answer when everything before is durable.
     Persist { done: oneshot::Sender<Result<(), MetadataError>> },
+    /// Answer with a snapshot that has everything before.
+    Read { done: oneshot::Sender<MapSnapshot> },
     /// Answer with the copy when everything before is in it; nothing follows.
     HandOver { done: oneshot::Sender<Copy> },
 }
@@ -88,6 +91,13 @@ impl Feed {
         let (done, answer) = oneshot::channel();
         self.send(Step::Persist { done }).await?;
         Ok(answer)
+    }
+
+    /// A snapshot of the follower that has everything that was queued.
+    pub(super) async fn snapshot(&self) -> Result<MapSnapshot, MetadataError> {
+        let (done, answer) = oneshot::channel();
+        self.send(Step::Read { done }).await?;
+        within(answer).await
     }
 
     /// Takes the copy over; it has everything that was queued.
@@ -153,6 +163,10 @@ async fn follow(shared: &Shared, copy: &Copy, steps: &mut mpsc::Receiver<Step>) 
                     // Concurrently with later steps, since writing tables is slow.
                     let map = copy.map.clone();
                     shared.workers.blocking(move || done.send(map.persist().map_err(MetadataError::from)));
+                }
+                Step::Read { done } => {
+                    gathered.commit(copy)?;
+                    drop(done.send(copy.map.snapshot()));
                 }
                 Step::HandOver { done } => {
                     return gathered.commit(copy).map(|()| drop(done.send(copy.clone())));

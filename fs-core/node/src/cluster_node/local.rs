@@ -7,6 +7,7 @@
 pub(super) mod drive_replicas;
 mod lost_records;
 pub(super) mod standalone;
+pub(super) mod store_scrub;
 pub(super) mod voters;
 
 use super::wire::DriveReport;
@@ -48,6 +49,8 @@ pub(super) struct Local {
     drive_replicas: Mutex<Option<DriveReplicas>>,
     /// The replicas that it should run and cannot: shard and voter.
     pub(super) failed: Mutex<BTreeSet<(ShardId, u64)>>,
+    /// The damage for which a voter has had itself replaced.
+    replaced_stores: Mutex<BTreeSet<String>>,
     /// The drives to which a copy of the node's state is being written.
     copying: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// Held through every change.
@@ -116,7 +119,7 @@ impl Local {
             size: bay.size,
             stat: bay.open.as_ref().map(|open| open.chunks.stat()).map_err(Clone::clone),
             can_vote: bay.is_healthy(),
-            damage: bay.damage.clone(),
+            damage: self.damage_on(bay),
             metadata_bytes: 0,
         };
         self.bays.read().values().map(report).collect()

@@ -43,3 +43,4 @@ mod spread;
 mod stopped;
 mod together;
 mod touched;
+mod undecodable;

@@ -389,7 +389,12 @@ pub(super) async fn give_up_stopped(node: &ClusterNode) {
 }
 
 /// `blames_drive`: the drive gets no other voter until the daemon restarts.
-fn report_failure(node: &ClusterNode, assignment: &Assignment, blames_drive: bool, error: &MetadataError) {
+pub(super) fn report_failure(
+    node: &ClusterNode,
+    assignment: &Assignment,
+    blames_drive: bool,
+    error: &MetadataError,
+) {
     let (voter, drive) = (assignment.voter, drive_number(assignment.voter.drive));
     tracing::error!(drive, %error, "this node's metadata replica has failed; the owner will replace it");
     if blames_drive && let Some(open) = node.local.drive(voter.drive) {
