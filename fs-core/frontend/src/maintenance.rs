@@ -15,6 +15,7 @@ mod leftovers;
 mod orphans;
 mod pace;
 mod progress;
+mod repair;
 mod scrub;
 mod usage_audit;
 

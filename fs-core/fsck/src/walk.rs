@@ -87,7 +87,9 @@ pub(crate) fn walk(view: &dyn OrderedMap, mut chunks: Chunks) -> Result<Checked,
     walk.find_clones()?;
     let (mut outcome, mut slots) = (Ok(()), Vec::new());
     view.scan(&[], &[0xff; 64], &mut |key, value| {
+        let before = walk.findings.count();
         outcome = walk.record(key, value);
+        walk.findings.blame(before, key);
         if slots.last() != Some(&walk.part.slot) {
             slots.push(walk.part.slot);
         }
@@ -169,7 +171,7 @@ impl Walk<'_> {
     }
 
     fn record(&mut self, raw: &[u8], value: &[u8]) -> Result<(), MapError> {
-        if self.of_clones(raw, value) || self.of_snapshots(raw, value)? {
+        if self.of_repairs(raw, value) || self.of_clones(raw, value) || self.of_snapshots(raw, value)? {
             return Ok(());
         }
         let Some(key) = Key::parse(raw) else {
@@ -266,6 +268,7 @@ impl Walk<'_> {
     }
 
     pub(crate) fn unreadable(&mut self, raw: &[u8], why: &str) {
+        self.findings.suspect(raw, types::Flaw::Invalid);
         self.findings.add(Kind::Record, None, || {
             let key = Key::parse(raw);
             let of = key.and_then(|key| key.body.get(..6).map(|_| key)).map(|key| {
@@ -289,6 +292,7 @@ impl Walk<'_> {
             Ok(record) => Some(record),
             Err(why) => {
                 self.unreadable(raw, &why.to_string());
+                self.findings.suspect(raw, types::Flaw::Undecodable);
                 None
             }
         }
@@ -310,8 +314,10 @@ impl Walk<'_> {
 
     /// All records of the part were seen.
     fn finish_part(&mut self) {
+        let before = self.findings.count();
         self.counters();
         self.account();
+        self.blame_sums(before);
         if self.going.contains(&self.part.fs) {
             return;
         }

@@ -28,6 +28,7 @@ pub mod queries;
 pub mod quotas;
 pub mod records;
 pub mod recycle;
+pub mod repair;
 pub mod replica;
 pub mod sizes;
 pub mod snapshots;

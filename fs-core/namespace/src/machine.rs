@@ -95,6 +95,7 @@ impl Command {
             | Action::DropClientsIn { slot, .. } => *slot,
             Action::SetArchive { .. } => Slot(0),
             Action::Arrival(action) => action.home(),
+            Action::Repair(patch) => patch.home(),
             Action::Replica { action, .. } => action.home(),
             Action::Clone(action) => action.home(),
             Action::Snapshot(action) => action.home(),
@@ -134,6 +135,7 @@ impl Command {
             Action::Snapshot(action) => action.crosses(),
             Action::Replica { action, .. } => matches!(action, crate::replica::ReplicaAction::Transition(_)),
             Action::SplitDirectory { .. } => true,
+            Action::Repair(patch) => !patch.is_probe(),
             Action::Put(put) => {
                 let source = match put.source {
                     crate::PutSource::Staged(ino) => Some(ino),
@@ -244,7 +246,9 @@ impl Machine for Namespace {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
         let preserver = &Preserver::new(fs, home);
-        let inheritance = &Inheritance::new(home, !matches!(action, Action::EmptySlot { .. }));
+        let is_on_stored_keys =
+            matches!((&action, fs.0), (Action::EmptySlot { .. }, _) | (Action::Repair(_), 0));
+        let inheritance = &Inheritance::new(home, !is_on_stored_keys);
         let mut layer = Layer { map: &mut overlay, inheritance };
         let mut preserving = Hooked { map: &mut layer, hook: preserver };
         // The usage of a filesystem that is being removed goes with it.
@@ -431,6 +435,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::ForgetFilesystem { id } => removal::forget(work, id),
         Action::SetArchive { revision, value } => snapshots::archive::set(work, revision, value),
         Action::Arrival(action) => crate::arrival::run(work, action),
+        Action::Repair(patch) => crate::repair::run(work, patch),
         Action::Replica { epoch, action } => crate::replica::run(work, epoch, action),
         Action::Clone(action) => clones::run(work, action),
         Action::Snapshot(action) => snapshots::run(work, action),

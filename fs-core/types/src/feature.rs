@@ -153,6 +153,7 @@ features! {
         StoredEntitlements: "the record of the shards in which a client may reclaim",
         StoreComparison: "comparing the stores of voters",
         ArchiveVerification: "a schedule for verifying an archive",
+        MetadataRepair: "repairing the metadata",
         PortSurvey: "watching the ports of other nodes",
     }
 }

@@ -6,6 +6,8 @@
 //! - The stripe was granted to a previous run, which the log refuses, and has no record.
 //! - The shard has refused every command that has brought the place.
 //!
+//! Only `plexus fsck --repair` takes back a garbage record or a tombstone, if damage has left one for a stripe in use.
+//!
 //! A place without a proof becomes a suspect, which [`super::abandoned`] checks later.
 
 use super::Maintenance;

@@ -4,7 +4,7 @@
 //! planned before another repair, never applies. That makes it safe to change a busy count by a difference: clients'
 //! commands change the count and what it counts alike, so only a repair changes the difference.
 
-use crate::inodes::{Step, Stop, Work};
+use crate::inodes::{Step, Work};
 use crate::keys::{self, kind};
 use crate::outcome::Reply;
 use crate::quotas::keys::kind::USAGE;
@@ -142,7 +142,7 @@ pub(crate) fn run(work: &mut Work<'_>, patch: Patch) -> Step<Reply> {
         }
     }
     if patch.is_probe() {
-        return Err(Stop::Inconsistent("a probed record is damaged".into()));
+        return Err(MapError::Inconsistent("a probed record is damaged".into()).into());
     }
     for edit in patch.edits {
         match edit {
