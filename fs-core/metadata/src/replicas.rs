@@ -46,6 +46,7 @@ use futures_util::future::join_all;
 use group::{Group, Leadership};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};
@@ -131,6 +132,8 @@ struct Voter {
     /// Held while gaps are opened or closed.
     marking: tokio::sync::Mutex<()>,
     gap_opened: Notify,
+    /// See [`ReplicaSet::begin_leaving`].
+    is_leaving: AtomicBool,
     closing: EndFlag,
     /// Why the set no longer takes part.
     stopped: watch::Sender<Option<MetadataError>>,
@@ -156,6 +159,7 @@ impl Voter {
             runtime: Handle::current(),
             marking: tokio::sync::Mutex::default(),
             gap_opened: Notify::new(),
+            is_leaving: AtomicBool::new(false),
             closing: EndFlag::default(),
             stopped: watch::Sender::new(None),
             closed: watch::Sender::new(None),

@@ -6,8 +6,10 @@ use super::tree::Tree;
 use env::durable;
 use lsm_tree::AbstractTree;
 use lsm_tree::checksum::ChecksummedWriter;
+use lsm_tree::file::CURRENT_VERSION_FILE;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 const READ_BYTES: usize = 1 << 20;
@@ -36,14 +38,19 @@ impl StoreTable {
     /// longer in use. Blocks on the disk.
     #[must_use]
     pub fn verify(&self) -> bool {
-        let Some((file, expected)) = self.open() else { return false };
-        let mut hasher = ChecksummedWriter::new(io::sink());
-        let read =
-            file.and_then(|file| io::copy(&mut BufReader::with_capacity(READ_BYTES, file), &mut hasher));
+        let mut read = self.matches_checksum();
+        if read.as_ref().is_some_and(Result::is_err) {
+            // A drive that was absent may be back.
+            read = self.matches_checksum();
+        }
+        let (Some(read), Some(tree)) = (read, self.tree.upgrade()) else { return false };
         let damage = match read {
-            Ok(_) if hasher.checksum().into_u128() == expected => return true,
-            Ok(_) => "does not match its checksum".to_owned(),
-            Err(error) if error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(EIO) => {
+            Ok(true) => return true,
+            Ok(false) => "does not match its checksum".to_owned(),
+            Err(error)
+                if (error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(EIO))
+                    && is_present(tree.path()) =>
+            {
                 format!("cannot be read: {error}")
             }
             Err(error) => {
@@ -51,21 +58,37 @@ impl StoreTable {
                 return true;
             }
         };
-        if let Some(tree) = self.tree.upgrade() {
-            drop(tree.common.damaged(tree.path(), &format!("table {} {damage}", self.id)));
-        }
+        drop(tree.common.damaged(tree.path(), &format!("table {} {damage}", self.id)));
         true
     }
 
-    /// The file and its checksum. Only this step holds the engine, so that no close waits for the read.
-    fn open(&self) -> Option<(io::Result<File>, u128)> {
+    fn matches_checksum(&self) -> Option<io::Result<bool>> {
+        let (file, path, expected) = self.open()?;
+        // A merge may have deleted the file since. It stays readable.
+        let _ = durable::forget_cached(&path);
+        let mut hasher = ChecksummedWriter::new(io::sink());
+        let read =
+            file.and_then(|file| io::copy(&mut BufReader::with_capacity(READ_BYTES, file), &mut hasher));
+        Some(read.map(|_| hasher.checksum().into_u128() == expected))
+    }
+
+    /// The file, its path and its checksum. Only this step holds the engine, so that no close waits for the read. No
+    /// merge deletes a table of the version that is held.
+    fn open(&self) -> Option<(io::Result<File>, PathBuf, u128)> {
         let tree = self.tree.upgrade()?;
         let engine = tree.engine().ok()?;
         let version = engine.current_version();
         let table = version.iter_tables().find(|table| table.id() == self.id)?;
         let path = table.path.as_path();
-        Some((durable::forget_cached(path).and_then(|()| File::open(path)), table.checksum().into_u128()))
+        Some((File::open(path), path.to_owned(), table.checksum().into_u128()))
     }
+}
+
+/// Whether the disk gives another file of the store. If not, the drive is absent or has failed, which is no damage of a
+/// table.
+fn is_present(store: &Path) -> bool {
+    let current = store.join(CURRENT_VERSION_FILE);
+    durable::forget_cached(&current).is_ok() && std::fs::read(&current).is_ok()
 }
 
 #[cfg(test)]
@@ -77,6 +100,22 @@ mod tests {
     use map::WriteSet;
     use std::fs;
     use types::ShardId;
+
+    #[test]
+    fn a_missing_table_is_damage_unless_its_drive_is_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let drive = DriveMap::open(dir.path(), &MapOptions::default()).unwrap();
+        let (store, mut changes) = (drive.create(ShardId(3), 1).unwrap(), WriteSet::default());
+        changes.record(b"key", Some(Bytes::from_static(b"value")));
+        store.commit(&changes, b"mark").unwrap();
+        store.persist().unwrap();
+        let (tables, stores, away) = (drive.tables(), dir.path().join(COPIES), dir.path().join("away"));
+        fs::rename(&stores, &away).unwrap();
+        assert!(tables[0].verify() && drive.damage().is_empty());
+        fs::rename(&away, &stores).unwrap();
+        fs::remove_file(stores.join(format!("3.1/tables/{}", tables[0].id))).unwrap();
+        assert!(tables[0].verify() && drive.damage().len() == 1);
+    }
 
     #[test]
     fn a_flipped_bit_anywhere_in_a_table_is_found() {

@@ -4,6 +4,7 @@ use super::{Group, Voter};
 use crate::raft::Replica;
 use crate::raft::wire::{self, Envelope, Position, Reply, Request};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use types::ShardId;
 
 pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, String> {
@@ -64,6 +65,9 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             promises.release(released, true, voter.now());
             let granted = is_current && !promises.is_frozen && promises.may_vote(voter.now());
             Ok(Reply::Answer { granted, term: own })
+        }
+        Request::Survey if voter.is_leaving.load(Ordering::SeqCst) => {
+            return Err(format!("voter {} is leaving", voter.id));
         }
         Request::Survey => {
             Ok(Reply::Survey(voter.replicas().map(|replica| replica.voting_state()).collect()))

@@ -12,6 +12,7 @@ use env::SpawnOn;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -42,6 +43,16 @@ impl ReplicaSet {
             })
         });
         asking.await.unwrap_or(false)
+    }
+
+    /// Like [`Self::can_be_spared`], but the caller must close the set if it can. The other voters stop counting this
+    /// one first, so that no two leave because each has counted the other.
+    #[env::boxed]
+    pub async fn begin_leaving(&self) -> bool {
+        self.0.0.is_leaving.store(true, Ordering::SeqCst);
+        let can_leave = self.can_be_spared().await;
+        self.0.0.is_leaving.store(can_leave, Ordering::SeqCst);
+        can_leave
     }
 }
 

@@ -89,6 +89,20 @@ fn damage_of(node: &ClusterNode, set: &OpenSet, drive: DriveId) -> Vec<StoreDama
     damage
 }
 
+/// Whether the voter, when it is opened again, has a store that can replace the one on `damaged`.
+fn can_refill(node: &ClusterNode, set: &OpenSet, damaged: DriveId) -> bool {
+    let voter = set.assignment.voter;
+    // Once its replicas are released, it keeps only the one on its own drive.
+    let is_released = node.topology().drive_replicas(voter).is_none_or(|all| all.is_released);
+    let is_intact = |other: DriveId| {
+        other != damaged
+            && (!is_released || other == voter.drive)
+            && node.local.drive(other).is_some_and(|open| open.has_store())
+            && damage_of(node, set, other).is_empty()
+    };
+    drive_replicas::survey(node).stores.into_iter().any(is_intact)
+}
+
 /// Refills a damaged store from another drive of the voter, or else has the owner replace the voter.
 async fn rebuild(node: &Arc<ClusterNode>, set: &OpenSet) -> Result<(), NodeError> {
     let drives: Vec<DriveId> = match node.local.drive_replicas.lock().as_ref() {
@@ -100,13 +114,15 @@ async fn rebuild(node: &Arc<ClusterNode>, set: &OpenSet) -> Result<(), NodeError
         return Ok(());
     };
     let (damage, is_worn) = (damage_of(node, set, drive), open.map.damage().len() > REBUILDS_MAX);
-    let is_intact = |other: DriveId| other != drive && damage_of(node, set, other).is_empty();
-    let has_copy = drive_replicas::survey(node).stores.into_iter().any(is_intact);
-    if !has_copy && !set.replicas.can_be_spared().await {
+    if !can_refill(node, set, drive) && !set.replicas.can_be_spared().await {
         return Ok(());
     }
     let running = node.local.running.lock().await;
     if node.replicas.borrow().iter().all(|it| it.serial != set.serial) {
+        return Ok(());
+    }
+    let has_copy = can_refill(node, set, drive);
+    if !has_copy && !set.replicas.begin_leaving().await {
         return Ok(());
     }
     tracing::warn!(drive = drive_number(drive), "rebuilding a damaged metadata store");
