@@ -82,6 +82,12 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
+    /// The reply that replaces the [refusal](Machine::refusal) of `command` unless every voter has confirmed it. `None`
+    /// if the command needs no such confirmation.
+    fn unconfirmed_refusal(&self, _command: &Bytes) -> Option<Bytes> {
+        None
+    }
+
     /// Whether a write of `key` counts against the limit on the keys of one command. The machine must bound the
     /// other writes by a small multiple of that limit.
     fn is_counted(&self, _key: &[u8]) -> bool {

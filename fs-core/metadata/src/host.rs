@@ -166,6 +166,11 @@ impl Host {
         }
     }
 
+    /// See [`Machine::unconfirmed_refusal`].
+    pub(crate) fn unconfirmed_refusal(&self, command: &Command) -> Option<Bytes> {
+        (command.kind == Kind::Machine).then(|| self.machine.unconfirmed_refusal(&command.bytes))?
+    }
+
     fn dispatch(
         &mut self,
         stored: &mut dyn OrderedMapMut,

@@ -200,6 +200,11 @@ impl Machine for Namespace {
         Some(encode_outcome(&Err(FsError::Io.into())))
     }
 
+    fn unconfirmed_refusal(&self, command: &Bytes) -> Option<Bytes> {
+        let is_probe = matches!(Command::decode(command)?.action, Action::Repair(patch) if patch.is_probe());
+        is_probe.then(|| encode_outcome(&Err(FsError::Delay.into())))
+    }
+
     fn is_shared(&self, key: &[u8]) -> bool {
         let kinds = [snapshots::keys::kind::STATE, clones::keys::kind::LINEAGE, quotas::keys::kind::STATE];
         kinds.contains(&snapshots::keys::kind_of(key)) || crate::id_floor::is_key(key)

@@ -60,7 +60,7 @@ impl<'a> Maintenance<'a> {
             match Box::pin(self.core.propose_as(Cred::root(), FsId(0), probe)).await {
                 // The second: the value is too large for any command, so no step replaces it.
                 Err(FsError::Io | FsError::Invalid) => {}
-                Ok(_) | Err(FsError::Busy | FsError::Delay) => is_confirmed = false,
+                Ok(_) | Err(FsError::Busy) => is_confirmed = false,
                 Err(error) => return Err(error),
             }
         }
@@ -105,7 +105,8 @@ impl Repair<'_> {
     /// Applies a pass that was planned in a view from after the previous call. Returns whether to plan another.
     ///
     /// # Errors
-    /// A step has an unknown outcome or no space, or an owner is absent. The steps before it have been applied.
+    /// A step has an unknown outcome or no space, an owner is absent, or a voter does not confirm an undecodable record. The
+    /// steps before it have been applied.
     #[env::boxed]
     pub async fn apply(&mut self, pass: Pass) -> Result<bool, FsError> {
         let (core, earlier) = (self.maintenance.core, std::mem::take(&mut self.lowerings));

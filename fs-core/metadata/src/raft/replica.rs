@@ -34,6 +34,17 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 /// How long a leader waits for the other voters to try commands that it is about to refuse.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What the other voters make of the commands that the leader is about to refuse.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    /// A quorum of them can apply all.
+    Intact,
+    /// All that were asked refuse the same commands.
+    Confirmed,
+    /// They differ, or some have not answered.
+    Undecided,
+}
+
 /// The membership of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Members {
@@ -279,34 +290,37 @@ impl Replica {
     /// See [`Request::Compare`].
     pub(crate) async fn on_compare(&self, index: u64, batch: Batch) -> Result<Reply, MetadataError> {
         let run = self.raft.with_state_machine(move |applier: &mut Applier| {
-            Box::pin(async move { applier.can_apply_after(index, &batch) })
+            Box::pin(async move { applier.refused_after(index, &batch) })
         });
-        match run.await.map_err(stopped)? {
-            Some(true) => Ok(Reply::Done),
-            Some(false) => Ok(Reply::Conflict),
-            // The leader repeats the request.
-            None => Err(stopped("this voter is at another log entry")),
-        }
+        // After an error the leader repeats the request.
+        let refused = run.await.map_err(stopped)?;
+        refused.map(Reply::Refused).ok_or_else(|| stopped("this voter cannot run commands at that log entry"))
     }
 
-    /// Whether a quorum of other voters can apply all of `batch` after the entry `index`.
-    async fn others_can_apply(&self, index: u64, batch: Batch) -> bool {
+    /// Has the others try `batch` after the entry `index`, of which this voter refuses the commands at the positions
+    /// `own`. Unless it `needs_all`, it asks no learner, and ends at the first voter that refuses any.
+    async fn compare(&self, index: u64, batch: Batch, own: Vec<usize>, needs_all: bool) -> Comparison {
         // They answer once they know that the entry is committed.
         self.heartbeat().await;
-        let (members, mut answers, mut able) = (self.members(), FuturesUnordered::new(), BTreeSet::new());
-        for peer in members.voters() {
+        let (members, mut answers, mut intact) = (self.members(), FuturesUnordered::new(), BTreeSet::new());
+        let asked = if needs_all { members.nodes.clone() } else { members.voters() };
+        for peer in asked {
             if peer != self.voter {
                 let request = Request::Compare { shard: self.shard, index, batch: batch.clone() };
                 answers.push(async move { (peer, self.peers.deliver(peer, request).await) });
             }
         }
-        while let Some((peer, Ok(Reply::Done))) = answers.next().await {
-            able.insert(peer);
-            if members.is_quorum(|id| able.contains(&id)) {
-                return true;
+        while let Some((peer, answer)) = answers.next().await {
+            match answer {
+                Ok(Reply::Refused(theirs)) if theirs.is_empty() => intact.insert(peer),
+                Ok(Reply::Refused(theirs)) if needs_all && theirs == own => continue,
+                _ => return Comparison::Undecided,
+            };
+            if members.is_quorum(|id| intact.contains(&id)) {
+                return Comparison::Intact;
             }
         }
-        false
+        if intact.is_empty() { Comparison::Confirmed } else { Comparison::Undecided }
     }
 
     /// Deletes what has arrived of a snapshot whose sender has fallen silent.
@@ -359,13 +373,27 @@ impl Replica {
         let screening = self.raft.with_state_machine(move |applier: &mut Applier| {
             Box::pin(async move { applier.screen(batch).await })
         });
-        let screened = screening.await.map_err(stopped)?;
+        let mut screened = screening.await.map_err(stopped)?;
+        if let Some(why) = screened.unreadable.take() {
+            // Logged without a run, a command could stop the other voters too.
+            return Err(why);
+        }
+        let (needs_all, mut comparison) = (screened.needs_confirmation(), Comparison::Undecided);
         if let Some(index) = screened.compare_at {
-            let comparing = tokio::time::timeout(COMPARE_TIMEOUT, self.others_can_apply(index, whole));
-            if Box::pin(comparing).await == Ok(true) {
-                let why = "a record cannot be decoded, unlike its copies on the other voters";
-                return Err(MetadataError::Damaged(why.to_owned()));
-            }
+            let comparing = self.compare(index, whole, screened.refused(), needs_all);
+            comparison =
+                Box::pin(tokio::time::timeout(COMPARE_TIMEOUT, comparing)).await.unwrap_or(comparison);
+        }
+        if comparison == Comparison::Intact {
+            let why = "a record cannot be decoded, unlike its copies on the other voters";
+            return Err(MetadataError::Damaged(why.to_owned()));
+        }
+        if needs_all && comparison == Comparison::Undecided {
+            tracing::warn!(
+                shard = self.shard.0,
+                "not all voters confirm an undecodable record, so it is not repaired"
+            );
+            screened.mark_unconfirmed();
         }
         let written = self.write_in_term(screened.batch.clone(), term).await?;
         Ok(written.map(|replies| screened.replies(replies)))

@@ -130,8 +130,7 @@ pub(crate) enum Request {
         index: usize,
         request: Bytes,
     },
-    /// Asks whether the receiver could apply all of `batch` after the entry `index`, which the leader cannot. The reply
-    /// is `Done` if so, and `Conflict` if not. Nothing is changed.
+    /// Asks which commands of `batch` the receiver would refuse after the entry `index`. Nothing is changed.
     Compare {
         shard: ShardId,
         index: u64,
@@ -159,6 +158,8 @@ pub(crate) enum Reply {
     Conflict,
     /// The receiver has voted in a later term.
     Outvoted(Ballot),
+    /// To a comparison: the positions of the refused commands in the batch.
+    Refused(Vec<usize>),
 }
 
 /// One voter's state in one shard.

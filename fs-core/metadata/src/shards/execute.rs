@@ -156,16 +156,16 @@ impl<M: Member> Inner<M> {
         }
         // Nothing is written. Views of several moments may show what never was.
         match views.hold(reads).await {
-            Ok(true) => outcome.or_else(|error| self.refusal(error)).map(DryRun::Reply),
+            Ok(true) => outcome.or_else(|error| self.refusal(&operation.command, error)).map(DryRun::Reply),
             Ok(false) => Ok(DryRun::Again(None)),
             Err(MapError::Locked(locked)) => Ok(DryRun::Again(Some(locked))),
             Err(error) => Err(unseen(error)),
         }
     }
 
-    /// The outcome of a command whose dry run has failed with `error`.
-    fn refusal(&self, error: MapError) -> Result<Bytes, MetadataError> {
-        match (&error, self.machine.refusal()) {
+    /// The outcome of a command whose dry run has failed with `error`. No other voter has been asked.
+    fn refusal(&self, command: &Bytes, error: MapError) -> Result<Bytes, MetadataError> {
+        match (&error, self.machine.unconfirmed_refusal(command).or_else(|| self.machine.refusal())) {
             (MapError::Inconsistent(_), Some(reply)) => Ok(reply),
             _ => Err(unseen(error)),
         }

@@ -108,7 +108,8 @@ pub fn base_floor(map: &dyn OrderedMap, fs: FsId) -> Result<u32, MapError> {
 }
 
 impl Patch {
-    /// Fails with [`FsError::Io`] if the record has this damaged value, and otherwise with [`FsError::Busy`].
+    /// Fails with [`FsError::Io`] if the record has this damaged value on all voters, and with [`FsError::Busy`] if the
+    /// leader has another. Otherwise, as while a voter is absent, it fails with [`FsError::Delay`].
     #[must_use]
     pub fn probe(key: Bytes, value: Bytes) -> Patch {
         Patch { expected: vec![(key, Some(value))], ..Patch::default() }

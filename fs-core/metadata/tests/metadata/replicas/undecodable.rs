@@ -15,6 +15,7 @@ use types::{NEWEST_VERSION, ShardId};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 const REFUSED: &[u8] = b"refused";
+const UNCONFIRMED: &[u8] = b"unconfirmed";
 
 /// The command `[key]` increments a counter of one byte. `[key, mask]` clears it, but leaves it undecodable on the
 /// voters whose bits are in the mask.
@@ -38,6 +39,11 @@ impl Machine for Counters {
 
     fn refusal(&self) -> Option<Bytes> {
         Some(Bytes::from_static(REFUSED))
+    }
+
+    /// The key `p` stands for a repair's probe.
+    fn unconfirmed_refusal(&self, command: &Bytes) -> Option<Bytes> {
+        command.starts_with(b"p").then(|| Bytes::from_static(UNCONFIRMED))
     }
 
     fn newest_version(&self) -> u32 {
@@ -104,6 +110,32 @@ fn a_follower_that_alone_has_the_damage_stops_and_skips_no_command() {
     assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [1]);
     assert_eq!(stopped_voters(&mut cluster), [follower]);
     assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [2]);
+}
+
+#[test]
+fn a_probe_is_confirmed_only_if_all_voters_answer_and_have_the_damage() {
+    let (mut cluster, owner) = started();
+    let follower = owner.0 % 3 + 1;
+    submit(&mut cluster, &owner, &[b'p', 0xff]).unwrap();
+    assert_eq!(submit(&mut cluster, &owner, b"p").unwrap(), REFUSED);
+    submit(&mut cluster, &owner, &[b'p', !(1_u8 << follower)]).unwrap();
+    assert_eq!(submit(&mut cluster, &owner, b"p").unwrap(), UNCONFIRMED);
+    cluster.crash(follower);
+    submit(&mut cluster, &owner, &[b'p', 1 << owner.0]).unwrap();
+    assert_eq!(submit(&mut cluster, &owner, b"p").unwrap(), UNCONFIRMED);
+    assert_eq!(submit(&mut cluster, &owner, b"b").unwrap(), [1]);
+}
+
+#[test]
+fn no_voter_leaves_while_another_is_leaving() {
+    let (mut cluster, _owner) = started();
+    cluster.wait(Duration::from_secs(3));
+    let mut begin_leaving = |voter: u64| {
+        let set = cluster.set(voter);
+        cluster.run(voter, async move { set.begin_leaving().await })
+    };
+    assert!(begin_leaving(1));
+    assert!(!begin_leaving(2));
 }
 
 #[test]
