@@ -48,7 +48,7 @@ use drive::ChunkKey;
 use map::{MapError, OrderedMap};
 use placement::ClusterMap;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{DriveId, FsId, InodeId, StripeId};
+use types::{DriveId, FileId, FsId, InodeId, StripeId};
 
 /// What was looked at, and all that is wrong.
 #[derive(Clone, PartialEq, Eq, Debug)]

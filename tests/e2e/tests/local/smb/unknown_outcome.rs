@@ -17,8 +17,8 @@ macro_rules! implement {
         #[env::boxed]
         impl Vfs for WritesInDoubt {
             $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
-                drop_open(&request);
-                self.0.$method(ctx, request).await
+                let reply = self.0.$method(ctx, request).await;
+                if stringify!($method) == "write" { Err(FsError::Uncertain) } else { reply }
             })*
 
             fn tenant(&self) -> &'static str {
