@@ -146,8 +146,8 @@ class ProtectedCase(Share):
         stream.close()
         os.setxattr(file, "user.colour", b"blue")
         os.setxattr(file, "security.digest", b"of old")
-        self.node.request("PUT", "/v1/files/content?path=default/replaced&replace=true", "new").json()
-        self.assertEqual(file.read_text(), "new")
+        self.node.request("PUT", "/v1/files/content?path=default/replaced&replace=true", 2026).json()
+        self.assertEqual(file.read_text(), "2026")
         self.assertEqual({it: os.getxattr(file, it) for it in os.listxattr(file)}, {"user.colour": b"blue"})
         self.assertEqual(create(self.tree, "replaced:fork", READ).read(0, 4), b"fork")
 
