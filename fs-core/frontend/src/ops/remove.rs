@@ -107,7 +107,10 @@ async fn remove(
         match checked.result(under(victim.claims(), fe.outcome(&checked.ctx, dir.fs, action)).await)? {
             Ok(Reply::Removed { mut dir, removed }) => {
                 // `.recycle-bin` may have appeared, so an NFS client must drop its negative entries.
-                dir.with_others |= matches!(recycling, Some((_, Disposal::Keep { bin: None } | Disposal::KeepSealing { bin: None })));
+                dir.with_others |= matches!(
+                    recycling,
+                    Some((_, Disposal::Keep { bin: None } | Disposal::KeepSealing { bin: None }))
+                );
                 victim.gone(fe, &removed).await;
                 return Ok(RemoveReply { dir: change(dir), gone: gone_directory(seen, &removed) });
             }
