@@ -85,6 +85,11 @@ impl Inspected {
         self.parts.as_ref().map(|(stores, _)| stores.damage()).unwrap_or_default()
     }
 
+    /// Whether any of [`Inspected::damage`] is in its log.
+    pub(crate) fn has_damaged_log(&self) -> bool {
+        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_damaged_log())
+    }
+
     /// Whether its log ends before its synced mark. That is part of [`Inspected::damage`].
     pub(crate) fn has_lost_records(&self) -> bool {
         self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_lost_records())
@@ -300,9 +305,9 @@ pub enum BayError {
     /// A replica is damaged and too few others are intact.
     #[error("{0}; too few intact replicas are left to repair it, and the damaged files are unchanged")]
     Unrepairable(String),
-    /// A log has lost durable records, and too few other replicas are intact.
+    /// A log is damaged or has lost durable records, and too few other replicas are intact.
     #[error(
-        "{0}; too few intact replicas are left to repair it; bring back missing drives, or run `plexusd accept-loss` to start without those changes"
+        "{0}; too few intact replicas are left to repair it; bring back any missing file or drive, or run `plexusd accept-loss` to start with what is left"
     )]
     LostRecords(String),
 }

@@ -25,23 +25,52 @@ pub fn accept(data_dir: &Path) -> Result<Vec<String>, String> {
         let (name, log) = (entry.file_name(), entry.path().join("log"));
         let bay = name.to_str().and_then(|name| name.strip_prefix("drive-"));
         if bay.is_some_and(|bay| bay.parse::<u16>().is_ok())
-            && let Err(loss @ LogError::Lost(_)) = DriveLog::verify(&log)
+            // The mount point of an absent drive has no log either.
+            && entry.path().join("identity").exists()
+            && let Err(loss @ (LogError::Lost(_) | LogError::Damaged(_))) = DriveLog::verify(&log)
         {
             losses.push((log, loss.to_string()));
         }
     }
     if losses.is_empty() {
         return Err(format!(
-            "no log in {} ends before its synced mark; nothing was changed",
+            "no log in {} is damaged or has lost records; nothing was changed",
             data_dir.display()
         ));
     }
     losses.sort();
+    for (log, _) in &losses {
+        keep_copy(log).map_err(|error| format!("cannot keep a copy of {}: {error}", log.display()))?;
+    }
     durable::replace(&data_dir.join(FILE), &[]).map_err(failed)?;
     for (log, _) in &losses {
-        DriveLog::accept_loss(log).map_err(|error| error.to_string())?;
+        DriveLog::salvage(log).map_err(|error| error.to_string())?;
     }
     Ok(losses.into_iter().map(|(_, loss)| loss).collect())
+}
+
+/// Copies the files of `log` to a new numbered directory in `log.damaged`.
+fn keep_copy(log: &Path) -> io::Result<()> {
+    if !log.try_exists()? {
+        return Ok(());
+    }
+    let (all, mut number) = (log.with_extension("damaged"), 1_u32);
+    while all.join(number.to_string()).try_exists()? {
+        number += 1;
+    }
+    let kept = all.join(number.to_string());
+    std::fs::create_dir_all(&kept)?;
+    for entry in std::fs::read_dir(log)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            let copy = kept.join(entry.file_name());
+            std::fs::copy(entry.path(), &copy)?;
+            std::fs::File::open(&copy)?.sync_all()?;
+        }
+    }
+    std::fs::File::open(&kept)?.sync_all()?;
+    durable::sync_parent(&kept)?;
+    durable::sync_parent(&all)
 }
 
 /// Whether a loss has been accepted, and no tenure has dealt with it yet.

@@ -45,9 +45,46 @@ impl DriveLog {
     /// Verifies the log in `dir`, and changes nothing. Blocks on the disk.
     ///
     /// # Errors
-    /// As [`DriveLog::open`].
+    /// As [`DriveLog::open`]. A log without files is damaged.
     pub fn verify(dir: &Path) -> Result<(), LogError> {
-        inspect(dir, LogOptions::default(), &DefaultFileSystem)?.check()
+        if !matches!(dir.try_exists(), Ok(false)) {
+            inspect(dir, LogOptions::default(), &DefaultFileSystem)?.check()?;
+        }
+        DriveLog::verify_presence(dir)
+    }
+
+    /// Verifies that a log which has been in service has files, or that their loss is accepted. Blocks on the disk.
+    ///
+    /// # Errors
+    /// [`LogError::Damaged`].
+    pub fn verify_presence(dir: &Path) -> Result<(), LogError> {
+        let is_missing = match list(dir) {
+            Ok([appended, _]) => appended.is_empty() && !dir.join(LOST_FILE).exists(),
+            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        };
+        if is_missing {
+            return Err(LogError::Damaged(format!("{}: its files are missing", dir.display())));
+        }
+        Ok(())
+    }
+
+    /// As [`DriveLog::accept_loss`], for a log that [`DriveLog::verify`] refuses as damaged or shortened. Only for an
+    /// administrator's decision, and after a copy has been made. An interrupted call can be repeated.
+    ///
+    /// # Errors
+    /// [`LogError::Open`].
+    pub fn salvage(dir: &Path) -> Result<(), LogError> {
+        let failed = |error: std::io::Error| cannot_open(dir, error.to_string());
+        fs::create_dir_all(dir).map_err(failed)?;
+        fs::File::create(dir.join(LOST_FILE)).and_then(|_| sync_dir(dir)).map_err(failed)?;
+        // File numbers are used again, so the old records in a spare file could pass for new ones.
+        for entry in fs::read_dir(dir).map_err(failed)? {
+            let file = entry.map_err(failed)?.path();
+            if file.extension().is_some_and(|it| it == "reserved") {
+                fs::remove_file(file).map_err(failed)?;
+            }
+        }
+        DriveLog::accept_loss(dir)
     }
 
     /// Lets the closed log in `dir` open without the records that it has lost. Its shards then get

@@ -20,8 +20,10 @@ pub async fn skip_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataErr
     for config in shards {
         let applied = config.stores.iter().filter_map(|store| last_applied(config.id, store)).max();
         let Some(applied) = applied else { continue };
+        let complete = config.log_replicas.iter().filter(|replica| is_complete(replica)).count();
+        let has_quorum = complete >= crate::log_quorum(config.log_count);
         for replica in &config.log_replicas {
-            let write = catching_up(config, replica, applied)?;
+            let write = catching_up(config, replica, applied, has_quorum)?;
             replica.log.write_durably(write).await?;
         }
     }
@@ -46,6 +48,10 @@ pub async fn accept_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataE
     Ok(())
 }
 
+fn is_complete(replica: &LogReplica) -> bool {
+    replica.log.mark(Mark::Home).is_ok_and(|mark| mark == Some(complete_mark(replica).1))
+}
+
 /// The last entry that is durable in a complete store.
 fn last_applied(shard: ShardId, store: &StoreReplica) -> Option<LogId> {
     let map = store.map.newest(shard).ok()??;
@@ -59,6 +65,7 @@ fn catching_up(
     config: &ShardConfig,
     replica: &LogReplica,
     applied: LogId,
+    has_quorum: bool,
 ) -> Result<LogWrite, MetadataError> {
     let (log, term, mut write) = (&replica.log, applied.leader_id.term, LogWrite::default());
     let read = |mark| log.mark(mark).map(|value| value.filter(|value| !value.is_empty()));
@@ -71,8 +78,10 @@ fn catching_up(
     if read(Mark::Vote)?.map(encode::read_vote).transpose()?.is_none_or(|vote| vote.leader_id().term < term) {
         write.marks.push((Mark::Vote, encode::vote(&Vote::new(term, config.voter))));
     }
-    // One of several replicas that lacks this mark is refilled from the others.
-    if config.log_count == 1 && read(Mark::Home)?.is_none() {
+    // A replica that lacks this mark is refilled from the others, if those are a quorum.
+    if !has_quorum && read(Mark::Home)?.is_none() {
+        // A log that had lost all records of the shard could not mark it when it opened.
+        write.marks.push((Mark::Incomplete, Mark::REVERTED.into()));
         write.marks.push(complete_mark(replica));
     }
     Ok(write)

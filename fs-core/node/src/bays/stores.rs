@@ -48,11 +48,9 @@ impl Stores {
         // A drive is created with both directories, and has a log file before it stores anything.
         let (log_dir, map_dir) = (path.join("log"), path.join("map"));
         let has_served = has_chunks || has_entry(&map_dir.join(COPIES), |_| true) == Some(true);
-        let has_log_file = has_entry(&log_dir, |file| file.extension().is_some_and(|it| it == "raftlog"));
-        let log = if is_missing(&log_dir) || has_served && has_log_file == Some(false) {
-            Err(LogError::Damaged(format!("{}: its files are missing", log_dir.display())))
-        } else {
-            platform.open_log(&directory, options.0)
+        let log = match DriveLog::verify_presence(&log_dir) {
+            Err(missing) if has_served || is_missing(&log_dir) => Err(missing),
+            _ => platform.open_log(&directory, options.0),
         };
         let map = if is_missing(&map_dir) {
             Err(MapOpenError::Damaged { path: map_dir, reason: "the directory is missing".to_owned() })
@@ -84,6 +82,11 @@ impl Stores {
             self.log.as_ref().err().filter(|error| matches!(error, LogError::Damaged(_) | LogError::Lost(_)));
         let map = self.map.as_ref().err().filter(|error| matches!(error, MapOpenError::Damaged { .. }));
         log.map(ToString::to_string).into_iter().chain(map.map(ToString::to_string)).collect()
+    }
+
+    /// Whether the log has a bad record, lacks its files, or ends before its synced mark.
+    pub(super) fn has_damaged_log(&self) -> bool {
+        matches!(self.log, Err(LogError::Damaged(_) | LogError::Lost(_)))
     }
 
     /// Whether the log ends before its synced mark.

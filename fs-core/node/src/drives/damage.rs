@@ -29,7 +29,7 @@ pub(super) fn check_repairable(layout: &ClusterLayout, bays: &[&Inspected]) -> R
     if damage.is_empty() || layout.slots.shards().into_iter().all(is_recoverable) {
         return Ok(());
     }
-    if bays.iter().any(|bay| bay.has_lost_records()) {
+    if bays.iter().any(|bay| bay.has_damaged_log()) {
         return Err(BayError::LostRecords(damage.join("; ")));
     }
     Err(BayError::Unrepairable(damage.join("; ")))

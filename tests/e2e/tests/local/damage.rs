@@ -145,15 +145,46 @@ fn lose_last_run(daemon: &mut Daemon) -> PathBuf {
     log
 }
 
+fn accept_loss(data: &Path) -> std::process::Output {
+    let mut command = std::process::Command::new(harness::program("plexusd").unwrap());
+    command.arg("--data").arg(data).arg("accept-loss").output().unwrap()
+}
+
+/// The daemon refuses to start, names `file`, and has all files once the loss is accepted.
+fn must_start_after_acceptance(daemon: &mut Daemon, file: &Path) {
+    fs::write(daemon.log_file(), b"").unwrap();
+    let refusal = daemon.revive().expect_err("started in spite of a loss").to_string();
+    assert!(refusal.contains(file.to_str().unwrap()) && refusal.contains("accept-loss"), "{refusal}");
+    let accepted = accept_loss(&daemon.data());
+    assert!(accepted.status.success(), "{accepted:?}");
+    daemon.revive().unwrap();
+    must_have_files(daemon);
+    daemon.kill().unwrap();
+    daemon.revive().unwrap();
+    must_have_files(daemon);
+}
+
+#[test]
+fn a_node_without_any_log_starts_from_its_stores_after_the_loss_is_accepted() {
+    for (drives, protection) in [(1, "none"), (3, "2+1")] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut daemon = populated(dir.path(), &drives.to_string(), protection);
+        let data = daemon.data();
+        let log = data.join("drive-0/log");
+        fs::remove_file(log.join("0000000000000001.raftlog")).unwrap();
+        for drive in 1..drives {
+            fs::remove_dir_all(data.join(format!("drive-{drive}/log"))).unwrap();
+        }
+        must_start_after_acceptance(&mut daemon, &log);
+    }
+}
+
 #[test]
 fn one_drive_with_a_shortened_log_starts_only_after_the_loss_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = populated(dir.path(), "1", "none");
     let data = daemon.data();
-    let accept = || {
-        let mut command = std::process::Command::new(harness::program("plexusd").unwrap());
-        command.arg("--data").arg(&data).arg("accept-loss").output().unwrap()
-    };
+    let accept = || accept_loss(&data);
     assert_eq!(accept().status.code(), Some(1), "nothing is lost yet");
     let log = lose_last_run(&mut daemon);
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Decides what a cluster's node does with a log that ends before its synced mark.
+//! Decides what a cluster's node does with a log that is damaged, or ends before its synced mark.
 
 use crate::bays::{BayError, Inspected};
 use crate::cluster_node::{ClusterNode, NodeError};
@@ -22,11 +22,17 @@ impl ClusterNode {
 /// - A voter with peers keeps the shortened log, and abstains until it has compared it with theirs. If they are
 ///   all learners, it waits for a recovery.
 /// - Without another copy, this fails with [`BayError::LostRecords`].
+///
+/// Any other damage to a log fails in the same way if a voter of this node has no other copy. Otherwise the log is replaced.
 pub(super) async fn resolve(node: &ClusterNode, inspected: Inspected) -> Result<Inspected, NodeError> {
-    if !inspected.has_lost_records() {
+    if !inspected.has_damaged_log() {
         return Ok(inspected);
     }
     let (topology, drive) = (node.topology(), inspected.drive);
+    let is_lost = inspected.has_lost_records();
+    if !is_lost && topology.assignments(node.id).iter().all(|it| has_peers(&topology, it)) {
+        return Ok(inspected);
+    }
     let loss = format!("drive {}: {}", drive_number(drive), inspected.damage().join("; "));
     let replicas = topology.voter_of(node.id).and_then(|voter| topology.drive_replicas(voter));
     if let Some(replicas) = replicas.filter(|replicas| !replicas.is_released) {
@@ -41,6 +47,9 @@ pub(super) async fn resolve(node: &ClusterNode, inspected: Inspected) -> Result<
         .iter()
         .all(|it| it.voter.drive != drive || has_peers(&topology, it))
     {
+        if !is_lost {
+            return Ok(inspected);
+        }
         tracing::error!(%loss, "the other voters have to supply the lost records");
         return node.blocking(move || inspected.accept_loss()).await.map_err(NodeError::failed);
     }
