@@ -77,6 +77,26 @@ async fn a_lost_record_at_any_position_keeps_the_log_closed_until_it_is_accepted
 }
 
 #[tokio::test]
+async fn a_salvaged_log_ends_before_the_damage_in_an_older_file() {
+    let dir = folder();
+    let drive = DriveLog::open(dir.path(), KEEPING).unwrap();
+    for index in 0..20 {
+        append(&drive, 0, index).await;
+    }
+    drive.close().await;
+    let file = dir.path().join("0000000000000002.raftlog");
+    assert!(newest(dir.path(), "raftlog") > file);
+    damage_last_record(&file);
+    assert!(matches!(DriveLog::verify(dir.path()), Err(LogError::Damaged(_))));
+    DriveLog::salvage(dir.path()).unwrap();
+    assert_eq!(newest(dir.path(), "raftlog"), file);
+    let drive = DriveLog::open(dir.path(), KEEPING).unwrap();
+    let bounds = drive.shard(ShardId(0)).bounds().unwrap();
+    assert!(bounds.first == 0 && bounds.last < 19);
+    drive.close().await;
+}
+
+#[tokio::test]
 async fn the_loss_of_copied_records_is_found() {
     let dir = folder();
     let drive = DriveLog::open(dir.path(), TINY).unwrap();

@@ -84,6 +84,12 @@ impl DriveLog {
                 fs::remove_file(file).map_err(failed)?;
             }
         }
+        for paths in list(dir).map_err(failed)? {
+            let file_bytes = LogOptions::default().file_bytes;
+            if let Err(damage) = verify::scan(&DefaultFileSystem, &paths, file_bytes)? {
+                truncate_queue(dir, paths, &damage).map_err(failed)?;
+            }
+        }
         DriveLog::accept_loss(dir)
     }
 
@@ -263,6 +269,18 @@ fn inspect<F: FileSystem>(dir: &Path, options: LogOptions, files: &F) -> Result<
         }
     }
     Ok(found)
+}
+
+/// Ends the queue of `paths` before its damage. The newest file goes first, since the engine ignores all before a gap.
+fn truncate_queue(dir: &Path, mut paths: Vec<PathBuf>, damage: &verify::Damage) -> std::io::Result<()> {
+    paths.sort();
+    for later in paths.iter().rev().take_while(|path| **path != damage.file) {
+        fs::remove_file(later)?;
+        sync_dir(dir)?;
+    }
+    let file = fs::File::options().write(true).open(&damage.file)?;
+    file.set_len(damage.at)?;
+    file.sync_all()
 }
 
 /// The files of each of the engine's two queues.

@@ -31,6 +31,24 @@ pub(super) fn queue<F: FileSystem>(
     paths: &[PathBuf],
     file_bytes: u64,
 ) -> Result<(bool, Position), LogError> {
+    scan(files, paths, file_bytes)?.map_err(|Damage { file, at }| {
+        let part = if at == 0 { "file header" } else { "record" };
+        LogError::Damaged(format!("{}: bad {part} at byte {at}", file.display()))
+    })
+}
+
+/// The first bad record or file header of a queue.
+pub(super) struct Damage {
+    pub(super) file: PathBuf,
+    pub(super) at: u64,
+}
+
+/// As [`queue`], with the place of any damage. The outer error is a failed read.
+pub(super) fn scan<F: FileSystem>(
+    files: &F,
+    paths: &[PathBuf],
+    file_bytes: u64,
+) -> Result<Result<(bool, Position), Damage>, LogError> {
     let (mut drops_record, mut valid_end) = (false, (0, 0));
     let number = |path: &PathBuf| Some((path.file_stem()?.to_str()?.parse().ok()?, path.clone()));
     let mut numbered: Vec<(u64, PathBuf)> = paths.iter().filter_map(number).collect();
@@ -57,10 +75,10 @@ pub(super) fn queue<F: FileSystem>(
             None if readings.iter().all(|file| file.is_newest && file.header_is_torn()) => Ok(0),
             None => Err(0),
         };
-        let end = end.map_err(|at| {
-            let part = if at == 0 { "file header" } else { "record" };
-            LogError::Damaged(format!("{name}: bad {part} at byte {at}"))
-        })?;
+        let end = match end {
+            Ok(end) => end,
+            Err(at) => return Ok(Err(Damage { file: path.clone(), at: at as u64 })),
+        };
         valid_end = (*sequence, end as u64);
         if !is_zero(&bytes[end..]) {
             tracing::warn!(file = %name, offset = end, "discarding a torn log tail, or old content of a reused file");
@@ -68,7 +86,7 @@ pub(super) fn queue<F: FileSystem>(
             drops_record |= !file.is_rewrite && !file.is_old_content(end, file_bytes);
         }
     }
-    Ok((drops_record, valid_end))
+    Ok(Ok((drops_record, valid_end)))
 }
 
 fn read<F: FileSystem>(files: &F, path: &Path) -> io::Result<Vec<u8>> {

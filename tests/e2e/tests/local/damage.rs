@@ -206,6 +206,18 @@ fn one_drive_with_a_shortened_log_starts_only_after_the_loss_is_accepted() {
 }
 
 #[test]
+fn one_drive_with_a_bad_record_starts_after_the_loss_is_accepted_and_keeps_a_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "1", "none");
+    let (log, middle, _) = metadata_targets(&daemon.data()).swap_remove(1);
+    flip(&log, middle);
+    let evidence = fs::read(&log).unwrap();
+    must_start_after_acceptance(&mut daemon, &log);
+    let kept = daemon.data().join("drive-0/log.damaged/1").join(log.file_name().unwrap());
+    assert!(fs::read(kept).unwrap() == evidence);
+}
+
+#[test]
 fn with_parity_a_shortened_log_is_refilled() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = populated(dir.path(), "3", "2+1");
