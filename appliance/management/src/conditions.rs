@@ -1,11 +1,13 @@
 //! The rules that turn what the monitor observes into alerts. They do no I/O and read no clock.
 
 use admin::{Alert, Drive, DriveHealth, DriveState, Health, Severity, Status};
-use node::cluster_node::GroupOutage;
+use node::cluster_node::{DriveReport, GroupOutage};
 use std::time::Duration;
 use telemetry::thresholds;
 
 const DAY_SECONDS: i64 = 86_400;
+/// A damaged metadata store that has another copy is out of use within this time.
+const REBUILD_SECONDS: i64 = 60;
 /// `nearly_full` lasts until this much more is available, so that it does not flap.
 const FULL_HYSTERESIS_PERCENT: u64 = 1;
 /// A drive is slow only if its mean latency is this many times the median of the others.
@@ -35,6 +37,8 @@ pub(super) fn alert(kind: &str, subject: &str, is_critical: bool, message: impl 
 pub(super) struct StorageRules {
     damage_found: u64,
     damage_until: i64,
+    /// Since when a damaged metadata store has been in use.
+    unrepaired_since: Option<i64>,
     is_full: bool,
 }
 
@@ -72,6 +76,18 @@ impl StorageRules {
             self.damage_until = now + DAY_SECONDS;
         }
         self.damage_found = found;
+        let in_use = status.drive_faults.iter().find(|fault| fault.reason.ends_with(DriveReport::IN_USE));
+        let since = self.unrepaired_since.unwrap_or(now);
+        self.unrepaired_since = in_use.map(|_| since);
+        let is_stuck = status.failures_left.metadata == 0 || now - since >= REBUILD_SECONDS;
+        if let Some(fault) = in_use.filter(|_| is_stuck) {
+            let message = format!(
+                "a damaged metadata store on drive {} has no copy to repair it ({}); the daemon may not start again, so \
+                 do not restart it before you have brought back missing drives or nodes, or copied all data elsewhere",
+                fault.drive, fault.reason
+            );
+            return Some(alert("damage_found", "storage", true, message));
+        }
         let message = format!(
             "damaged blocks: {found} found, {repaired} repaired; check the drives and run `plexus fsck`"
         );
@@ -242,6 +258,20 @@ mod tests {
         assert_eq!(step(5, &|it| it.integrity.found = 1), "damage_found");
         assert_eq!(step(DAY_SECONDS, &|it| it.integrity.repaired = 1), "damage_found");
         assert_eq!(step(DAY_SECONDS + 5, &|_| ()), "");
+    }
+
+    #[test]
+    fn a_damaged_store_that_is_not_replaced_is_critical() {
+        let (mut rules, mut status) = (StorageRules::default(), healthy());
+        let reason = format!("table 0 is bad{}", DriveReport::IN_USE);
+        status.integrity.found = 1;
+        status.drive_faults.push(admin::DriveFault { drive: 0, reason, repaired: false });
+        let over_time = [0, REBUILD_SECONDS, 2 * DAY_SECONDS].map(|now| kinds(rules.check(&status, now)));
+        assert_eq!(over_time, ["damage_found", "damage_found!", "damage_found!"]);
+        status.failures_left.metadata = 0;
+        assert_eq!(kinds(StorageRules::default().check(&status, 0)), "damage_found!");
+        status.drive_faults.clear();
+        assert_eq!(kinds(rules.check(&status, 2 * DAY_SECONDS)), "");
     }
 
     #[test]

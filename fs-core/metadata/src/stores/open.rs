@@ -25,6 +25,8 @@ struct Inspected {
     found: Found<LogId>,
     progress: Progress,
     map: Option<ShardMap>,
+    /// Why it is unusable, if it is.
+    fault: Option<String>,
 }
 
 /// Opens the store replicas of `config` over the recovered `log`. Blocks on the disks.
@@ -38,7 +40,8 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
         inspected.push(inspect(config, replica, log)?);
     }
     let found: Vec<Found<LogId>> = inspected.iter().map(|replica| replica.found).collect();
-    let fates = plan(&found, purged, last).map_err(|unfit| misfit(unfit, purged, last))?;
+    let fates =
+        plan(&found, purged, last).map_err(|unfit| misfit(config, &inspected, unfit, (purged, last)))?;
     // A run has a term of its own, and what is begun before its vote is durable is counted on from.
     let newest = inspected.iter().filter_map(|it| Some(it.map.as_ref()?.generation())).max().unwrap_or(0);
     let generation = log.term().max(newest) + 1;
@@ -67,10 +70,10 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
 
 fn inspect(config: &ShardConfig, replica: &StoreReplica, log: &RaftLog) -> Result<Inspected, MetadataError> {
     let useless = |map, why: &dyn std::fmt::Display| {
-        tracing::warn!(shard = config.id.0, %why, "a metadata store replica is unusable and will be rebuilt");
-        Inspected { found: Found::Useless, progress: Progress::default(), map }
+        tracing::warn!(shard = config.id.0, %why, "ignoring an unusable metadata store replica");
+        Inspected { found: Found::Useless, progress: Progress::default(), map, fault: Some(why.to_string()) }
     };
-    let blank = |map| Inspected { found: Found::Blank, progress: Progress::default(), map };
+    let blank = |map| Inspected { found: Found::Blank, progress: Progress::default(), map, fault: None };
     let map = match replica.map.newest(config.id) {
         Ok(Some(map)) => map,
         Ok(None) => return Ok(blank(None)),
@@ -96,12 +99,27 @@ fn inspect(config: &ShardConfig, replica: &StoreReplica, log: &RaftLog) -> Resul
     if Some(at) >= purged && Some(at) <= last && !log.has(&at)? {
         return Err(MetadataError::Damaged(format!("the metadata store has {at}, which is not in the log")));
     }
-    Ok(Inspected { found: Found::Whole(at), progress: mark.progress, map: Some(map) })
+    Ok(Inspected { found: Found::Whole(at), progress: mark.progress, map: Some(map), fault: None })
 }
 
-fn misfit(unfit: Unfit<LogId>, purged: Option<LogId>, last: Option<LogId>) -> MetadataError {
+fn misfit(
+    config: &ShardConfig,
+    inspected: &[Inspected],
+    unfit: Unfit<LogId>,
+    (purged, last): (Option<LogId>, Option<LogId>),
+) -> MetadataError {
+    let faults: Vec<&str> = inspected.iter().filter_map(|replica| replica.fault.as_deref()).collect();
     let shown = |id: Option<LogId>| id.map_or("nothing".to_owned(), |id| id.to_string());
     MetadataError::Damaged(match unfit {
+        Unfit::Behind(_) if !faults.is_empty() => {
+            let advice = match purged {
+                None => {
+                    "its log is complete, so move the store's directory away and start again to rebuild it"
+                }
+                Some(_) => "its log cannot rebuild it, so bring back another replica or restore a backup",
+            };
+            format!("shard {} has no usable metadata store: {}; {advice}", config.id.0, faults.join("; "))
+        }
         Unfit::Behind(best) => {
             format!("the metadata store has {}, but the log begins after {}", shown(best), shown(purged))
         }

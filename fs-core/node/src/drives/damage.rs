@@ -2,6 +2,7 @@
 
 use super::{DriveChangeError, DriveFault, DriveManager, DriveSet};
 use crate::bays::{Bay, BayError, Inspected};
+use crate::cluster_node::DriveReport;
 use crate::shards;
 use control::cluster_map::{ClusterLayout, ReplicaPlacement};
 use control::topology::drive_number;
@@ -81,7 +82,9 @@ impl DriveManager {
             faults.extend(bay.damage.iter().map(|reason| fault(reason, is_redundant && bay.is_healthy())));
             let has_moved = current.layout.store_replicas.iter().all(|at| at.drive != bay.drive);
             for damage in bay.store_damage() {
-                faults.push(fault(&damage.reason, is_redundant && (damage.is_deleted || has_moved)));
+                let is_replaced = damage.is_deleted || has_moved;
+                let state = if is_replaced { "" } else { DriveReport::IN_USE };
+                faults.push(fault(&format!("{}{state}", damage.reason), is_redundant && is_replaced));
             }
             faults.extend(current.hang_fault(bay.drive).map(|reason| fault(&reason, false)));
             faults.extend(bay.open.as_ref().err().map(|reason| fault(reason, false)));

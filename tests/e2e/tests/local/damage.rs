@@ -331,6 +331,22 @@ fn a_bad_table_block_that_a_client_meets_is_repaired_and_counted() {
 }
 
 #[test]
+fn the_only_store_is_rebuilt_from_a_complete_log_once_it_is_moved_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "1", "none");
+    let is_first = |tree: &PathBuf| tree.file_stem().is_some_and(|shard| shard == "0");
+    let tree = children(&daemon.data().join("drive-0/map").join(TABLES)).find(is_first).unwrap();
+    // The first block has the store's mark.
+    children(&tree.join("tables")).for_each(|table| flip(&table, 60));
+    fs::write(daemon.log_file(), b"").unwrap();
+    let refusal = daemon.revive().expect_err("started in spite of damage").to_string();
+    assert!(refusal.contains(tree.to_str().unwrap()) && refusal.contains("directory away"), "{refusal}");
+    fs::rename(&tree, dir.path().join("kept")).unwrap();
+    daemon.revive().unwrap();
+    must_have_files(&daemon);
+}
+
+#[test]
 fn a_store_that_lags_behind_the_log_is_no_source_for_a_repair() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = populated(dir.path(), "3", "2+1");
