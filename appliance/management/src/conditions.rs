@@ -100,7 +100,8 @@ fn protection(status: &Status) -> Option<Alert> {
     match status.health {
         Health::Healthy => None,
         Health::Degraded => {
-            let is_full = status.capacity.metadata_left == Some(0);
+            let is_full = status.capacity.metadata_left == Some(0)
+                || status.drive_faults.iter().any(|it| it.reason.ends_with(" is full"));
             let cause =
                 if is_full { "the file system under a drive is full" } else { "protection is reduced" };
             let mut conditions = status.cluster.iter().flat_map(|cluster| &cluster.node_conditions);

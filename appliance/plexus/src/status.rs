@@ -83,6 +83,9 @@ fn reason(status: &Status) -> Option<String> {
             "a voter has failed; see the drive below".to_owned()
         }
         _ if status.capacity.metadata_left == Some(0) => "the file system under a drive is full".to_owned(),
+        _ if status.drive_faults.iter().any(|it| it.reason.ends_with(" is full")) => {
+            "the file system under a drive is full".to_owned()
+        }
         _ if work == Some(admin::WorkKind::Reencode) => {
             "some data do not have the new protection yet".to_owned()
         }

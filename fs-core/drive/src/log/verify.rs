@@ -81,7 +81,7 @@ pub(super) fn scan<F: FileSystem>(
         };
         valid_end = (*sequence, end as u64);
         if !is_zero(&bytes[end..]) {
-            tracing::warn!(file = %name, offset = end, "discarding a torn log tail, or old content of a reused file");
+            tracing::warn!(file = %name, offset = end, "found a torn log tail, or old content of a reused file");
             let file = reading.unwrap_or(&readings[0]);
             drops_record |= !file.is_rewrite && !file.is_old_content(end, file_bytes);
         }
