@@ -61,7 +61,9 @@ pub(crate) struct Compound<'a> {
     pub(crate) is_last: bool,
     /// Whether SECINFO or SECINFO_NO_NAME follows, in a session.
     pub(crate) is_secinfo_next: bool,
-    /// For that operation: the export whose handle the caller has presented with a flavor that it does not accept.
+    /// Whether this WRITE is followed by another, in a session.
+    pub(crate) has_later_write: bool,
+    /// For SECINFO: the export whose handle the caller has presented with a flavor that it does not accept.
     pub(crate) wrong_flavor: Option<Arc<crate::exports::Exported>>,
     /// Bytes that the reply may still take.
     pub(crate) room: usize,
@@ -101,6 +103,7 @@ pub(crate) async fn run(
         named: None,
         is_last: head.count == 1,
         is_secinfo_next: false,
+        has_later_write: false,
         wrong_flavor: None,
         room: crate::session::REQUEST_BYTES_MAX as usize,
         answered: false,
@@ -231,6 +234,11 @@ fn is_remembered(args: &Args) -> bool {
 fn may_be_remembered(mut d: Decoder, head: &CompoundArgs) -> bool {
     let mut sound = (1..head.count).map_while(|_| next_op(&mut d, head.minor).1.ok());
     sound.any(|args| is_remembered(&args))
+}
+
+/// Whether a WRITE is among the next `count` operations.
+fn has_write(mut d: Decoder, count: u32, minor: u32) -> bool {
+    (0..count).map_while(|_| next_op(&mut d, minor).1.ok()).any(|args| matches!(args, Args::Write(_)))
 }
 
 /// A reply to a Kerberos caller is repeated only to the same principal, with the same protection.
@@ -390,6 +398,8 @@ impl Compound<'_> {
                     d.clone().u32().ok().and_then(Op::from_number),
                     Some(Op::Secinfo | Op::SecinfoNoName)
                 );
+            self.has_later_write =
+                op == Op::Write && has_write(d.clone(), head.count - index - 1, self.minor);
             let outcome = match args {
                 Err(status) => Err(status),
                 Ok(_) if changes(op) && self.room < CHANGE_REPLY_BYTES.min(max / 4) => Err(too_big),

@@ -15,6 +15,8 @@ pub(super) async fn write(c: &mut Compound<'_>, args: WriteArgs) -> Result<Write
         return Err(Status::FBig);
     }
     let durability = match args.stable {
+        // An owner records only the last unstable write of a slot, and would apply an earlier one twice.
+        StableHow::Unstable if c.has_later_write => Durability::Data,
         StableHow::Unstable => Durability::Unstable,
         StableHow::DataSync => Durability::Data,
         StableHow::FileSync => Durability::File,

@@ -168,6 +168,24 @@ async fn a_repeated_copy_reports_its_durable_pieces_and_erases_no_later_write() 
 }
 
 #[tokio::test]
+async fn only_the_last_write_of_a_compound_stays_unstable() {
+    let server = serve_empty().await;
+    let mut client = Client::new(server.address, "a").await;
+    let (file, _) = client.open("f", "o").await;
+    let unstable = |offset| {
+        let data = xdr::Opaque(b"x".to_vec().into());
+        Args::Write(WriteArgs { stateid: Stateid::ANONYMOUS, offset, stable: StableHow::Unstable, data })
+    };
+    let ops = vec![putfh(&file), unstable(0), getattr(&[attr::SIZE]), unstable(1), getattr(&[attr::SIZE])];
+    let outcomes = client.run(ops).await;
+    let [_, Ok(Reply::Write(first)), _, Ok(Reply::Write(last)), _] = &outcomes[..] else {
+        panic!("{outcomes:?}")
+    };
+    assert_eq!((first.committed, last.committed), (StableHow::FileSync, StableHow::Unstable));
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_reply_lost_twice_is_given_in_the_third_life() {
     let (model, second, mut client, first) = answered_in_a_former_life(vec![mkdir("made")]).await;
     let file = client.file.clone().unwrap();
