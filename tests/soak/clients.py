@@ -122,6 +122,7 @@ class Nfs(nfs_gss.Client):
     SETATTR, WRITE, CREATE, REMOVE, RENAME, COMMIT, READ_4 = 2, 7, 8, 12, 14, 21, 25
     TRY_AGAIN = (("nfs", 10008), ("nfs", 10013))
     PIECE = 512 << 10
+    socket: socket.socket
 
     def __init__(self, endpoint: Endpoint) -> None:
         super().__init__(int(endpoint.address))

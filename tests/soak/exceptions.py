@@ -2,7 +2,7 @@
 
 # Each name switches off one trigger or check. Delete the name together with its defect.
 SWITCHED_OFF = {
-    "open-files-in-interrupted-restore": "after a restart during a forced restore, mounts get errors or send old writes",
+    "open-files-in-interrupted-restore": "after a restart during a forced restore, files that were open give errors",
 }
 
 # The operations that change something and are not drawn, by reason.
