@@ -250,12 +250,12 @@ async fn half_filled_stale_and_foreign_copies_open_nothing() {
     for (n, cell) in kept.into_iter().enumerate() {
         change_value(&cluster, n, Some(cell));
     }
-    let behind = |opened: Result<Shard, MetadataError>| match opened.err() {
-        Some(MetadataError::Damaged(why)) => assert!(why.contains("the log begins after"), "{why}"),
+    let refused = |opened: Result<Shard, MetadataError>, reason: &str| match opened.err() {
+        Some(MetadataError::Damaged(why)) => assert!(why.contains(reason), "{why}"),
         other => panic!("{other:?}"),
     };
     let (logs, stores, shard) = cluster.open(&[2, 3, 4]).await;
-    behind(shard);
+    refused(shard, "the log begins after");
     drop(stores);
     close(logs).await;
     // The others go on without the first, which is stale then; made for another seat, it does not count either.
@@ -267,13 +267,13 @@ async fn half_filled_stale_and_foreign_copies_open_nothing() {
     drop((shard, stores));
     close(logs).await;
     let (logs, stores, shard) = cluster.open(&[0, 3, 4]).await;
-    behind(shard);
+    refused(shard, "the log begins after");
     drop(stores);
     close(logs).await;
     cluster.drives[1].incarnation ^= 1 << 100;
     cluster.seats = vec![1];
     let (logs, stores, shard) = cluster.open(&[0, 1, 2, 3, 4]).await;
-    behind(shard);
+    refused(shard, "an earlier replica placement; its log cannot rebuild it");
     drop(stores);
     close(logs).await;
     cluster.drives[1].incarnation ^= 1 << 100;
