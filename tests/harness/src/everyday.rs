@@ -75,8 +75,11 @@ impl Everyday {
             Through::Nfs(guest, minor) => {
                 let (port, minor) = (daemon.nfs().port().to_string(), minor.to_string());
                 let guest = guest.clone().host(&host).memory_mb(2048).limit(LIMIT * self.size);
-                let done = guest.run(IN_GUEST, &[&port, &minor, &size, &self.parts])?;
-                (done.status == 0, done.output)
+                match guest.run(IN_GUEST, &[&port, &minor, &size, &self.parts]) {
+                    Ok(done) => (done.status == 0, done.output),
+                    // Only the daemon's log tells a stalled server from a stalled guest.
+                    Err(error) => (false, error.to_string()),
+                }
             }
         };
         if !well {
