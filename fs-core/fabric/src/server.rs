@@ -161,6 +161,8 @@ async fn requests(
             Kind::Cancel => {
                 if let Some(task) = cancellable.remove(&frame.id) {
                     task.abort();
+                    // The caller's next request may undo this one, and must not overtake it.
+                    while !task.is_finished() && tasks.join_next().await.is_some() {}
                 }
                 continue;
             }

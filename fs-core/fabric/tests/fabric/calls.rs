@@ -158,6 +158,18 @@ async fn giving_up_stops_what_waits_and_only_that() {
 }
 
 #[tokio::test]
+async fn a_cancelled_request_ends_before_the_next_one_of_its_connection_begins() {
+    for served in everywhere().await.into_iter().filter(|served| served.server.is_some()) {
+        tokio::select! {
+            _ = served.client.call(Ask::Wait, Bytes::new(), None) => panic!("the gate is closed"),
+            () = served.answers.until_inside(1) => {}
+        }
+        served.client.call(Ask::Echo(5), Bytes::new(), None).await.unwrap();
+        assert_eq!(served.answers.most.load(Ordering::SeqCst), 1);
+    }
+}
+
+#[tokio::test]
 async fn the_end_of_a_peer_ends_its_calls() {
     for served in everywhere().await {
         let Some(server) = served.server else { continue };
