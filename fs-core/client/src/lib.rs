@@ -26,6 +26,7 @@
 
 mod attr_cache;
 mod callbacks;
+mod cancelled_locks;
 mod channels;
 mod connection;
 mod flush;

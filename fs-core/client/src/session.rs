@@ -18,6 +18,7 @@ pub(crate) use requests::{exchange, once};
 pub(crate) use writes::again;
 
 use crate::attr_cache::AttrCache;
+use crate::cancelled_locks::LockRequests;
 use crate::channels::Channels;
 use crate::connection::{Address, ClientOptions, ConnectError, Connection, Greeting};
 use crate::heads::HeadSession;
@@ -74,6 +75,7 @@ pub(crate) struct Shared {
     pub(crate) known: AttrCache,
     pub(crate) new_dirs: NewDirectories,
     pub(crate) behind: WriteBehind,
+    pub(crate) lock_requests: LockRequests,
     pub(crate) trees: Trees,
     channels: Channels,
     pub(crate) direct: Arc<direct_io::DirectIo>,
@@ -195,6 +197,7 @@ impl VfsClient {
             known: AttrCache::default(),
             new_dirs: NewDirectories::default(),
             behind,
+            lock_requests: LockRequests::default(),
             trees: Trees::default(),
             channels,
             listens: AtomicBool::new(false),

@@ -3,7 +3,7 @@
 use super::{FAREWELL, Shared, VfsClient, all_owners, new_attributes, small_files};
 use crate::heads::{delegations, paths, stat_handle};
 use crate::links::{Scope, To};
-use crate::{callbacks, trees};
+use crate::{callbacks, cancelled_locks, trees};
 use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::Arc;
@@ -426,7 +426,7 @@ operations! {
         if let Some(head) = &self.shared.head {
             return self.shared.lock_for_head(head, ctx, request).await;
         }
-        self.shared.lock(ctx, request).await
+        cancelled_locks::lock(&self.shared, ctx, request).await
     }
 
     async fn test_lock(&self, ctx: &Ctx, mut request: TestLock) -> FsResult<TestLockReply> {
@@ -441,7 +441,7 @@ operations! {
                 |shared: Arc<Shared>, ctx: Ctx| async move { shared.release_owner(&ctx, request).await };
             return self.shared.run_detached(ctx, release).await;
         }
-        self.shared.release_owner(ctx, request).await
+        cancelled_locks::release_owner(&self.shared, ctx, request).await
     }
 
     async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {

@@ -204,6 +204,28 @@ impl FileLocks {
         ranges.flat_map(|range| self.parts(lock.owner.into(), *range, LockMode::Shared)).collect()
     }
 
+    /// The requests that take back a grant of `lock` that is not recorded here.
+    fn undoing(&self, lock: &Lock) -> Vec<Lock> {
+        let part = |offset, end, kind| Lock {
+            range: ByteRange { offset, end },
+            kind,
+            open: None,
+            wait: false,
+            ..lock.clone()
+        };
+        let (owner, mut next, mut requests) = (Owner::from(lock.owner), lock.range.offset, Vec::new());
+        let own = self.held.held_in(lock.space.into()).filter(|held| held.owner == owner);
+        for held in own.filter(|held| held.range.overlaps(&lock.range)) {
+            let (offset, end) = (held.range.offset.max(next), held.range.end.min(lock.range.end));
+            requests.push(part(next, offset, LockKind::Unlock));
+            requests.push(part(offset, end, LockKind::from(held.mode)));
+            next = end;
+        }
+        requests.push(part(next, lock.range.end, LockKind::Unlock));
+        requests.retain(|request| !request.range.is_empty() && request.kind != lock.kind);
+        requests
+    }
+
     fn all(&self, file: FileId) -> impl Iterator<Item = Lock> {
         let of = move |space| self.held.held_in(space).map(move |held| Lock::again(file, space, held));
         SPACES.into_iter().flat_map(of)
@@ -324,6 +346,11 @@ impl WriteBehind {
     /// The ranges that the owner of `lock` holds shared only because of such a recovery.
     pub(crate) fn weakened(&self, lock: &Lock) -> Vec<ByteRange> {
         self.table.lock().edit(lock.file, |of| of.locks.weakened(lock))
+    }
+
+    /// The requests that set the range of a cancelled `lock` back to what its owner holds.
+    pub(crate) fn undoing(&self, lock: &Lock) -> Vec<Lock> {
+        self.table.lock().edit(lock.file, |of| of.locks.undoing(lock))
     }
 
     /// Returns whether any range is still [`Self::weakened`].

@@ -190,10 +190,18 @@ impl Attempt {
             tokio::time::sleep(SIGNAL_CHECK_DELAY).await;
             is_interrupted(caller)
         };
+        let is_shared = self.lock.kind == LockKind::Shared;
+        let interrupted = async {
+            interruptible.interrupted().await;
+            // A conversion from exclusive cannot always be undone, so a grant that is on its way is waited for.
+            if is_shared {
+                tokio::time::sleep(SIGNAL_CHECK_DELAY).await;
+            }
+        };
         tokio::select! {
             biased;
             granted = self.send_across_closes() => granted?,
-            () = interruptible.interrupted() => return Err(FsError::Interrupted),
+            () = interrupted => return Err(FsError::Interrupted),
             true = was_signalled => return Err(FsError::Interrupted),
         }
         self.refresh().await;

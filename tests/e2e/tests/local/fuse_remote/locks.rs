@@ -124,6 +124,33 @@ async fn locks_that_a_mount_has_decided_on_outlive_the_daemon_and_end_with_the_m
     tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("the lease runs out").unwrap();
 }
 
+#[tokio::test]
+async fn a_wait_that_is_cancelled_as_it_is_granted_leaves_the_earlier_locks() {
+    let daemon = Daemon::start();
+    let (one, two) = (daemon.mount(1).await, daemon.mount(2).await);
+    let opened = create(&one, daemon.model.root(), "f").await;
+    let others = open(&two, 2, opened.attr.file).await;
+    let (low, high) = (ByteRange::new(0, 50), ByteRange::new(50, 50));
+    let of_two = |range, kind, wait| Lock { range, wait, ..lock(&others, (2, 1), kind) };
+    take(&one, Lock { range: low, ..lock(&opened, (1, 1), LockKind::Shared) }).await.unwrap();
+    take(&two, of_two(high, LockKind::Shared, false)).await.unwrap();
+
+    let mut waiting = Box::pin(take(&one, Lock { wait: true, ..lock(&opened, (1, 1), LockKind::Exclusive) }));
+    tokio::time::timeout(Duration::from_millis(100), &mut waiting).await.unwrap_err();
+    take(&two, of_two(high, LockKind::Unlock, false)).await.unwrap();
+    let undone = async {
+        // The request is granted, but not polled again.
+        while take(&two, of_two(low, LockKind::Shared, false)).await.is_ok() {
+            take(&two, of_two(low, LockKind::Unlock, false)).await.unwrap();
+        }
+        drop(waiting);
+        take(&two, of_two(high, LockKind::Exclusive, true)).await.unwrap();
+        take(&two, of_two(low, LockKind::Shared, true)).await.unwrap();
+    };
+    tokio::time::timeout(Duration::from_secs(20), undone).await.expect("the grant is taken back");
+    assert_eq!(take(&two, of_two(low, LockKind::Exclusive, false)).await, Err(FsError::LockConflict));
+}
+
 /// One step after the other, by owners of two mounts, compared with one machine that decides on all.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_mounts_that_decide_on_locks_agree() {
