@@ -25,6 +25,8 @@ pub(crate) const HANDSHAKE: Duration = Duration::from_secs(10);
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 /// Requests with a larger payload are not begun by the task that reads the next ones.
 const LIGHT_BYTES: usize = 64 << 10;
+/// How long a cancelled request may delay the next ones. It ends at once, unless its thread is blocked.
+const CANCEL_WAIT: Duration = Duration::from_millis(500);
 
 /// Serves `service` to processes of this user and of the superuser until `shutdown`; then connections end.
 pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
@@ -162,7 +164,8 @@ async fn requests(
                 if let Some(task) = cancellable.remove(&frame.id) {
                     task.abort();
                     // The caller's next request may undo this one, and must not overtake it.
-                    while !task.is_finished() && tasks.join_next().await.is_some() {}
+                    let ended = async { while !task.is_finished() && tasks.join_next().await.is_some() {} };
+                    let _ = timeout(CANCEL_WAIT, ended).await;
                 }
                 continue;
             }
