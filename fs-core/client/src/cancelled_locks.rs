@@ -129,10 +129,6 @@ async fn undo(shared: Arc<Shared>, ctx: Ctx, cancelled: Lock) {
     for request in shared.behind.undoing(&cancelled) {
         match shared.lock(&ctx, request).await {
             Ok(()) | Err(FsError::Stale) => {}
-            Err(FsError::LockConflict) => {
-                tracing::error!(%file, "an exclusive lock is lost: its conversion was granted as it was cancelled");
-                shared.lose_lock(file, owner.client);
-            }
             Err(error) => tracing::warn!(%error, %file, "cannot release the lock of a cancelled request"),
         }
     }

@@ -89,6 +89,12 @@ macro_rules! contract {
                 None
             }
 
+            /// Whether `lock` would make bytes shared that its owner holds exclusively through this mount. Such a grant
+            /// cannot be taken back, so a caller that cancels the wait must repeat the request without waiting.
+            fn is_downgrade(&self, _lock: &Lock) -> bool {
+                false
+            }
+
             /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
             fn tenant(&self) -> &'static str;
 

@@ -514,6 +514,10 @@ operations! {
         self.shared.behind.sole_use(file)
     }
 
+    fn is_downgrade(&self, lock: &Lock) -> bool {
+        self.shared.behind.is_downgrade(lock)
+    }
+
     fn lend_open(&self, open: OpenId) -> Option<OpenId> {
         self.shared.opens.lend(open)
     }

@@ -204,8 +204,18 @@ impl FileLocks {
         ranges.flat_map(|range| self.parts(lock.owner.into(), *range, LockMode::Shared)).collect()
     }
 
-    /// The requests that take back a grant of `lock` that is not recorded here.
+    fn is_downgrade(&self, lock: &Lock) -> bool {
+        lock.kind == LockKind::Shared
+            && lock.space == LockSpace::Range
+            && !self.parts(lock.owner.into(), lock.range, LockMode::Exclusive).is_empty()
+    }
+
+    /// The requests that take back a grant of `lock` that is not recorded here. A downgrade has none, since others may
+    /// share the range by now.
     fn undoing(&self, lock: &Lock) -> Vec<Lock> {
+        if self.is_downgrade(lock) {
+            return Vec::new();
+        }
         let part = |offset, end, kind| Lock {
             range: ByteRange { offset, end },
             kind,
@@ -346,6 +356,11 @@ impl WriteBehind {
     /// The ranges that the owner of `lock` holds shared only because of such a recovery.
     pub(crate) fn weakened(&self, lock: &Lock) -> Vec<ByteRange> {
         self.table.lock().edit(lock.file, |of| of.locks.weakened(lock))
+    }
+
+    /// See [`vfs::Vfs::is_downgrade`].
+    pub(crate) fn is_downgrade(&self, lock: &Lock) -> bool {
+        self.table.lock().files.get(&lock.file).is_some_and(|of| of.locks.is_downgrade(lock))
     }
 
     /// The requests that set the range of a cancelled `lock` back to what its owner holds.

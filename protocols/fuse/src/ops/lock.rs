@@ -129,13 +129,18 @@ pub(crate) fn set(
             return reply.error(Errno::NOLCK);
         }
         let interruptible = head.interrupts.register(request.unique);
-        head.desk.answer_at_leisure(reply, attempt.wait(interruptible, pid), |reply, ()| reply.ok());
+        if head.vfs.is_downgrade(&attempt.lock) {
+            head.desk.answer(pid, reply, attempt.downgrade(interruptible, pid), |reply, ()| reply.ok());
+        } else {
+            head.desk.answer_at_leisure(reply, attempt.wait(interruptible, pid), |reply, ()| reply.ok());
+        }
     } else {
         head.desk.answer(pid, reply, attempt.at_once(), |reply, ()| reply.ok());
     }
 }
 
 /// A lock request on its way to the file system.
+#[derive(Clone)]
 struct Attempt {
     vfs: Arc<dyn Vfs>,
     ctx: Ctx,
@@ -190,22 +195,28 @@ impl Attempt {
             tokio::time::sleep(SIGNAL_CHECK_DELAY).await;
             is_interrupted(caller)
         };
-        let is_shared = self.lock.kind == LockKind::Shared;
-        let interrupted = async {
-            interruptible.interrupted().await;
-            // A conversion from exclusive cannot always be undone, so a grant that is on its way is waited for.
-            if is_shared {
-                tokio::time::sleep(SIGNAL_CHECK_DELAY).await;
-            }
-        };
         tokio::select! {
             biased;
             granted = self.send_across_closes() => granted?,
-            () = interrupted => return Err(FsError::Interrupted),
+            () = interruptible.interrupted() => return Err(FsError::Interrupted),
             true = was_signalled => return Err(FsError::Interrupted),
         }
         self.refresh().await;
         Ok(())
+    }
+
+    /// Like [`Self::wait`], for a grant that cannot be taken back. After a signal, the request is repeated without
+    /// waiting, which succeeds if the wait has been granted.
+    async fn downgrade(self, interruptible: Interruptible, caller: u32) -> FsResult<()> {
+        let mut repeated = self.clone();
+        repeated.lock.wait = false;
+        match self.wait(interruptible, caller).await {
+            Err(FsError::Interrupted) => match repeated.at_once().await {
+                Err(FsError::LockConflict) => Err(FsError::Interrupted),
+                outcome => outcome,
+            },
+            outcome => outcome,
+        }
     }
 
     /// Another thread of the owner that closes the file ends the wait at the daemon, but not the system call.

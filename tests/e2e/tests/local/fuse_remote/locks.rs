@@ -151,6 +151,30 @@ async fn a_wait_that_is_cancelled_as_it_is_granted_leaves_the_earlier_locks() {
     assert_eq!(take(&two, of_two(low, LockKind::Exclusive, false)).await, Err(FsError::LockConflict));
 }
 
+#[tokio::test]
+async fn a_downgrade_that_is_cancelled_as_it_is_granted_succeeds_when_it_is_repeated() {
+    let daemon = Daemon::start();
+    let (one, two) = (daemon.mount(1).await, daemon.mount(2).await);
+    let opened = create(&one, daemon.model.root(), "f").await;
+    let others = open(&two, 2, opened.attr.file).await;
+    let (low, high) = (ByteRange::new(0, 50), ByteRange::new(50, 50));
+    let of_two = |range, kind| Lock { range, ..lock(&others, (2, 1), kind) };
+    let shared = lock(&opened, (1, 1), LockKind::Shared);
+    assert!(!one.is_downgrade(&shared));
+    take(&one, Lock { range: low, ..lock(&opened, (1, 1), LockKind::Exclusive) }).await.unwrap();
+    take(&two, of_two(high, LockKind::Exclusive)).await.unwrap();
+    assert!(one.is_downgrade(&shared));
+
+    let mut waiting = Box::pin(take(&one, Lock { wait: true, ..shared.clone() }));
+    tokio::time::timeout(Duration::from_millis(100), &mut waiting).await.unwrap_err();
+    take(&two, of_two(high, LockKind::Unlock)).await.unwrap();
+    let granted = async { while take(&two, of_two(low, LockKind::Shared)).await.is_err() {} };
+    tokio::time::timeout(Duration::from_secs(20), granted).await.expect("the downgrade is granted");
+    drop(waiting);
+    take(&one, shared).await.unwrap();
+    assert_eq!(take(&two, of_two(high, LockKind::Exclusive)).await, Err(FsError::LockConflict));
+}
+
 /// One step after the other, by owners of two mounts, compared with one machine that decides on all.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_mounts_that_decide_on_locks_agree() {
