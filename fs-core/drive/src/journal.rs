@@ -2,8 +2,8 @@
 //!
 //! A half begins with a checkpoint (all that lives), then come batches, each made durable before
 //! the next begins. Pages are written once per generation and chained by checksum, so that what
-//! an earlier life left behind cannot be taken for a continuation. The argument for power cuts and
-//! rot is in docs/formats/chunks.md.
+//! an earlier life left behind cannot be taken for a continuation. The synced mark in the superblock says how far
+//! the journal has been durable. The argument for power cuts and rot is in docs/formats/chunks.md.
 
 mod checkpoint;
 mod page;
@@ -13,10 +13,10 @@ mod writer;
 use crate::chunk::{ChunkInfo, ChunkKey, RUN_BYTES};
 use crate::index::{Located, RUNS_PER_RECORD};
 use crate::service::Writer;
-use crate::superblock::Superblock;
+use crate::superblock::{MARKED_COPY_AT, Position, Superblock};
 use checkpoint::Checkpoint;
-use env::BlockError;
-use env::block::SharedBlockFile;
+use env::block::{IoFuture, SharedBlockFile};
+use env::{AlignedBuf, BlockError};
 use page::{PageKind, RECORDS_PER_PAGE};
 use writer::{HalfWriter, Sync, pages};
 
@@ -64,6 +64,10 @@ pub(crate) struct Journal {
     replayed: u64,
     /// The next one, while it is made.
     checkpoint: Option<Checkpoint>,
+    /// The end at this run's last sync. After a killed process, the pages that were replayed may not be durable yet.
+    durable: Option<Position>,
+    /// The synced mark that was found at the opening, or was last stored.
+    marked: Position,
 }
 
 impl Journal {
@@ -86,7 +90,7 @@ impl Journal {
             previous_crc: 0,
             batch: 0,
         };
-        Journal { end, replayed: 0, checkpoint: None }
+        Journal { end, replayed: 0, checkpoint: None, durable: None, marked: Position::default() }
     }
 
     /// Writes a batch and makes it durable, with everything written before; a part of the next checkpoint is written
@@ -112,16 +116,49 @@ impl Journal {
                 }
             }
         }
+        self.durable = Some(self.end.position());
         Ok(())
     }
 
-    /// Appends a mark which proves that all earlier batches were durable, and makes it durable.
+    pub(crate) fn generation(&self) -> u64 {
+        self.end.generation
+    }
+
+    /// Whether the synced mark covers all pages.
+    pub(crate) fn is_marked(&self) -> bool {
+        self.marked == self.end.position()
+    }
+
+    /// A write that moves the synced mark to the durable end, if that is known. The next sync makes it durable.
+    pub(crate) fn write_mark(&self) -> Option<IoFuture<()>> {
+        let block = AlignedBuf::padded_copy(&self.end.layout.encode_marked(self.durable?));
+        Some(self.end.file.write_at(MARKED_COPY_AT, block))
+    }
+
+    /// Moves the synced mark to the end, and makes it durable. No earlier write or sync may have failed.
+    pub(crate) async fn store_mark(&mut self) -> Result<(), BlockError> {
+        let end = self.end.position();
+        if self.durable != Some(end) {
+            self.end.file.sync().await?;
+            self.durable = Some(end);
+        }
+        if let Some(write) = self.write_mark() {
+            write.await?;
+        }
+        self.end.file.sync().await?;
+        self.marked = end;
+        Ok(())
+    }
+
+    /// Appends the page that a close leaves, and makes it durable.
     pub(crate) async fn append_clean(&mut self, living: &dyn Living) -> Result<(), BlockError> {
         if !self.has_room(0) {
             self.turn(living).await?;
         }
         self.end.batch += 1;
-        self.end.write(PageKind::Clean, PageKind::Clean, &[], living.sequence(), Sync::AtTheEnd).await
+        self.end.write(PageKind::Clean, PageKind::Clean, &[], living.sequence(), Sync::AtTheEnd).await?;
+        self.durable = Some(self.end.position());
+        Ok(())
     }
 
     /// Completes the checkpoint that is under way, or a new one, and goes on in its half. All batches so far must be durable.
@@ -136,6 +173,7 @@ impl Journal {
             self.end.write(kind, kind, &[], living.sequence(), Sync::Later).await?;
         }
         (self.end, self.replayed) = (next, 0);
+        self.durable = Some(self.end.position());
         Ok(())
     }
 

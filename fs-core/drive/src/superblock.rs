@@ -1,4 +1,6 @@
-//! The first blocks of `chunks`: what the file is, and where its parts begin. Written when the drive is created or grown.
+//! The first blocks of `chunks`: what the file is, and where its parts begin.
+//!
+//! The first copy is written when the drive is created or grown. The second also holds the journal's synced mark.
 
 use crate::chunk::{Incarnation, crc_without, get};
 use types::DriveId;
@@ -11,11 +13,21 @@ const VERSION_GROWN: u16 = 2;
 pub(crate) const CRC_AT: usize = 64;
 /// Copies, one a block, at the start of the file.
 pub(crate) const COPIES: u64 = 2;
+/// The offset in the file of the copy that holds the synced mark.
+pub(crate) const MARKED_COPY_AT: u64 = BLOCK_BYTES as u64;
 /// Smallest file: room for a few chunks of full size.
 pub(crate) const FILE_BYTES_MIN: u64 = 8 << 20;
 /// Part of the file that each half of the journal takes.
 const JOURNAL_SHARE: u64 = 128;
 const JOURNAL_PAGES_MIN: u64 = 64;
+
+/// A position in the journal. Positions only increase while the layout stays the same.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Position {
+    pub(crate) generation: u64,
+    /// The pages of that generation before the position.
+    pub(crate) pages: u64,
+}
 
 /// The layout of a `chunks` file, in units of 4 KiB.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,6 +73,11 @@ impl Superblock {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
+        self.encode_marked(Position::default())
+    }
+
+    /// The mark and the checksum share the first sector, so a power loss leaves the old copy or the new one.
+    pub(crate) fn encode_marked(&self, mark: Position) -> Vec<u8> {
         let mut out = vec![0; BLOCK_BYTES];
         out[..8].copy_from_slice(MAGIC);
         let version = if self.is_grown { VERSION_GROWN } else { VERSION };
@@ -69,9 +86,18 @@ impl Superblock {
         out[16..32].copy_from_slice(&self.incarnation.0);
         out[32..40].copy_from_slice(&self.units.to_le_bytes());
         out[40..48].copy_from_slice(&self.journal_units.to_le_bytes());
+        out[48..56].copy_from_slice(&mark.generation.to_le_bytes());
+        out[56..64].copy_from_slice(&mark.pages.to_le_bytes());
         let crc = crc_without(&out, CRC_AT);
         out[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
         out
+    }
+
+    /// The synced mark in `block`; `None` unless that is an intact copy of this superblock.
+    pub(crate) fn mark_in(&self, block: &[u8]) -> Option<Position> {
+        let is_copy = Superblock::decode(block, self.units * BLOCK_BYTES as u64) == Ok(*self);
+        let field = |at: usize| u64::from_le_bytes(get(block, at));
+        is_copy.then(|| Position { generation: field(48), pages: field(56) })
     }
 
     /// Reads one copy; an error says in words what is wrong.
@@ -109,6 +135,17 @@ impl Superblock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mark_changes_only_the_first_sector_and_belongs_to_its_layout() {
+        let plan = Superblock::plan(DriveId(4), Incarnation([9; 16]), 64 << 20);
+        let mark = Position { generation: 2, pages: 3 };
+        let (plain, marked) = (plan.encode(), plan.encode_marked(mark));
+        assert_eq!(marked[48..64], [2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0]);
+        assert!(marked[..48] == plain[..48] && marked[68..] == plain[68..]);
+        assert_eq!(plan.mark_in(&marked), Some(mark));
+        assert_eq!(plan.grown(128 << 20).unwrap().mark_in(&marked), None);
+    }
 
     #[test]
     fn a_superblock_reads_back_and_refuses_what_is_not_its_own() {

@@ -24,7 +24,7 @@ pub(super) enum PageKind {
     /// The last page of a checkpoint: without it the checkpoint was cut off.
     CheckpointEnd = 2,
     Batch = 3,
-    /// All earlier batches were durable: the drive was idle, or was closed.
+    /// All earlier batches were durable: the drive was closed.
     Clean = 4,
     /// The other half has a complete checkpoint.
     Superseded = 5,

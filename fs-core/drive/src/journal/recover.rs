@@ -6,7 +6,7 @@ use super::writer::HalfWriter;
 use super::{BATCH_RECORDS_MAX, Journal, Record, StoredRuns, work};
 use crate::chunk::{ChunkInfo, ChunkKey, UnitRun};
 use crate::index::{Located, PagedIndex, Paging, RUNS_PER_RECORD};
-use crate::superblock::Superblock;
+use crate::superblock::{MARKED_COPY_AT, Superblock};
 use env::BlockError;
 use env::block::SharedBlockFile;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ pub(crate) struct Recovered {
     pub(crate) fences: BTreeMap<u64, u64>,
     /// Sequence numbers below this have been given to chunks that count.
     pub(crate) sequence: u64,
-    /// Chunks put by the last batch, which may not have been durable; empty if a mark follows it.
+    /// Chunks put by the last batch, which may not have been durable; empty if a later page or the synced mark proves it.
     pub(crate) tail: Vec<ChunkKey>,
 }
 
@@ -76,8 +76,10 @@ pub(crate) async fn recover(
         }
     }
     newest.sort_unstable_by(|a, b| b.cmp(a));
-    let damaged =
-        RecoverError::Damaged { generation: newest.first().map_or(0, |(generation, _)| *generation) };
+    let copy = file.read_at(MARKED_COPY_AT, BLOCK_BYTES).await.ok();
+    let marked = copy.and_then(|block| layout.mark_in(&block)).unwrap_or_default();
+    let generation = newest.first().map_or(0, |(generation, _)| *generation).max(marked.generation);
+    let damaged = RecoverError::Damaged { generation };
     let mut chosen = None;
     for (_, number) in newest {
         // An incomplete newer half is a checkpoint that was cut off, unless the older one says otherwise.
@@ -101,12 +103,16 @@ pub(crate) async fn recover(
         // always proves that the one before it was durable.
         batch: if chosen.last.ends_batch { chosen.last.batch } else { chosen.last.batch - 1 },
     };
+    if end.position() < marked {
+        return Err(damaged);
+    }
+    let tail = if end.position() == marked { Vec::new() } else { chosen.tail };
     Ok(Recovered {
-        journal: Journal { end, replayed: chosen.replayed, checkpoint: None },
+        journal: Journal { end, replayed: chosen.replayed, checkpoint: None, durable: None, marked },
         index: chosen.index,
         fences: chosen.fences,
         sequence: chosen.last.sequence,
-        tail: chosen.tail,
+        tail,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use super::Record;
 use super::page::{Page, PageKind, RECORDS_PER_PAGE};
-use crate::superblock::Superblock;
+use crate::superblock::{Position, Superblock};
 use env::block::SharedBlockFile;
 use env::{AlignedBuf, BlockError};
 use types::limits::BLOCK_BYTES;
@@ -32,6 +32,10 @@ pub(super) enum Sync {
 }
 
 impl HalfWriter {
+    pub(super) fn position(&self) -> Position {
+        Position { generation: self.generation, pages: self.next_page }
+    }
+
     /// The other half, from its first page on, under the next generation.
     pub(super) fn other_half(&self) -> HalfWriter {
         HalfWriter {

@@ -1,7 +1,8 @@
 //! The committer: takes all changes that wait, writes them into the journal, and makes them and the
 //! data they name durable with the sync that goes with that.
 //!
-//! Each batch proves that the one before it was durable. When no batch follows, the committer appends a mark instead.
+//! It also moves the journal's synced mark, once in [`MARK_DELAY`] at most. On a busy drive that write runs
+//! concurrently with a batch and shares its sync. A sync from another task could take the error that a batch must see.
 
 use super::{Shared, State};
 use crate::MARK_DELAY;
@@ -41,7 +42,8 @@ pub(super) struct Commit {
 /// Runs until the store is closed and all its writes have ended.
 pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mpsc::Receiver<Commit>) {
     let mut held: Option<Commit> = None;
-    let (mut needs_mark, mut mark_due) = (false, std::pin::pin!(sleep(MARK_DELAY)));
+    let (mut needs_mark, mut idle) = (!journal.is_marked(), std::pin::pin!(sleep(MARK_DELAY)));
+    let mut mark_due = Instant::now() + MARK_DELAY;
     loop {
         trim(&shared.index).await;
         let Some(first) = (match held.take() {
@@ -50,9 +52,9 @@ pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mp
                 biased;
                 commit = queue.recv() => commit,
                 () = shared.index.squeezed.notified() => continue,
-                () = mark_due.as_mut(), if needs_mark => {
+                () = idle.as_mut(), if needs_mark => {
                     needs_mark = !mark(&shared, &mut journal).await;
-                    mark_due.as_mut().reset(Instant::now() + MARK_DELAY);
+                    idle.as_mut().reset(Instant::now() + MARK_DELAY);
                     continue;
                 }
             },
@@ -72,30 +74,49 @@ pub(super) async fn run(shared: Arc<Shared>, mut journal: Journal, mut queue: mp
             records += weight;
             batch.push(next);
         }
-        if commit(&shared, &mut journal, batch).await {
+        let now = Instant::now();
+        let is_due = needs_mark && now >= mark_due;
+        if is_due || !needs_mark {
+            mark_due = now + MARK_DELAY;
+        }
+        let mark_write = if is_due { journal.write_mark() } else { None };
+        let marking = async {
+            if let Some(write) = mark_write
+                && let Err(error) = write.await
+            {
+                shared.device(error);
+            }
+        };
+        let ((), has_records) = tokio::join!(marking, commit(&shared, &mut journal, batch));
+        if has_records {
             needs_mark = true;
-            mark_due.as_mut().reset(Instant::now() + MARK_DELAY);
+            idle.as_mut().reset(Instant::now() + MARK_DELAY);
         }
     }
     let failed = shared.state.lock().failed.is_some();
-    if !failed && let Err(error) = journal.append_clean(&*shared).await {
+    if !failed && let Err(error) = close(&shared, &mut journal).await {
         tracing::warn!(drive = shared.layout.drive.0, %error, "the drive could not be closed cleanly");
     }
 }
 
-/// Marks the last batch as durable. Returns false if that has to be tried again later.
+async fn close(shared: &Shared, journal: &mut Journal) -> Result<(), BlockError> {
+    journal.append_clean(shared).await?;
+    journal.store_mark().await
+}
+
+/// Moves the mark of an idle drive. Returns false if that has to be tried again later.
 async fn mark(shared: &Shared, journal: &mut Journal) -> bool {
     {
         let state = shared.state.lock();
         if state.failed.is_some() {
             return true;
         }
-        // The batch of these chunks will serve as the mark, and must not wait for one.
+        // The batch of these chunks will take the mark along, and must not wait for another sync.
         if !state.writing.is_empty() {
             return false;
         }
     }
-    if let Err(error) = journal.append_clean(shared).await {
+    if let Err(error) = journal.store_mark().await {
         fail(shared, &mut shared.state.lock(), &error);
     }
     true

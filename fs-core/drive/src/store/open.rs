@@ -57,11 +57,9 @@ impl ChunkStore {
         let layout = Superblock::plan(drive, incarnation, file.len());
         let mut journal = Journal::start(file.clone(), layout, random.next(), 0);
         journal.turn(&()).await?;
-        for copy in 0..COPIES {
-            let block = AlignedBuf::padded_copy(&layout.encode());
-            file.write_at(copy * BLOCK_BYTES as u64, block).await?;
-        }
-        file.sync().await?;
+        file.write_at(0, AlignedBuf::padded_copy(&layout.encode())).await?;
+        // This writes the superblock's second copy, and syncs both.
+        journal.store_mark().await?;
         Ok(())
     }
 
@@ -84,7 +82,10 @@ impl ChunkStore {
     ) -> Result<ChunkStore, DriveError> {
         let layout = superblock(&file).await?;
         let recovered = replay(&file, &layout, random.next(), paging).await?;
-        ChunkStore::start(file, layout, recovered, random, paging).await
+        let (shared, journal) = ChunkStore::resume(file, layout, recovered, random, paging).await?;
+        let (commits, queue) = mpsc::channel(COMMIT_QUEUE);
+        let committer = env::spawn(commit::run(shared.clone(), journal, queue));
+        Ok(ChunkStore { shared, commits: Mutex::new(Some(commits)), committer: Mutex::new(Some(committer)) })
     }
 
     /// Makes a closed store use all of its file, which has been extended with zeros. The index goes into a new journal
@@ -103,7 +104,8 @@ impl ChunkStore {
         }
         let journal = Journal::start(file.clone(), layout, random.next(), 0);
         let recovered = Recovered { journal, rebuilt: true, ..recovered };
-        ChunkStore::start(file.clone(), layout, recovered, random, paging).await?.close().await;
+        // No committer runs: its mark would put the new layout into the second copy before the first has it.
+        ChunkStore::resume(file.clone(), layout, recovered, random, paging).await?;
         for copy in 0..COPIES {
             write_superblock(&file, &layout, copy).await?;
         }
@@ -115,18 +117,20 @@ impl ChunkStore {
         Ok(superblock(file).await?.units * BLOCK_BYTES as u64)
     }
 
-    async fn start(
+    /// Builds the store's state, and makes the journal agree with it.
+    async fn resume(
         file: SharedBlockFile,
         layout: Superblock,
         mut recovered: Recovered,
         random: &dyn Random,
         paging: Option<&Paging>,
-    ) -> Result<ChunkStore, DriveError> {
+    ) -> Result<(Arc<Shared>, Journal), DriveError> {
         let space = match free_space(&layout, &recovered.index)? {
             Some(space) => space,
             None => {
                 tracing::error!(drive = layout.drive.0, "the index lists overlapping chunks");
-                recovered = rebuild(&file, &layout, random.next(), GENERATION_SKIP, paging).await?;
+                let generation = recovered.journal.generation() + GENERATION_SKIP;
+                recovered = rebuild(&file, &layout, random.next(), generation, paging).await?;
                 free_space(&layout, &recovered.index)?
                     .ok_or_else(|| DriveError::Failed("chunks overlap after a rebuild".into()))?
             }
@@ -154,9 +158,7 @@ impl ChunkStore {
             lock: Mutex::new(None),
         });
         drop_torn(&shared, &mut journal, &tail, rebuilt).await?;
-        let (commits, queue) = mpsc::channel(COMMIT_QUEUE);
-        let committer = env::spawn(commit::run(shared.clone(), journal, queue));
-        Ok(ChunkStore { shared, commits: Mutex::new(Some(commits)), committer: Mutex::new(Some(committer)) })
+        Ok((shared, journal))
     }
 }
 
@@ -173,7 +175,15 @@ async fn superblock(file: &SharedBlockFile) -> Result<Superblock, DriveError> {
                     }
                     return Ok(layout);
                 }
-                Ok(layout) => return Ok(layout),
+                Ok(layout) => {
+                    // Marks overwrite the second copy, so it must not stay the only one.
+                    if copy > 0
+                        && let Err(error) = write_superblock(file, &layout, 0).await
+                    {
+                        tracing::warn!(drive = layout.drive.0, %error, "cannot repair the superblock");
+                    }
+                    return Ok(layout);
+                }
                 Err(error) => why = error,
             },
             Err(error) => why = error.to_string(),

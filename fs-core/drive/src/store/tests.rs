@@ -391,7 +391,11 @@ async fn a_file_of_something_else_is_refused() {
     assert!(matches!(opened.err(), Some(DriveError::Invalid(_))));
     formatted(&disk).await.close().await;
     disk.flip_bit(20, 0);
-    reopened(&disk).await.close().await; // the second copy serves
+    // Each copy serves alone, and the other is repaired.
+    reopened(&disk).await.close().await;
+    disk.flip_bit(4096 + 20, 0);
+    reopened(&disk).await.close().await;
+    disk.flip_bit(20, 0);
     disk.flip_bit(4096 + 20, 0);
     let opened = ChunkStore::open(disk.file(), &SeededRandom::new(1)).await;
     assert!(matches!(opened.err(), Some(DriveError::Invalid(_))));
