@@ -148,7 +148,12 @@ fn append(path: &str, lines: &[String]) -> io::Result<()> {
     // A full disk or a crash may have left half a line.
     file.read_at(&mut end, metadata.len().saturating_sub(1))?;
     file.write_all(format!("{}{}\n", if end == [b'\n'] { "" } else { "\n" }, lines.join("\n")).as_bytes())?;
-    file.sync_data()
+    file.sync_data()?;
+    if metadata.len() == 0 {
+        // The name of a new file must be durable too. A directory that the daemon may not read stops no delivery.
+        let _ = env::durable::sync_parent(std::path::Path::new(path));
+    }
+    Ok(())
 }
 
 fn datagram(header: &str, line: &str) -> Vec<u8> {
