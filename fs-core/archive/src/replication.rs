@@ -162,7 +162,7 @@ impl Replicator {
                 snapshots.accept(fs, offer, key).await.map(Response::Accepted)
             }
             Request::Deliver(delivery) => {
-                snapshots.deliver(fs, delivery, data).await.map(|()| Response::Done)
+                snapshots.admit_delivery(fs, delivery, data).await.map(|()| Response::Done)
             }
             Request::Finish { epoch } => {
                 let (Replicator { files, shared }, Keep { schedule, locked_until }) =

@@ -8,7 +8,7 @@
 //! - `schedule`: which snapshots are due, and which have expired.
 //! - `clones`: creating clones, their usage, and reclaiming what stayed for them.
 //! - `changes`: the records and data that differ between two snapshots. `diff`: the paths that do.
-//! - `replica`, `receive`: a filesystem that receives the snapshots of another.
+//! - `replica`, `receive`, `shape`: a filesystem that receives the snapshots of another.
 //! - `restore`.
 
 mod archive;
@@ -22,6 +22,7 @@ mod receive;
 mod replica;
 mod restore;
 mod schedule;
+mod shape;
 mod sweep;
 
 pub use archive::SnapshotHold;
@@ -70,6 +71,7 @@ pub struct SnapshotState {
     has_had_replicas: AtomicBool,
     /// Held while a command of a lane is admitted and applied.
     receiving: [AsyncMutex<()>; LANES],
+    inbound: shape::Inbound,
 }
 
 #[derive(Default)]

@@ -4,7 +4,7 @@
 //! *transfer* turns from a base snapshot into the incoming one. Its 16 *lanes* cover 4,096 slots each.
 //!
 //! - `diff`: the [`Change`]s between two snapshots.
-//! - `apply`: checks changes and applies them. `balance`: proves that the result is a tree.
+//! - `apply`: checks changes and applies them. `balance` and `shape`: prove that the result is a tree.
 //! - `missing`: the ranges that a source could not read.
 //! - `transfer`: the transitions between the [`Role`]s, and rewinding the live keys.
 //!
@@ -16,6 +16,7 @@ mod change;
 pub mod diff;
 pub mod missing;
 mod records;
+pub mod shape;
 #[cfg(test)]
 mod tests;
 mod transfer;

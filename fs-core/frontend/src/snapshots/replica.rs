@@ -3,6 +3,7 @@
 //! Every step reads the stored role and makes one transition from it, so each can be repeated after any failure. The
 //! caller recalls the clients' caches.
 
+use super::shape::ShapeCheck;
 use super::{SnapshotInfo, Snapshots};
 use crate::metadata_read::read;
 use bytes::Bytes;
@@ -51,7 +52,7 @@ pub struct Offer {
 pub enum Acceptance {
     /// The replica shows that snapshot already.
     Shown,
-    /// It is being rewound: offer again.
+    /// It is being rewound or checked: offer again.
     Later,
     /// The transfer is open.
     Open {
@@ -262,6 +263,9 @@ impl Snapshots<'_> {
     /// filesystem is no replica, or another request has come between; those of [`Self::create_snapshot`].
     #[env::boxed]
     pub async fn accept(&self, fs: FsId, offer: Offer, key: [u8; 16]) -> Result<Acceptance, FsError> {
+        if self.state.inbound.is_checking(fs) {
+            return Ok(Acceptance::Later);
+        }
         let (mut now, own) = (self.replication(fs).await?, self.list(fs).snapshots);
         let find = |mark: &Mark| own.iter().find(|it| it.created == mark.created && it.name == mark.name);
         if find(&offer.snapshot).is_some_and(|it| it.id == FsId::snapshot(now.shown)) {
@@ -294,6 +298,7 @@ impl Snapshots<'_> {
         }
         // Of concurrent offers, only one gets each epoch.
         self.transition(fs, now.epoch, Transition::Resume).await?;
+        self.state.inbound.note_offer(fs, now.epoch + 1);
         let positions =
             self.core.unlocked(|| self.core.query_with_removed(|map| replica::positions(map, fs))).await?;
         Ok(Acceptance::Open { epoch: now.epoch + 1, base: common.map(SnapshotInfo::mark), positions })
@@ -313,9 +318,18 @@ impl Snapshots<'_> {
         schedule: Option<String>,
     ) -> Result<(), FsError> {
         let finish = Transition::Finish { locked_until: locked_until.unwrap_or(0), schedule };
-        let finished = self.transition(fs, epoch, finish).await;
+        // No delivery belongs to the next epoch.
+        self.transition(fs, epoch, Transition::Resume).await?;
+        let (epoch, _check) = (epoch + 1, self.state.inbound.begin_check(fs));
+        let mut finished = ShapeCheck(*self).run(fs).await;
+        if finished.is_ok() {
+            finished = self.transition(fs, epoch, finish).await;
+        }
         if finished == Err(FsError::Invalid) {
             self.transition(fs, epoch, Transition::Abandon).await?;
+        }
+        if finished.is_ok() {
+            self.state.inbound.remove(fs);
         }
         finished
     }

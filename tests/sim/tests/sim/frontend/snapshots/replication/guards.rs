@@ -2,15 +2,15 @@
 
 use super::{Side, Tree, noise};
 use crate::frontend::quotas::{hard, settled};
-use crate::frontend::rig::{directory, file, name, write};
+use crate::frontend::rig::{directory, file, name, root, write};
 use ::archive::message::Request;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
-use frontend::{Delivery, TENANT_QUOTAS};
+use frontend::{Acceptance, Delivery, TENANT_QUOTAS};
 use namespace::records::{Body, Inode, Record};
 use namespace::replica::Change;
 use std::sync::atomic::{AtomicU64, Ordering};
-use types::{ByteRange, FileKind, InodeId};
+use types::{ByteRange, FileKind, FsError, InodeId};
 
 /// Changes deliveries, and gives them a right checksum.
 fn forging(
@@ -114,6 +114,60 @@ async fn records_that_form_no_tree_are_refused() {
     source.send_through("last", &copy, miscount).await.unwrap();
     assert!(copy.tree().await == source.tree().await);
     copy.site.rig.audit().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ring_of_directories_and_a_nested_stream_are_refused() {
+    let (source, copy) = Side::pair(3, 8192).await;
+    let (at, top) = (source.vfs(), source.top);
+    let outer = directory(at, top, "outer").await;
+    let inner = directory(at, outer, "inner").await;
+    let (holder, mut hidden) = (file(at, top, "f").await, Vec::new());
+    for stream in ["a", "b"] {
+        let create = vfs::CreateStream { file: holder, name: name(stream) };
+        hidden.push(at.create_stream(&root(), create).await.unwrap().attr.file.ino);
+    }
+    source.replicate("kept", &copy).await;
+    let kept = copy.tree().await;
+    let records = source.site.rig.shards.as_they_are().unwrap();
+    let stored = map::OrderedMap::get(&records, &namespace::keys::inode(outer)).unwrap().unwrap();
+    let mut moved = Inode::decode(&stored).unwrap();
+    let Body::Directory(body) = &mut moved.body else { panic!("no directory") };
+    body.parent = inner.ino;
+    // In both forgeries every reference has its counterpart.
+    let ring = vec![
+        Change::Unlink { ino: top.ino, name: name("outer"), is_directory: true },
+        Change::Inode { ino: outer.ino, record: Some(moved.encode()) },
+        Change::Link { ino: inner.ino, name: name("outer"), target: outer.ino, kind: FileKind::Directory },
+    ];
+    let nested = vec![
+        Change::Stream { ino: holder.ino, name: name("b"), hidden: None },
+        Change::Stream { ino: hidden[0], name: name("b"), hidden: Some(hidden[1]) },
+    ];
+    let snapshots = copy.tenure.files[0].snapshots();
+    for (label, changes) in [("ring", ring), ("nested", nested)] {
+        source.take(label).await;
+        let sender = source.tenure.files[0].snapshots();
+        let newest = sender.list(top.fs).snapshots.pop().unwrap();
+        let offer = sender.offer(top.fs, &newest).await.unwrap();
+        let accepted = snapshots.accept(top.fs, offer, [7; 16]).await.unwrap();
+        let Acceptance::Open { epoch, .. } = accepted else { panic!("{accepted:?}") };
+        for change in changes {
+            let (slot, records) = (change.ino().slot(), vec![change]);
+            let delivery = Delivery { epoch, slot, position: None, records, ranges: Vec::new() };
+            snapshots.admit_delivery(top.fs, delivery, Bytes::new()).await.unwrap();
+        }
+        assert_eq!(
+            snapshots.finish_transfer(top.fs, epoch, None, None).await,
+            Err(FsError::Invalid),
+            "{label}"
+        );
+        // The replica rewinds in the background.
+        tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+        assert!(copy.tree().await == kept);
+    }
+    source.replicate("honest", &copy).await;
+    assert!(copy.tree().await == source.tree().await);
 }
 
 #[tokio::test(start_paused = true)]
