@@ -7,15 +7,18 @@ use super::{Delivery, Snapshots};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use map::OrderedMap;
-use namespace::replica::shape;
+use namespace::replica::diff::Span;
+use namespace::replica::{LANES, shape};
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use types::{FileId, FsError, FsId, InodeId, Slot};
 
 const SLOTS_AT_ONCE: usize = 8;
 /// The directories that the check of one slot remembers as being in no ring.
 const CLEARED_MAX: usize = 1 << 14;
+/// The files that one pass over a slot's streams looks for.
+const HOLDERS_MAX: usize = 1 << 14;
 
 /// A transfer to a replica.
 #[derive(Default)]
@@ -84,7 +87,13 @@ impl ShapeCheck<'_> {
         // Newest first, since a sweep passes copies to older snapshots.
         let numbers: Vec<u32> =
             catalog.snapshots.iter().rev().map(|it| it.0).take_while(|number| *number >= shown).collect();
-        let slots = self.0.slots_with_copies(fs, shown..u32::MAX).await?;
+        if !self.0.core.shards.settled().await {
+            return Err(FsError::Delay);
+        }
+        let (span, mut slots) = (Span { fs, old: Some(shown), new: u32::MAX }, Vec::new());
+        for first in (0..=u16::MAX).step_by((1_usize << u16::BITS) / LANES).map(Slot) {
+            slots.extend(self.0.changed_slots_of_lane(span, first).await?);
+        }
         for some in slots.chunks(SLOTS_AT_ONCE) {
             let checks: Vec<_> = some.iter().map(|slot| self.check_slot((fs, *slot), &numbers)).collect();
             try_join_all(checks).await?;
@@ -93,7 +102,7 @@ impl ShapeCheck<'_> {
     }
 
     async fn check_slot(self, place: (FsId, Slot), numbers: &[u32]) -> Result<(), FsError> {
-        let (mut cleared, mut has_streams) = (HashSet::new(), false);
+        let (mut cleared, mut holders) = (HashSet::new(), BTreeSet::new());
         for &number in numbers {
             let mut position: shape::Next = Some(Vec::new());
             while let Some(from) = position {
@@ -105,12 +114,26 @@ impl ShapeCheck<'_> {
                 position = next;
                 tokio::task::consume_budget().await;
             }
-            let changed = |map: &dyn OrderedMap| shape::has_changed_streams(map, place, number);
-            has_streams |= self.0.core.unlocked(|| self.0.core.query_with_removed(changed)).await?;
+            position = Some(Vec::new());
+            while let Some(from) = position {
+                let page = |map: &dyn OrderedMap| shape::check_changed_streams(map, place, number, &from);
+                let (found, next) = self.0.core.unlocked(|| self.0.core.query_with_removed(page)).await?;
+                holders.extend(found);
+                if holders.len() >= HOLDERS_MAX {
+                    self.check_holders(place, std::mem::take(&mut holders)).await?;
+                }
+                position = next;
+                tokio::task::consume_budget().await;
+            }
         }
-        let mut position: shape::Next = has_streams.then(Vec::new);
+        self.check_holders(place, holders).await
+    }
+
+    /// Fails if one of these files, which have streams, is a stream itself.
+    async fn check_holders(self, place: (FsId, Slot), holders: BTreeSet<InodeId>) -> Result<(), FsError> {
+        let mut position: shape::Next = (!holders.is_empty()).then(Vec::new);
         while let Some(from) = position {
-            let page = |map: &dyn OrderedMap| shape::check_streams(map, place, &from);
+            let page = |map: &dyn OrderedMap| shape::check_holders(map, place, &holders, &from);
             position = self.0.core.unlocked(|| self.0.core.query_with_removed(page)).await?;
             tokio::task::consume_budget().await;
         }

@@ -67,6 +67,13 @@ async fn one_changed_block_with_several_owners() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_directories_of_other_owners_pass_the_check_for_rings() {
+    let (source, copy) = Side::pair(3, 1 << 20).await;
+    populate(&source, 4, 130).await;
+    assert_eq!(source.replicate("one", &copy).await.inodes, 4 * 131 + 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_transfer_resumes_where_it_was() {
     let (source, copy) = Side::pair(1, 8192).await;
     for number in 0..700 {

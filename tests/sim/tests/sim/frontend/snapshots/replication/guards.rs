@@ -123,6 +123,7 @@ async fn a_ring_of_directories_and_a_nested_stream_are_refused() {
     let outer = directory(at, top, "outer").await;
     let inner = directory(at, outer, "inner").await;
     let (holder, mut hidden) = (file(at, top, "f").await, Vec::new());
+    let other = file(at, top, "g").await;
     for stream in ["a", "b"] {
         let create = vfs::CreateStream { file: holder, name: name(stream) };
         hidden.push(at.create_stream(&root(), create).await.unwrap().attr.file.ino);
@@ -134,7 +135,7 @@ async fn a_ring_of_directories_and_a_nested_stream_are_refused() {
     let mut moved = Inode::decode(&stored).unwrap();
     let Body::Directory(body) = &mut moved.body else { panic!("no directory") };
     body.parent = inner.ino;
-    // In both forgeries every reference has its counterpart.
+    // In each forgery every reference has its counterpart.
     let ring = vec![
         Change::Unlink { ino: top.ino, name: name("outer"), is_directory: true },
         Change::Inode { ino: outer.ino, record: Some(moved.encode()) },
@@ -144,8 +145,12 @@ async fn a_ring_of_directories_and_a_nested_stream_are_refused() {
         Change::Stream { ino: holder.ino, name: name("b"), hidden: None },
         Change::Stream { ino: hidden[0], name: name("b"), hidden: Some(hidden[1]) },
     ];
+    let adopted = vec![
+        Change::Unlink { ino: top.ino, name: name("f"), is_directory: false },
+        Change::Stream { ino: other.ino, name: name("f"), hidden: Some(holder.ino) },
+    ];
     let snapshots = copy.tenure.files[0].snapshots();
-    for (label, changes) in [("ring", ring), ("nested", nested)] {
+    for (label, changes) in [("ring", ring), ("nested", nested), ("adopted", adopted)] {
         source.take(label).await;
         let sender = source.tenure.files[0].snapshots();
         let newest = sender.list(top.fs).snapshots.pop().unwrap();
@@ -166,6 +171,7 @@ async fn a_ring_of_directories_and_a_nested_stream_are_refused() {
         tokio::time::sleep(std::time::Duration::from_secs(10)).await;
         assert!(copy.tree().await == kept);
     }
+    at.create_stream(&root(), vfs::CreateStream { file: other, name: name("c") }).await.unwrap();
     source.replicate("honest", &copy).await;
     assert!(copy.tree().await == source.tree().await);
 }
