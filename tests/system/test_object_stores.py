@@ -103,8 +103,9 @@ class Providers(StoreCase):
         top, locator, key = self.archive_at("locked", self.provider(rule).endpoint)
         self.upload(self.node, "locked", "one")
         expired |= objects()
-        for name in ["two", "three"]:
-            (top / "file").write_bytes(os.urandom(MIB))
+        for before, name in [("file", "two"), ("two", "three")]:
+            # One name in 256 ends a page of its directory. Later snapshots would share that page, and keep its pack.
+            (top / before).rename(top / name).write_bytes(os.urandom(MIB))
             self.upload(self.node, "locked", name)
         self.node.plexus("archive", "delete", "locked@two")
         self.node.plexus("archive", "delete", "locked@one")
