@@ -102,7 +102,8 @@ class Providers(StoreCase):
         expired = set()
         top, locator, key = self.archive_at("locked", self.provider(rule).endpoint)
         self.upload(self.node, "locked", "one")
-        expired |= objects()
+        # A legal hold on the first pack must not keep the later ones.
+        expired.update(sorted(objects())[1:])
         for before, name in [("file", "two"), ("two", "three")]:
             # One name in 256 ends a page of its directory. Later snapshots would share that page, and keep its pack.
             (top / before).rename(top / name).write_bytes(os.urandom(MIB))

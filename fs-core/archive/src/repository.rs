@@ -9,7 +9,7 @@ use crypto::Cipher;
 use env::SpawnIn;
 use objects::{Condemned, DeletionDelay, Store, StoreError, Stores};
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ const LZ4_RATIO_MAX: usize = 255;
 const SUMMARY_BYTES_MAX: u64 = 4096;
 /// Objects of one kind that are listed. Packs beyond this count as missing, and are never pruned.
 const OBJECTS_MAX: usize = 1 << 24;
+/// After this many refused deletions among one upload's packs, a pruning takes the rest to be retained too.
+const REFUSALS_MAX: u32 = 8;
 /// The pause before a job repeats a write or a listing.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A job reports a request that has failed for this long, even if it goes on trying.
@@ -353,10 +355,11 @@ impl Repository {
                 unneeded.remove(&pack);
             }
         }
+        let mut refusals = BTreeMap::<u64, u32>::new();
         for pack in unneeded {
-            // The later packs are younger, so they are retained too.
-            if !self.delete(&of_pack(pack), &mut pruning).await? {
-                break;
+            let count = refusals.entry(pack.0).or_default();
+            if *count < REFUSALS_MAX && !self.delete(&of_pack(pack), &mut pruning).await? {
+                *count += 1;
             }
         }
         if let Some(error) = pruning.refusal {
