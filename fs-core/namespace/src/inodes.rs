@@ -426,7 +426,7 @@ impl Work<'_> {
         if links == 0 && keep {
             self.put(&keys::orphan(file), &Orphan { since: self.now });
         } else if links == 0 {
-            self.put(&keys::intent(file), &Intent::Delete { from: 0 });
+            self.put(&keys::intent(file), &Intent::DELETE);
             let away = ino.slot() != home && (inode.may_have_extents() || inode.xattrs > 0);
             drain = away || commands::drain::step(self, ino)?;
         }

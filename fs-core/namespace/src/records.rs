@@ -439,16 +439,36 @@ pub enum Intent {
     },
     /// Remove everything of the inode.
     Delete {
-        /// An offset in the file. For a directory: 0, or the inode in the recycle bin that gets its attributes.
-        from: u64,
+        /// Where the deletion goes on.
+        cursor: DeleteCursor,
     },
 }
 
+/// The next work of a deletion: an offset in a file, or the *heir* of a directory, which is the inode in the recycle
+/// bin that gets its attributes. The kind of the deleted inode tells which. It is 0 without either.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct DeleteCursor(u64);
+
+impl DeleteCursor {
+    pub(crate) fn with_heir(heir: InodeId) -> DeleteCursor {
+        DeleteCursor(heir.0)
+    }
+
+    /// The heir, if the deleted inode is a directory.
+    pub(crate) fn heir(self) -> Option<InodeId> {
+        (self.0 != 0).then_some(InodeId(self.0))
+    }
+}
+
 impl Intent {
-    /// Where to go on.
+    /// A deletion that has not begun, and has no heir.
+    pub const DELETE: Intent = Intent::Delete { cursor: DeleteCursor(0) };
+
+    /// The offset at which to go on in a file.
     #[must_use]
     pub fn from(&self) -> u64 {
-        let (Intent::Cut { from } | Intent::Delete { from }) = *self;
+        let (Intent::Cut { from } | Intent::Delete { cursor: DeleteCursor(from) }) = *self;
         from
     }
 
@@ -457,7 +477,7 @@ impl Intent {
     pub fn at(&self, from: u64) -> Intent {
         match self {
             Intent::Cut { .. } => Intent::Cut { from },
-            Intent::Delete { .. } => Intent::Delete { from },
+            Intent::Delete { .. } => Intent::Delete { cursor: DeleteCursor(from) },
         }
     }
 }

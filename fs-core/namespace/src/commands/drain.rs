@@ -19,20 +19,34 @@ pub(crate) fn drop_orphan(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
         return Ok(Reply::Drained { more: false });
     }
     work.map.delete(&keys::orphan(file));
-    work.put(&keys::intent(file), &Intent::Delete { from: 0 });
+    work.put(&keys::intent(file), &Intent::DELETE);
     Ok(Reply::Drained { more: step(work, ino)? })
 }
 
 /// One step of what is left to be done about `ino`.
 pub(crate) fn drain(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
-    let more = attributes::drain_step(work, ino)? || stream::drain_step(work, ino)? || step(work, ino)?;
-    Ok(Reply::Drained { more })
+    let Some(intent) = read_intent(work, ino)? else { return Ok(Reply::Drained { more: false }) };
+    if let Intent::Delete { cursor } = intent
+        && (attributes::drain_step(work, ino, cursor)? || stream::drain_step(work, ino)?)
+    {
+        return Ok(Reply::Drained { more: true });
+    }
+    Ok(Reply::Drained { more: step_of(work, ino, intent)? })
+}
+
+fn read_intent(work: &Work<'_>, ino: InodeId) -> Step<Option<Intent>> {
+    let intent = work.read().record::<Intent>(&keys::intent(work.file(ino)))?;
+    Ok(intent)
 }
 
 /// Does one step; says whether another is needed.
 pub(crate) fn step(work: &mut Work<'_>, ino: InodeId) -> Step<bool> {
+    let Some(intent) = read_intent(work, ino)? else { return Ok(false) };
+    step_of(work, ino, intent)
+}
+
+fn step_of(work: &mut Work<'_>, ino: InodeId, intent: Intent) -> Step<bool> {
     let file = work.file(ino);
-    let Some(intent) = work.read().record::<Intent>(&keys::intent(file))? else { return Ok(false) };
     let Some(mut inode) = work.read().record::<Inode>(&keys::inode(file))? else {
         work.map.delete(&keys::intent(file));
         return Ok(false);

@@ -10,7 +10,7 @@ use crate::inodes::{Step, Work, allow, has_any};
 use crate::keys;
 use crate::outcome::{DirChange, Failure, Reply};
 use crate::queries::stream::{STREAMS_MAX, Stream, entries, find};
-use crate::records::{Body, File, Inode, Intent};
+use crate::records::{Body, File, Inode};
 use bytes::Bytes;
 use types::{AccessMask, FileKind, FsError, InodeId, Mode, Name};
 
@@ -82,7 +82,6 @@ pub(crate) fn has_streams(work: &Work<'_>, ino: InodeId, inode: &Inode) -> Step<
 /// do. A stream's record stays until its data are gone, so draining the inode drives all of the work.
 pub(crate) fn drain_step(work: &mut Work<'_>, ino: InodeId) -> Step<bool> {
     let file = work.file(ino);
-    let Some(Intent::Delete { .. }) = work.read().record(&keys::intent(file))? else { return Ok(false) };
     let inode = work.read().record::<Inode>(&keys::inode(file))?;
     let Some(mut inode) = inode.filter(|inode| inode.xattrs > 0) else { return Ok(false) };
     let Some((name, hidden)) = entries(&work.read(), ino)?.into_iter().next() else { return Ok(false) };

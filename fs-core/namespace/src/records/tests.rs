@@ -92,7 +92,8 @@ fn records_on_drives_are_frozen() {
     frozen(&SystemValue { content: 300, value: Bytes::from_static(b"v") }, b"\x01\xac\x02\x01v");
     frozen(&Orphan { since: Time { seconds: 1, nanoseconds: 2 } }, b"\x01\x02\x02");
     frozen(&Intent::Cut { from: 300 }, b"\x01\0\xac\x02");
-    frozen(&Intent::Delete { from: 0 }, b"\x01\x01\0");
+    frozen(&Intent::DELETE, b"\x01\x01\0");
+    frozen(&Intent::DELETE.at(300), b"\x01\x01\xac\x02");
     frozen(&Replay { sequence: 5, replies: vec![(1, Bytes::from_static(b"r"))] }, b"\x01\x05\x01\x01\x01r");
     let kept = Some(Kept { head: 1, data: Bytes::from_static(b"k") });
     let holds = Holds { opens: true, denies: false, locks: true };

@@ -1,14 +1,14 @@
 //! Moves the extended attributes and streams of a deleted directory to its *heir*, the bin that stands for it.
 //!
 //! The deletion moves as many as fit into a command, and the drain moves the rest. Until then the directory's delete
-//! intent has the heir's number in place of an offset. Both are in one slot, so a stream keeps its hidden file.
+//! intent names the heir. Both are in one slot, so a stream keeps its hidden file.
 
 use crate::commands::drain;
 use crate::extents::less;
 use crate::inodes::{Step, Work};
 use crate::keys;
 use crate::queries::stream::{self, STREAMS_MAX, Stream};
-use crate::records::{Inode, Intent};
+use crate::records::{DeleteCursor, Inode, Intent};
 use bytes::Bytes;
 use types::{FileKind, InodeId, Slot};
 
@@ -27,16 +27,14 @@ pub(super) fn hand_over(work: &mut Work<'_>, home: Slot, dir: InodeId, heir: Ino
 }
 
 /// Takes one step for an inode that is being deleted. Returns `false` if it has no heir.
-pub(crate) fn drain_step(work: &mut Work<'_>, ino: InodeId) -> Step<bool> {
+pub(crate) fn drain_step(work: &mut Work<'_>, ino: InodeId, cursor: DeleteCursor) -> Step<bool> {
+    let Some(heir) = cursor.heir() else { return Ok(false) };
     let file = work.file(ino);
-    let Some(Intent::Delete { from: heir @ 1.. }) = work.read().record::<Intent>(&keys::intent(file))? else {
-        return Ok(false);
-    };
     let inode = work.read().record::<Inode>(&keys::inode(file))?;
     if inode.is_none_or(|inode| inode.kind != FileKind::Directory) {
         return Ok(false);
     }
-    step(work, ino, InodeId(heir)).map(|_| true)
+    step(work, ino, heir).map(|_| true)
 }
 
 /// Moves some records, and writes the intent. Returns whether there are more.
@@ -52,7 +50,9 @@ fn step(work: &mut Work<'_>, dir: InodeId, heir: InodeId) -> Step<bool> {
         work.put_inode(dir, &source);
         work.put_inode(heir, &target);
     }
-    work.put(&keys::intent(work.file(dir)), &Intent::Delete { from: if has_more { heir.0 } else { 0 } });
+    let intent =
+        if has_more { Intent::Delete { cursor: DeleteCursor::with_heir(heir) } } else { Intent::DELETE };
+    work.put(&keys::intent(work.file(dir)), &intent);
     Ok(has_more)
 }
 

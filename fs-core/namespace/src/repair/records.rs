@@ -234,7 +234,7 @@ impl Planner<'_> {
         let cut = if let Body::File(body) = &inode.body { body.cut } else { None };
         match (kind_of(key), inode.links, cut) {
             (kind::ORPHAN, 0, _) => self.rewrite(key, &Orphan { since: self.now }),
-            (kind::INTENT, 0, _) if !is_orphan => self.rewrite(key, &Intent::Delete { from: 0 }),
+            (kind::INTENT, 0, _) if !is_orphan => self.rewrite(key, &Intent::DELETE),
             (kind::INTENT, _, Some(from)) => self.rewrite(key, &Intent::Cut { from }),
             _ => self.drop_derived(key),
         }

@@ -205,7 +205,7 @@ impl Receiver<'_, '_> {
             Change::Intent { ino, deletes } => {
                 let new = match (deletes, found) {
                     (None, _) => None,
-                    (Some(true), Some(Inode { links: 0, .. })) => Some(Intent::Delete { from: 0 }),
+                    (Some(true), Some(Inode { links: 0, .. })) => Some(Intent::DELETE),
                     (Some(false), Some(Inode { body: Body::File(body), .. })) => {
                         Some(Intent::Cut { from: body.cut.ok_or(FsError::Invalid)? })
                     }
