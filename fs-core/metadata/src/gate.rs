@@ -2,6 +2,7 @@
 //! error.
 
 use crate::MetadataError;
+use crate::fence::EndFlag;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use types::{FIRST_VERSION, ShardId};
@@ -11,6 +12,9 @@ pub(crate) struct Gate {
     open: AtomicBool,
     cluster_version: AtomicU32,
     stopped: OnceLock<MetadataError>,
+    /// Set when the store has an undecodable record that another voter has intact. This voter then applies no more
+    /// entries and begins no tenure, but stores its log and votes until the others can do without it.
+    pub(crate) damaged: EndFlag,
 }
 
 impl Gate {
@@ -20,6 +24,7 @@ impl Gate {
             open: AtomicBool::new(false),
             cluster_version: AtomicU32::new(FIRST_VERSION),
             stopped: OnceLock::new(),
+            damaged: EndFlag::default(),
         }
     }
 
@@ -35,6 +40,16 @@ impl Gate {
     /// From here on the store has every acknowledged command.
     pub(crate) fn open(&self) {
         self.open.store(true, Ordering::Release);
+    }
+
+    /// Sets [`Self::damaged`].
+    pub(crate) fn mark_damaged(&self) {
+        if self.damaged.set() {
+            tracing::error!(
+                shard = self.shard.0,
+                "a record cannot be decoded, unlike its copy on another voter; this voter will be replaced as soon as the others are a quorum"
+            );
+        }
     }
 
     /// Stops the shard; the first reason stands.

@@ -19,7 +19,7 @@ use crate::stores::Stores;
 use crate::{Applied, MetadataError, PersistBudget};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use map::WriteSet;
+use map::{MapError, WriteSet};
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
@@ -133,6 +133,10 @@ impl Applier {
         self.since.clone()
     }
 
+    pub(super) fn gate(&self) -> Arc<Gate> {
+        self.gate.clone()
+    }
+
     /// Promotes a follower store, if the unreadable `primary` is still the primary.
     pub(crate) async fn replace_primary(&self, primary: u128) {
         if self.stores.primary().incarnation != primary {
@@ -161,6 +165,25 @@ impl Applier {
         Ok(replies)
     }
 
+    /// Like [`Self::entry`], but skips all entries from the first that meets an undecodable record. The leader has run
+    /// that entry, so this store is at fault. A stop could cost the shard its quorum.
+    async fn entry_unless_damaged(
+        &mut self,
+        changes: &mut WriteSet,
+        entry: &Entry,
+    ) -> Result<Replies, MetadataError> {
+        if self.gate.damaged.is_set() {
+            return Ok(Replies::default());
+        }
+        let applied = self.entry(changes, entry).await;
+        let is_damaged = matches!(applied, Err(MetadataError::Map(MapError::Inconsistent(_))));
+        if is_damaged && self.progress.voters().len() > 1 {
+            self.gate.mark_damaged();
+            return Ok(Replies::default());
+        }
+        applied
+    }
+
     /// Applies a command, over another store replica when the primary cannot be read or has an undecodable record.
     async fn command(
         &mut self,
@@ -187,6 +210,13 @@ impl Applier {
     async fn commit(&self, changes: &mut WriteSet, answers: &mut Answers) -> Result<(), MetadataError> {
         debug_assert!(self.host.cluster_version() >= self.gate.cluster_version(), "the version went back");
         let changes = Arc::new(std::mem::take(changes));
+        if self.gate.damaged.is_set() {
+            // `Replica::write` passes none of these replies on.
+            for (responder, replies) in answers.drain(..) {
+                responder.send(replies);
+            }
+            return Ok(());
+        }
         while let Err(e) = self.stores.primary().commit(&changes, &self.progress) {
             self.stores.promote(e).await?;
         }
@@ -220,7 +250,7 @@ impl Applier {
         let mut pending = false;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next.map_err(|e| MetadataError::Damaged(e.to_string()))?;
-            let replies = self.entry(&mut changes, &entry).await?;
+            let replies = self.entry_unless_damaged(&mut changes, &entry).await?;
             answers.extend(responder.map(|r| (r, replies)));
             pending = true;
             if changes.len() >= COMMIT_KEYS {
@@ -244,7 +274,12 @@ impl RaftStateMachine<TypeConfig> for Applier {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
+        let before = self.progress.clone();
         let applied = self.all(entries).await;
+        if self.gate.damaged.is_set() {
+            // The log must not be purged beyond what the store has.
+            self.progress = before;
+        }
         applied.map_err(|e| {
             self.gate.stop(&e);
             io::Error::other(e)

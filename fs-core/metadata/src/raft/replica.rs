@@ -9,6 +9,7 @@ use super::{Applier, Peers, Raft, RaftLog};
 use crate::batch::{Batch, Replies};
 use crate::error::stopped;
 use crate::fence::Fence;
+use crate::gate::Gate;
 use crate::stores::Stores;
 use crate::{MetadataError, ShardConfig};
 use drive::log::Mark;
@@ -21,8 +22,8 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::VoteRequest;
 use openraft::{Config, EntryPayload, Precondition, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -37,8 +38,8 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the other voters make of the commands that the leader is about to refuse.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Comparison {
-    /// A quorum of them can apply all.
-    Intact,
+    /// This voter can apply all.
+    Intact(u64),
     /// All that were asked refuse the same commands.
     Confirmed,
     /// They differ, or some have not answered.
@@ -83,6 +84,8 @@ pub(crate) struct Replica {
     /// Incremented when a write begins and when it ends.
     writes: AtomicU64,
     gap: parking_lot::Mutex<Option<Gap>>,
+    gate: Arc<Gate>,
+    intact_peer: OnceLock<u64>,
 }
 
 impl Replica {
@@ -99,11 +102,25 @@ impl Replica {
         let sender = Arc::new(Sender::new(config, stores.clone()));
         let receiver = Arc::new(Mutex::new(Receiver::new(config, stores, log.clone())));
         let network = Network { shard, peers: peers.clone(), snapshots: sender.clone() };
+        let (gate, intact_peer) = (applier.gate(), OnceLock::new());
         let raft = Raft::new(voter, settings, network, log.clone(), applier).await.map_err(stopped)?;
         // The metrics are valid once the core has answered.
         raft.is_initialized().await.map_err(stopped)?;
         let (runtime, writes) = (Handle::current(), AtomicU64::new(0));
-        Ok(Arc::new(Replica { shard, voter, raft, log, peers, sender, receiver, runtime, writes, gap }))
+        Ok(Arc::new(Replica {
+            shard,
+            voter,
+            raft,
+            log,
+            peers,
+            sender,
+            receiver,
+            runtime,
+            writes,
+            gap,
+            gate,
+            intact_peer,
+        }))
     }
 
     pub(crate) fn raft(&self) -> Raft {
@@ -149,6 +166,20 @@ impl Replica {
     pub(crate) fn voting_state(&self) -> ShardState {
         let (state, bound) = (self.state(), self.gap.lock().and_then(|gap| gap.shown_bound()));
         ShardState { last: state.last.max(bound), ..state }
+    }
+
+    /// See [`Gate::damaged`]. The store then lacks entries that Raft counts as applied.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.gate.damaged.is_set()
+    }
+
+    pub(crate) async fn until_damaged(&self) {
+        self.gate.damaged.wait().await;
+    }
+
+    /// The voter that has shown this leader's store to be damaged.
+    pub(crate) fn intact_peer(&self) -> Option<u64> {
+        self.intact_peer.get().copied()
     }
 
     /// Whether the log may lack entries that this replica has acknowledged.
@@ -302,7 +333,8 @@ impl Replica {
     async fn compare(&self, index: u64, batch: Batch, own: Vec<usize>, needs_all: bool) -> Comparison {
         // They answer once they know that the entry is committed.
         self.heartbeat().await;
-        let (members, mut answers, mut intact) = (self.members(), FuturesUnordered::new(), BTreeSet::new());
+        let (members, mut answers, mut outcome) =
+            (self.members(), FuturesUnordered::new(), Comparison::Confirmed);
         let asked = if needs_all { members.nodes.clone() } else { members.voters() };
         for peer in asked {
             if peer != self.voter {
@@ -312,15 +344,15 @@ impl Replica {
         }
         while let Some((peer, answer)) = answers.next().await {
             match answer {
-                Ok(Reply::Refused(theirs)) if theirs.is_empty() => intact.insert(peer),
-                Ok(Reply::Refused(theirs)) if needs_all && theirs == own => continue,
-                _ => return Comparison::Undecided,
-            };
-            if members.is_quorum(|id| intact.contains(&id)) {
-                return Comparison::Intact;
+                Ok(Reply::Refused(theirs)) if theirs.is_empty() && members.is_voter(peer) => {
+                    return Comparison::Intact(peer);
+                }
+                _ if !needs_all => return Comparison::Undecided,
+                Ok(Reply::Refused(theirs)) if theirs == own => {}
+                _ => outcome = Comparison::Undecided,
             }
         }
-        if intact.is_empty() { Comparison::Confirmed } else { Comparison::Undecided }
+        outcome
     }
 
     /// Deletes what has arrived of a snapshot whose sender has fallen silent.
@@ -358,6 +390,8 @@ impl Replica {
             written = self.screen_and_write(batch, fence.term) => written,
         };
         self.writes.fetch_add(1, Ordering::Relaxed);
+        // A barrier may have committed the entry that shows the damage.
+        let written = written.map(|replies| replies.filter(|_| !self.is_damaged()));
         if !matches!(written, Ok(Some(_))) {
             fence.end.set();
         }
@@ -365,6 +399,9 @@ impl Replica {
     }
 
     async fn screen_and_write(&self, batch: Batch, term: u64) -> Result<Option<Replies>, MetadataError> {
+        if self.is_damaged() {
+            return Ok(None);
+        }
         // A barrier must not wait for the backlog that it commits.
         if batch.0.is_empty() {
             return self.write_in_term(batch, term).await;
@@ -384,9 +421,10 @@ impl Replica {
             comparison =
                 Box::pin(tokio::time::timeout(COMPARE_TIMEOUT, comparing)).await.unwrap_or(comparison);
         }
-        if comparison == Comparison::Intact {
-            let why = "a record cannot be decoded, unlike its copies on the other voters";
-            return Err(MetadataError::Damaged(why.to_owned()));
+        if let Comparison::Intact(peer) = comparison {
+            let _ = self.intact_peer.set(peer);
+            self.gate.mark_damaged();
+            return Ok(None);
         }
         if needs_all && comparison == Comparison::Undecided {
             tracing::warn!(

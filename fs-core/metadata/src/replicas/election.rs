@@ -22,6 +22,10 @@ const POLL_PAUSE: Duration = Duration::from_millis(150);
 /// A check that comes this late means that the process was not running, and pings may be waiting.
 const STARVED: Duration = Duration::from_millis(700);
 
+/// A voter with a damaged store campaigns only after this time without a leader. Its log may then be the longest, and
+/// it resigns as soon as it has won.
+const DAMAGED_DELAY: Duration = Duration::from_secs(10);
+
 /// How long to wait for the outcome of an election before the next. It grows, for slow disks.
 pub(super) fn election_timeout(attempts: u32) -> Duration {
     Duration::from_millis(500 << attempts.min(4))
@@ -50,7 +54,8 @@ pub(super) async fn run(group: Arc<Group>) {
             let (count, position) = (voters.len(), voters.iter().position(|id| *id == group.voter.id));
             let rank = position.map(|position| (position + count - group.index % count) % count);
             let is_due = rank.is_some_and(|rank| is_successor || now >= free_at + STAGGER * rank as u32);
-            if is_due && anchor.may_lead() && !group.voter.closing.is_set() {
+            let holds_back = now < free_at + DAMAGED_DELAY && group.replicas().any(|it| it.is_damaged());
+            if is_due && !holds_back && anchor.may_lead() && !group.voter.closing.is_set() {
                 polls += 1;
                 let mixed = (group.voter.id ^ polls.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 let jitter = |pause: Duration| pause + pause * u32::from((mixed >> 56) as u8) / 256;

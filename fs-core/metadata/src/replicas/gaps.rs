@@ -30,7 +30,7 @@ pub struct ShardProgress {
     pub last_term: u64,
     /// The last entry that it has applied. That is committed and durable, so its log never ends before it.
     pub applied: u64,
-    /// False while a new voter is being filled.
+    /// False while a new voter is being filled, and while a damaged one waits to be replaced.
     pub is_voter: bool,
     /// It is an older copy, and does not vote without the voters that may have what it lacks.
     pub is_reverted: bool,
@@ -54,7 +54,7 @@ impl ReplicaSet {
                 last,
                 last_term,
                 applied: applied.min(last),
-                is_voter: replica.members().is_voter(self.voter()),
+                is_voter: replica.members().is_voter(self.voter()) && !replica.is_damaged(),
                 is_reverted: replica.is_reverted(),
             }
         };

@@ -4,7 +4,7 @@
 //! released. Every lease needs the promises of a quorum, so no two generations have leases at the same time.
 
 use super::lease::{PROMISE, Promises};
-use super::{Group, ShardReplica, Voter, gaps, once_set, supervisor};
+use super::{Group, ShardReplica, Voter, gaps, membership, once_set, supervisor};
 use crate::MetadataError;
 use crate::sim::ReplicationBug;
 use env::SpawnIn;
@@ -62,6 +62,7 @@ pub(super) async fn run(voter: Arc<Voter>, may_have_promised: bool) {
     let _exit = Exit(voter.clone());
     let mut tasks = JoinSet::new();
     tasks.spawn_boxed(gaps::run(voter.clone()));
+    tasks.spawn_boxed(membership::leave_if_damaged(voter.clone()));
     for watched in &voter.shards {
         tasks.spawn_boxed(watch_shard(voter.clone(), watched.clone()));
     }

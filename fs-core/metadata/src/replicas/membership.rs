@@ -9,9 +9,11 @@ use crate::MetadataError;
 use crate::fence::tenure_ended;
 use crate::raft::Members;
 use env::SpawnOn;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
+use map::MapError;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -24,6 +26,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The least interval at which a voter with a damaged store asks whether it can leave.
+const LEAVE_INTERVAL: Duration = Duration::from_millis(250);
+
 type Voters = BTreeSet<u64>;
 
 impl ReplicaSet {
@@ -31,17 +36,7 @@ impl ReplicaSet {
     #[env::boxed]
     pub async fn can_be_spared(&self) -> bool {
         let voter = self.0.0.clone();
-        let asking = self.0.0.runtime.spawn_boxed(async move {
-            let mut peers: Voters = voter.replicas().flat_map(|it| it.members().voters()).collect();
-            peers.remove(&voter.id);
-            let states = gather::survey(&voter, peers).await;
-            voter.replicas().all(|own| {
-                let votes = |id: u64| {
-                    states.iter().any(|(peer, it)| *peer == id && it.shard == own.shard && it.is_voter)
-                };
-                own.members().is_quorum(votes)
-            })
-        });
+        let asking = self.0.0.runtime.spawn_boxed(async move { can_be_spared(&voter).await });
         asking.await.unwrap_or(false)
     }
 
@@ -53,6 +48,41 @@ impl ReplicaSet {
         let can_leave = self.can_be_spared().await;
         self.0.0.is_leaving.store(can_leave, Ordering::SeqCst);
         can_leave
+    }
+}
+
+async fn can_be_spared(voter: &Arc<Voter>) -> bool {
+    let mut peers: Voters = voter.replicas().flat_map(|it| it.members().voters()).collect();
+    peers.remove(&voter.id);
+    let states = gather::survey(voter, peers).await;
+    voter.replicas().all(|own| {
+        let votes =
+            |id: u64| states.iter().any(|(peer, it)| *peer == id && it.shard == own.shard && it.is_voter);
+        own.members().is_quorum(votes)
+    })
+}
+
+/// Stops a voter whose store is damaged, once the others are a quorum. So damaged voters are replaced one at a time,
+/// however many they are.
+pub(super) async fn leave_if_damaged(voter: Arc<Voter>) {
+    let mut waits = Vec::new();
+    for shard in &voter.shards {
+        waits.push(Box::pin(shard.replica.until_damaged()));
+    }
+    select_all(waits).await;
+    loop {
+        // Two voters that ask at the same time both stay.
+        sleep(LEAVE_INTERVAL + POLL_INTERVAL * (voter.id % 16) as u32).await;
+        // The supervisor first hands the shard over to an intact voter.
+        if voter.replicas().any(|it| it.is_damaged() && it.leading().is_some()) {
+            continue;
+        }
+        voter.is_leaving.store(true, Ordering::SeqCst);
+        if can_be_spared(&voter).await {
+            let why = "a record cannot be decoded, unlike its copy on another voter";
+            return voter.stop(MapError::Inconsistent(why.to_owned()).into());
+        }
+        voter.is_leaving.store(false, Ordering::SeqCst);
     }
 }
 

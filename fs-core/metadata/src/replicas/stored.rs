@@ -17,13 +17,17 @@ impl Tenure {
     /// Waits until this voter has applied a shard's log up to `index`, and returns a view of its replica.
     ///
     /// # Errors
-    /// Those of [`crate::Shard::view`].
+    /// Those of [`crate::Shard::view`]; [`MetadataError::Damaged`] if the replica no longer applies its log.
     #[env::boxed]
     pub async fn replica_view(&self, shard: ShardId, index: u64) -> Result<View, MetadataError> {
         let missing = || MetadataError::Config(format!("there is no shard {}", shard.0));
         let own = self.group.voter.shards.iter().find(|it| it.shard.id() == shard).ok_or_else(missing)?;
         while own.replica.applied() < index && own.shard.answers() {
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if own.replica.is_damaged() {
+            let why = format!("this node's replica of shard {} is about to be replaced; try again", shard.0);
+            return Err(MetadataError::Damaged(why));
         }
         own.shard.view_as(Locking::Nobody)
     }

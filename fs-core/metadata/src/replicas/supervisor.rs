@@ -193,6 +193,12 @@ impl Supervisor {
         if leader.has_resigned {
             return;
         }
+        if group.replicas().any(|replica| replica.is_damaged()) {
+            let intact: BTreeSet<u64> =
+                group.replicas().filter_map(|replica| replica.intact_peer()).collect();
+            self.resign_for_successor("this node's metadata store is damaged", &intact);
+            return;
+        }
         let has_lost_lease = now > leader.lease.until().max(leader.since) + LEASE_LOST;
         let why = match leader.writes.check(group) {
             _ if has_lost_lease => "no quorum of voters answers",

@@ -1,8 +1,8 @@
 //! Keeps commands that meet an undecodable record out of the log.
 //!
 //! The leader runs each batch before it logs it, with all earlier entries applied. So every logged command has run on
-//! one store, and a store on which it meets an undecodable record is at fault. No store ever skips a logged command,
-//! and the voters cannot diverge.
+//! one store, and a store on which it meets an undecodable record is at fault. No store goes on after a command that it has not applied,
+//! so the voters cannot diverge.
 //!
 //! Before the leader refuses a command, it tries a second copy. That only decides whether its own store is given
 //! up: both outcomes are safe. A repair needs more, since it would not apply on a voter that has another value. So the

@@ -1,4 +1,4 @@
-//! An undecodable record costs its commands if all voters have it, and its store if only one has it.
+//! An undecodable record costs its commands if all voters have it, and otherwise their stores.
 
 use crate::replicas::cluster::Cluster;
 use crate::replicas::journal;
@@ -118,10 +118,7 @@ fn a_probe_is_confirmed_only_if_all_voters_answer_and_have_the_damage() {
     let follower = owner.0 % 3 + 1;
     submit(&mut cluster, &owner, &[b'p', 0xff]).unwrap();
     assert_eq!(submit(&mut cluster, &owner, b"p").unwrap(), REFUSED);
-    submit(&mut cluster, &owner, &[b'p', !(1_u8 << follower)]).unwrap();
-    assert_eq!(submit(&mut cluster, &owner, b"p").unwrap(), UNCONFIRMED);
     cluster.crash(follower);
-    submit(&mut cluster, &owner, &[b'p', 1 << owner.0]).unwrap();
     assert_eq!(submit(&mut cluster, &owner, b"p").unwrap(), UNCONFIRMED);
     assert_eq!(submit(&mut cluster, &owner, b"b").unwrap(), [1]);
 }
@@ -161,4 +158,35 @@ fn a_leader_that_alone_has_the_damage_leaves_the_record_to_the_others() {
     let others: Vec<u64> = VOTERS.into_iter().filter(|voter| *voter != leader).collect();
     let successor = cluster.tenure_among(&others);
     assert_eq!(submit(&mut cluster, &successor, b"a").unwrap(), [1]);
+}
+
+#[test]
+fn a_damaged_majority_is_replaced_one_voter_at_a_time() {
+    let (mut cluster, owner) = started();
+    let leader = owner.0;
+    submit(&mut cluster, &owner, &[b'a', 0b1110 & !(1_u8 << leader)]).unwrap();
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [1]);
+    let stopped = stopped_voters(&mut cluster);
+    assert_eq!(stopped.len(), 1);
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [2]);
+
+    let second = VOTERS.into_iter().find(|voter| ![leader, stopped[0]].contains(voter)).unwrap();
+    cluster.start(4, true).unwrap();
+    let tenure = owner.1.clone();
+    cluster.run(leader, async move { tenure.set_voters(&[leader, second, 4]).await }).unwrap();
+    assert!(stopped_voters(&mut cluster).contains(&second));
+    assert_eq!(submit(&mut cluster, &owner, b"a").unwrap(), [3]);
+}
+
+#[test]
+fn a_probe_hands_the_shard_to_the_only_intact_voter() {
+    let (mut cluster, owner) = started();
+    // Without a preference, the successor would have the lower id.
+    let intact = if owner.0 == 3 { 2 } else { 3 };
+    submit(&mut cluster, &owner, &[b'p', !(1_u8 << intact)]).unwrap();
+    assert!(submit(&mut cluster, &owner, b"p").is_err());
+    let successor = cluster.tenure_among(&[intact]);
+    assert_eq!(submit(&mut cluster, &successor, b"p").unwrap(), [1]);
+    assert_eq!(stopped_voters(&mut cluster).len(), 1);
+    assert_eq!(submit(&mut cluster, &successor, b"p").unwrap(), [2]);
 }

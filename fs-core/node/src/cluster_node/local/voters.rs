@@ -384,7 +384,9 @@ pub(super) async fn give_up_stopped(node: &ClusterNode) {
         let Some(error) = set.replicas.stopped().now_or_never() else { continue };
         // The reason for this error is the one that is reported.
         let _ = close(node, |it| it.serial == set.serial).await;
-        report_failure(node, &set.assignment, true, &error);
+        // A record with a valid checksum is not the drive's fault.
+        let blames_drive = !matches!(error, MetadataError::Map(map::MapError::Inconsistent(_)));
+        report_failure(node, &set.assignment, blames_drive, &error);
     }
 }
 
