@@ -10,6 +10,7 @@ mod guard;
 mod oldest_waiter;
 mod participant;
 mod pending;
+pub(crate) mod salvage;
 pub mod split;
 mod stored;
 #[cfg(test)]
@@ -186,7 +187,7 @@ impl Host {
                     Record::Prepare(prepare) => self.prepare(stored, prepare)?,
                     Record::Commit(commit) => self.commit(stored, commit)?,
                     Record::Resolve { tx } => self.resolve(stored, tx),
-                    Record::Finish { tx, commit, floor } => self.finish(stored, tx, commit, floor)?,
+                    Record::Finish { tx, commit, floor } => self.finish(stored, tx, commit, floor),
                     Record::Forget { tx, floor } => self.forget(stored, tx, floor),
                 };
                 Ok(Ok(answer.encode()))

@@ -50,7 +50,7 @@ pub use member::{Member, ShardView, UnderWay};
 pub use pending_transactions::PendingTransactions;
 pub use raft::{
     RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, accept_lost_entries, erase_replica,
-    force_sole_voter, keep_one_log, raft_sender, skip_lost_entries,
+    force_sole_voter, keep_one_log, raft_sender, skip_lost_entries, undecodable_transactions,
 };
 pub use recoverable::is_recoverable;
 pub use remote::{

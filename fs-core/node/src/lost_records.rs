@@ -4,6 +4,7 @@
 //! the lost records may have given out.
 
 use drive::log::{DriveLog, LogError};
+use drive::map::{DriveMap, MapOptions};
 use env::durable;
 use std::io;
 use std::path::Path;
@@ -13,7 +14,7 @@ const FILE: &str = "loss-accepted";
 /// Accepts the losses in the logs of a stopped daemon, and returns a description of each. Blocks on the disks.
 ///
 /// # Errors
-/// The daemon is running, no log has lost records, or a file cannot be changed.
+/// The daemon is running, no log has lost records and no transaction record is damaged, or a file cannot be changed.
 pub fn accept(data_dir: &Path) -> Result<Vec<String>, String> {
     let failed = |error: io::Error| format!("{}: {error}", data_dir.display());
     let Some(_lock) = durable::lock(&data_dir.join("lock")).map_err(failed)? else {
@@ -33,6 +34,11 @@ pub fn accept(data_dir: &Path) -> Result<Vec<String>, String> {
         }
     }
     if losses.is_empty() {
+        let transactions = damaged_transactions(data_dir).map_err(failed)?;
+        if !transactions.is_empty() {
+            durable::replace(&data_dir.join(FILE), &[]).map_err(failed)?;
+            return Ok(transactions);
+        }
         return Err(format!(
             "no log in {} is damaged or has lost records; nothing was changed",
             data_dir.display()
@@ -47,6 +53,26 @@ pub fn accept(data_dir: &Path) -> Result<Vec<String>, String> {
         DriveLog::salvage(log).map_err(|error| error.to_string())?;
     }
     Ok(losses.into_iter().map(|(_, loss)| loss).collect())
+}
+
+/// Describes the stores that have a transaction record that cannot be decoded.
+fn damaged_transactions(data_dir: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(data_dir)? {
+        let drive = entry?.path();
+        let path = drive.join("map");
+        if drive.join("identity").exists()
+            && path.exists()
+            && let Ok(stores) = DriveMap::open(&path, &MapOptions::default())
+        {
+            for shard in metadata::undecodable_transactions(&stores) {
+                found.push(format!("{}: shard {} has a damaged transaction record", path.display(), shard.0));
+            }
+            stores.release();
+        }
+    }
+    found.sort();
+    Ok(found)
 }
 
 /// Copies the files of `log` to a new numbered directory in `log.damaged`.

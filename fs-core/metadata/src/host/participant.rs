@@ -39,9 +39,9 @@ pub(super) fn load(map: &dyn OrderedMap) -> Result<BTreeMap<TxId, Arc<Held>>, Me
         let id = id.ok_or_else(|| MetadataError::Damaged("a prepared transaction's key".to_owned()))?;
         let tx = TxId::from_u128(id);
         let Stored { age, coordinator, round, whole, reads, ranges, writes } = record?;
-        let writes = writes.into_iter().map(|(key, _)| key).collect();
+        let (writes, values): (Vec<Bytes>, Vec<Option<Bytes>>) = writes.into_iter().unzip();
         let locks = Locks { reads, ranges, writes };
-        prepared.insert(tx, Arc::new(Held { tx, age, coordinator, round, whole, locks }));
+        prepared.insert(tx, Arc::new(Held { tx, age, coordinator, round, whole, locks, values }));
     }
     Ok(prepared)
 }
@@ -94,7 +94,8 @@ impl Host {
         let Locks { reads, ranges, .. } = locks.clone();
         let record = Stored { age, coordinator, round, whole, reads, ranges, writes };
         map.put(&stored::prepared(tx), encode(&record));
-        let held = Held { tx, age, coordinator, round, whole, locks };
+        let values = record.writes.into_iter().map(|(_, value)| value).collect();
+        let held = Held { tx, age, coordinator, round, whole, locks, values };
         self.pending_mut().prepared.insert(tx, Arc::new(held));
         Ok(if whole { Answer::Prepared } else { Answer::Stale })
     }
@@ -128,28 +129,24 @@ impl Host {
         tx: TxId,
         commit: bool,
         floor: u64,
-    ) -> Result<Answer, MapError> {
+    ) -> Answer {
         let Some(held) = self.pending.prepared.get(&tx) else {
             self.end(map, tx, floor);
-            return Ok(Answer::Done);
+            return Answer::Done;
         };
         if commit && !held.whole {
             tracing::error!(shard = self.shard.0, %tx, "commit decision for a transaction that was not fully prepared on this shard");
-            return Ok(Answer::Stale);
+            return Answer::Stale;
         }
-        let key = stored::prepared(tx);
         if commit {
-            let broken = |why: &str| MapError::Broken(format!("prepared transaction {tx}: {why}"));
-            let record = map.get(&key)?.ok_or_else(|| broken("it is not stored"))?;
-            let record: Stored = decode(WHAT, &record).map_err(|error| broken(&error.to_string()))?;
-            for (key, change) in record.writes {
-                write(map, &stored::of_machine(&key), change);
+            for (key, value) in held.locks.writes.iter().zip(&held.values) {
+                write(map, &stored::of_machine(key), value.clone());
             }
         }
-        map.delete(&key);
+        map.delete(&stored::prepared(tx));
         self.end(map, tx, floor);
         self.pending_mut().prepared.remove(&tx);
-        Ok(Answer::Done)
+        Answer::Done
     }
 }
 

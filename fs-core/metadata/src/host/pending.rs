@@ -23,6 +23,8 @@ pub struct Held {
     /// Everything was as the executor had read it: it may be committed.
     pub whole: bool,
     pub(crate) locks: Locks,
+    /// The new value of each key in `locks.writes`. So the stored record is needed only at a start.
+    pub(crate) values: Vec<Option<Bytes>>,
 }
 
 /// What is locked: reads against writes, writes against both.
@@ -201,7 +203,18 @@ pub(crate) fn pending_of(writes: &[u8]) -> Pending {
         let tx = TxId { executor: 1, epoch: 1, number };
         let locks = Locks { writes: vec![Bytes::copy_from_slice(&[*key])], ..Locks::default() };
         let age = Age { born: number, executor: 1, number };
-        (tx, Arc::new(Held { tx, age, coordinator: ShardId(0), round: 0, whole: true, locks }))
+        (
+            tx,
+            Arc::new(Held {
+                tx,
+                age,
+                coordinator: ShardId(0),
+                round: 0,
+                whole: true,
+                locks,
+                values: Vec::new(),
+            }),
+        )
     };
     Pending { prepared: (0..).zip(writes).map(held).collect(), ..Pending::default() }
 }
@@ -225,7 +238,7 @@ mod tests {
         let locks =
             Locks { reads: keys(reads), ranges: ranges.iter().map(range).collect(), writes: keys(writes) };
         let age = Age { born: number, executor: 1, number };
-        Arc::new(Held { tx, age, coordinator: ShardId(0), round: 0, whole: true, locks })
+        Arc::new(Held { tx, age, coordinator: ShardId(0), round: 0, whole: true, locks, values: Vec::new() })
     }
 
     fn pending(all: &[Arc<Held>]) -> Pending {

@@ -143,6 +143,17 @@ fn what_is_prepared_is_neither_read_nor_written_until_it_is_finished() {
 }
 
 #[test]
+fn a_transaction_finishes_although_its_stored_record_is_damaged() {
+    let mut site = Site::new(1);
+    assert_eq!(site.record(Record::Prepare(prepare(1, HIGH, 5))), Answer::Prepared);
+    site.map.put(&stored::prepared(tx(1)), Bytes::from_static(&[1]));
+    assert_eq!(salvage::undecodable_keys(&site.map).unwrap(), [stored::prepared(tx(1))]);
+    assert_eq!(site.record(finish(1, true)), Answer::Done);
+    assert_eq!(site.value(HIGH), Some(5));
+    assert!(salvage::undecodable_keys(&site.map).unwrap().is_empty());
+}
+
+#[test]
 fn what_has_changed_is_held_and_can_be_looked_at_again() {
     let mut site = Site::new(1);
     site.machine(set(HIGH, 1)).unwrap();

@@ -1,7 +1,8 @@
 //! Makes a voter the only one of its shards without a quorum, when the majority is lost for good.
 
+use super::lost::close_gaps;
 use super::types::{Entry, Membership, Vote, log_id};
-use super::{accept_lost_entries, encode, prepare};
+use super::{encode, prepare};
 use crate::replica_status::StatusTable;
 use crate::{MetadataError, ShardConfig, log_quorum, log_replicas};
 use drive::log::{LogWrite, Mark};
@@ -37,5 +38,5 @@ pub async fn force_sole_voter(shards: &[ShardConfig], term: u64) -> Result<(), M
         log.write_durably(LogWrite { entries: vec![encode::record(&entry)?], marks, ..LogWrite::default() })
             .await?;
     }
-    accept_lost_entries(shards).await
+    close_gaps(shards).await
 }

@@ -3,10 +3,13 @@
 use super::encode;
 use super::mark::Mark as Marker;
 use super::types::{LogId, Vote};
+use crate::host::salvage::undecodable_keys;
 use crate::log_replicas::complete_mark;
 use crate::{LogReplica, MetadataError, ShardConfig, StoreReplica};
 use bytes::Bytes;
 use drive::log::{LogWrite, Mark};
+use drive::map::DriveMap;
+use map::WriteSet;
 use types::ShardId;
 
 /// Purges the log replicas of each closed shard up to its most advanced store. A store may have applied entries that
@@ -31,12 +34,21 @@ pub async fn skip_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataErr
 }
 
 /// Lets the only voter of the closed `shards` lead without the entries that it has lost. The caller must skip the ids that
-/// those may have given out, and no learner that may have applied them must remain. Repeating it changes nothing.
+/// those may have given out, and no learner that may have applied them must remain. Also discards the transaction records that
+/// keep every current store from opening. Repeating it changes nothing.
 ///
 /// # Errors
-/// Those of the logs.
+/// Those of the logs and the stores.
 #[env::boxed]
 pub async fn accept_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataError> {
+    for config in shards {
+        discard_undecodable_transactions(config)?;
+    }
+    close_gaps(shards).await
+}
+
+/// Removes the marks that say that the logs have lost entries.
+pub(super) async fn close_gaps(shards: &[ShardConfig]) -> Result<(), MetadataError> {
     for config in shards {
         for replica in &config.log_replicas {
             if replica.log.mark(Mark::Incomplete).is_ok_and(|why| why.as_deref() == Some(Mark::REVERTED)) {
@@ -46,6 +58,42 @@ pub async fn accept_lost_entries(shards: &[ShardConfig]) -> Result<(), MetadataE
         }
     }
     Ok(())
+}
+
+/// The shards whose stores on a drive have a transaction record that cannot be decoded. Blocks on the disk.
+#[must_use]
+pub fn undecodable_transactions(stores: &DriveMap) -> Vec<ShardId> {
+    let mut shards = stores.shards();
+    shards.retain(|shard| match stores.newest(*shard) {
+        Ok(Some(map)) => undecodable_keys(&map).is_ok_and(|keys| !keys.is_empty()),
+        _ => false,
+    });
+    shards
+}
+
+/// Deletes such records from one of the most advanced stores, unless one of these is intact. The others are refilled.
+fn discard_undecodable_transactions(config: &ShardConfig) -> Result<(), MetadataError> {
+    let applied: Vec<_> = config.stores.iter().map(|store| last_applied(config.id, store)).collect();
+    let Some(newest) = applied.iter().flatten().max().copied() else { return Ok(()) };
+    let mut damaged = None;
+    for (store, _) in config.stores.iter().zip(applied).filter(|(_, at)| *at == Some(newest)) {
+        let Ok(Some(map)) = store.map.newest(config.id) else { continue };
+        let Ok(keys) = undecodable_keys(&map) else { continue };
+        if keys.is_empty() {
+            return Ok(());
+        }
+        damaged = Some((map, keys));
+    }
+    let Some((map, keys)) = damaged else { return Ok(()) };
+    let Some(mark) = map.mark()? else { return Ok(()) };
+    let mut changes = WriteSet::default();
+    for key in keys {
+        let shard = config.id.0;
+        tracing::error!(shard, key = %key.escape_ascii(), "discarding a transaction record; run `plexus fsck --repair`");
+        changes.record(&key, None);
+    }
+    map.commit(&changes, &mark)?;
+    Ok(map.persist()?)
 }
 
 fn is_complete(replica: &LogReplica) -> bool {

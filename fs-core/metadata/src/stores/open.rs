@@ -91,8 +91,14 @@ fn inspect(config: &ShardConfig, replica: &StoreReplica, log: &RaftLog) -> Resul
         return Ok(useless(Some(map), &"its rebuild was not completed"));
     }
     // The shard begins with reading that from its primary.
-    if let Err(MetadataError::Map(e)) = config.hosting().over(&map) {
-        return Ok(useless(Some(map), &e));
+    match config.hosting().over(&map) {
+        Err(MetadataError::Map(e)) => return Ok(useless(Some(map), &e)),
+        Err(MetadataError::Damaged(why)) => {
+            let why =
+                format!("cannot decode {why} (`plexusd accept-loss` discards a damaged transaction record)");
+            return Ok(useless(Some(map), &why));
+        }
+        _ => {}
     }
     let (purged, last) = log.ends();
     let Some(at) = mark.progress.at() else { return Ok(blank(Some(map))) };
