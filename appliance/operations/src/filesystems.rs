@@ -1,7 +1,7 @@
 //! Status and filesystems, on a single node or on the first owner of a cluster.
 
 use crate::capacity::Sums;
-use crate::fsck::{Checker, Subject, free_orphans, parse_ids};
+use crate::fsck::{Checker, Scope, Subject, free_orphans, parse_ids, rebuild_shared_records};
 use admin::errors::failed;
 use admin::{
     Background, Capacity, ControlError, CreateFilesystem, DataCache, DeleteFilesystem, DriveFault, ErrorKind,
@@ -42,7 +42,7 @@ pub(crate) struct CoreAdmin {
     pub(crate) shared: Arc<Coherent>,
     pub(crate) rebuilt: Arc<repair::Progress>,
     pub(crate) quotas: crate::quotas::QuotaAdmin,
-    pub(crate) checker: Checker,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) tier: crate::tier::TierAdmin,
     pub(crate) encodings: crate::encryption::EncodingAdmin,
     pub(crate) snapshots: crate::snapshots::SnapshotAdmin,
@@ -91,6 +91,13 @@ impl CoreAdmin {
         let CoreParts { files, shared, object_stores, replication, rebuilt, random } = parts;
         env::spawn(crate::inconsistencies::watch(Arc::downgrade(&files)));
         crate::waits::answer(&files);
+        let checker = Arc::new(Checker::new(storage));
+        env::spawn(rebuild_shared_records(
+            Arc::downgrade(&checker),
+            Arc::downgrade(&files),
+            Arc::downgrade(&shared),
+            rebuilt.clone(),
+        ));
         let snapshots = crate::snapshots::SnapshotAdmin::start(&files, &shared);
         let quotas = crate::quotas::QuotaAdmin::start(&files, &shared);
         CoreAdmin {
@@ -109,7 +116,7 @@ impl CoreAdmin {
             shared,
             snapshots,
             rebuilt,
-            checker: Checker::new(storage),
+            checker,
             scans: crate::space::SpaceScans::default(),
             random,
             started: Instant::now(),
@@ -338,7 +345,7 @@ impl FilesystemHandler for CoreAdmin {
     async fn fsck_repair(&self, request: admin::FsckRepair) -> Result<admin::FsckSteps, ControlError> {
         let accepted = parse_ids(&request.accepted)?;
         let paused = self.rebuilt.pause_moves().await;
-        let mut steps = self.checker.repair(&self.files, &self.shared, accepted.clone()).await?;
+        let mut steps = self.checker.repair(&self.files, &self.shared, Scope::All, accepted.clone()).await?;
         drop(paused);
         let mut check = self.fsck().await?;
         if let Some(step) = free_orphans(&self.files, &check, &accepted).await? {

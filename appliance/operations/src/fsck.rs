@@ -4,7 +4,7 @@ mod owners;
 mod repairs;
 
 pub use owners::answer_checks;
-pub(crate) use repairs::{free_orphans, parse_ids};
+pub(crate) use repairs::{Scope, free_orphans, parse_ids, rebuild_shared_records};
 
 use admin::{ControlError, ErrorKind, FsckReport};
 use bytes::Bytes;

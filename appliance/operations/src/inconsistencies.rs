@@ -1,5 +1,5 @@
 //! Raises an alert for each file or record that this owner has found inconsistent, and for each of its background
-//! jobs that keeps failing.
+//! jobs that keeps failing. While it knows of such damage, it requests the automatic repair.
 
 use frontend::{Frontend, JobFailure};
 use std::sync::Weak;
@@ -15,14 +15,17 @@ pub(crate) async fn watch(files: Weak<Frontend>) {
         tokio::time::sleep(PERIOD).await;
         let Some(files) = files.upgrade() else { return };
         let mut now = Held::default();
-        for path in files.maintenance().inconsistent_files().await {
+        let paths = files.maintenance().inconsistent_files().await;
+        let keys = files.maintenance().undecodable_keys();
+        let is_damaged = !paths.is_empty() || !keys.is_empty();
+        for path in paths {
             let message = format!(
                 "the metadata of {path:?} are inconsistent: requests for it can fail, and snapshots lack the data that \
                  it cannot store; run `plexus fsck`"
             );
             now.raise("metadata_inconsistent", format!("file {path:?}"), Severity::Critical, message);
         }
-        for key in files.maintenance().undecodable_keys() {
+        for key in keys {
             let subject = format!("record {}", hex::encode(key));
             let message = format!(
                 "the metadata {subject} cannot be decoded: requests that need it fail; run `plexus fsck`"
@@ -35,6 +38,9 @@ pub(crate) async fn watch(files: Weak<Frontend>) {
             now.raise("background_failed", subject, Severity::Warning, message);
         }
         raised.replace(now);
+        if is_damaged {
+            files.peers().request_repair().await;
+        }
     }
 }
 

@@ -11,12 +11,29 @@ use namespace::repair::{self, Locate, Location, Step};
 use server::Coherent;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use types::{FsId, StripeId, Time};
 
 /// The id of the step that frees orphan chunks, which is the usage audit and no command.
 const AUDIT_ID: u128 = 0;
+
+/// The interval of the checks for a requested repair.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// After an automatic repair without a step, the pause doubles from the first value to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
+/// A repair reads all metadata, so the pause is also at least this many times as long as it took.
+const PAUSE_FACTOR: u32 = 10;
+
+/// What a repair examines.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    All,
+    /// See [`repair::keep_shared`].
+    SharedRecords,
+}
 
 /// Plans in new views of the shards.
 #[derive(Clone)]
@@ -130,11 +147,12 @@ impl Checker {
         &self,
         files: &Arc<Frontend>,
         shared: &Arc<Coherent>,
+        scope: Scope,
         accepted: BTreeSet<u128>,
     ) -> Result<Vec<FsckStep>, ControlError> {
         let (_one, views, shared) = (self.one.lock().await, self.views(files), shared.clone());
         let repairing =
-            frontend::run_to_completion(async move { Ok(passes(&views, &shared, accepted).await) });
+            frontend::run_to_completion(async move { Ok(passes(&views, &shared, scope, accepted).await) });
         repairing.await.map_err(|error| failed("repair", error))?
     }
 }
@@ -143,12 +161,17 @@ impl Checker {
 async fn passes(
     views: &Views,
     shared: &Coherent,
+    scope: Scope,
     accepted: BTreeSet<u128>,
 ) -> Result<Vec<FsckStep>, ControlError> {
     let mut session = views.files.maintenance().begin_repair(accepted).await;
     loop {
-        let planning = views.with(|this, view, locate, now| {
-            repair::plan(view, &fsck::suspects(view, this.parts.map())?, locate, now)
+        let planning = views.with(move |this, view, locate, now| {
+            let mut suspects = fsck::suspects(view, this.parts.map())?;
+            if scope == Scope::SharedRecords {
+                repair::keep_shared(&mut suspects);
+            }
+            repair::plan(view, &suspects, locate, now)
         });
         let pass = planning.await?;
         let has_more = session.apply(pass).await;
@@ -167,6 +190,41 @@ async fn passes(
     let done = std::mem::take(&mut session.done);
     drop(session);
     views.describe(done).await
+}
+
+/// Rebuilds the records that many files share whenever an owner has met damage. It takes no step that gives up
+/// anything. Runs until the checker is dropped.
+pub(crate) async fn rebuild_shared_records(
+    checker: Weak<Checker>,
+    files: Weak<Frontend>,
+    shared: Weak<Coherent>,
+    progress: Arc<::repair::Progress>,
+) {
+    let mut pause = PAUSES.0;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let (Some(checker), Some(files), Some(shared)) =
+            (checker.upgrade(), files.upgrade(), shared.upgrade())
+        else {
+            return;
+        };
+        if !files.peers().take_repair_request() {
+            pause = PAUSES.0;
+            continue;
+        }
+        let paused = progress.pause_moves().await;
+        let begun = Instant::now();
+        match checker.repair(&files, &shared, Scope::SharedRecords, BTreeSet::new()).await {
+            Ok(steps) if steps.is_empty() => {}
+            Ok(_) => pause = PAUSES.0,
+            Err(error) => tracing::warn!(%error, "the automatic repair of metadata has failed; will retry"),
+        }
+        // An owner that still knows of damage repeats its request.
+        files.peers().take_repair_request();
+        drop((paused, checker, files, shared));
+        sleep(pause.max(begun.elapsed() * PAUSE_FACTOR)).await;
+        pause = (pause * 2).min(PAUSES.1);
+    }
 }
 
 /// Frees the orphan chunks in `report`, if that was accepted and no damaged record is left that may refer to them.

@@ -72,7 +72,9 @@ impl<'a> Maintenance<'a> {
         let core = self.core;
         core.ledger.mark_all();
         self.state.needs_scan.store(true, Ordering::Relaxed);
-        self.state.inconsistent.lock().retain(|file, _| !filesystems.contains(&file.fs));
+        // Every filesystem needs the records of filesystem 0.
+        let is_repaired = |fs: FsId| filesystems.contains(&fs) || filesystems.contains(&FsId(0));
+        self.state.inconsistent.lock().retain(|file, _| !is_repaired(file.fs));
         for active in core.inodes.chosen(|state| state.orphan) {
             if filesystems.contains(&active.file.fs) {
                 // Its last close would discard its dirty data.

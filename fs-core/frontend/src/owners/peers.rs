@@ -30,11 +30,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep, timeout};
-use types::{Cred, FileId, FsError, FsId};
+use types::{Cred, Feature, FileId, FsError, FsId};
 use vfs::OwnerId;
 
 /// For how long a request is repeated while an owner fails over, and the pause between attempts.
@@ -66,6 +66,8 @@ pub struct PeerState {
     pub(crate) missed: AtomicBool,
     /// Set when the totals that `statfs` has cached lack a filesystem.
     pub(crate) has_new_filesystem: AtomicBool,
+    /// Set at the first owner when any owner has met damaged metadata.
+    is_repair_requested: AtomicBool,
     /// Sums over the reports, for the path of a write.
     pub(crate) for_dirty: AtomicU64,
     pub(crate) inline: AtomicU64,
@@ -109,6 +111,8 @@ pub(crate) enum Upkeep {
     IsReadSince(FileId, types::Time),
     /// A repair has changed these filesystems. Needs `MetadataRepair`.
     Repaired(Vec<FsId>),
+    /// Tells the first owner that the sender has met damaged metadata. Needs `MetadataRepair`.
+    RequestRepair,
 }
 
 /// The reply to an [`Upkeep`] request.
@@ -228,6 +232,23 @@ impl Peers<'_> {
         }
     }
 
+    /// Asks the first owner to rebuild the shared records that cannot be decoded. Repeat it while damage is left.
+    pub async fn request_repair(self) {
+        if !self.core.supports(Feature::MetadataRepair) {
+            return;
+        }
+        if self.core.owners().is_first() {
+            self.state.is_repair_requested.store(true, Ordering::Relaxed);
+        } else if let Err(error) = Box::pin(self.ask(OwnerId::FIRST, Upkeep::RequestRepair)).await {
+            tracing::debug!(%error, "cannot ask the first owner for a repair");
+        }
+    }
+
+    /// Whether an owner has [requested a repair](Self::request_repair) since the last call.
+    pub fn take_repair_request(self) -> bool {
+        self.state.is_repair_requested.swap(false, Ordering::Relaxed)
+    }
+
     /// Waits until this owner has all writes that its predecessor acknowledged.
     async fn await_replays(self) -> Result<(), FsError> {
         retrying(|| std::future::ready(if self.is_replaying() { Err(FsError::Delay) } else { Ok(()) })).await
@@ -287,6 +308,7 @@ impl Peers<'_> {
             Upkeep::Repaired(filesystems) => {
                 Box::pin(self.core.maintenance().follow_repair(filesystems)).await
             }
+            Upkeep::RequestRepair => self.state.is_repair_requested.store(true, Ordering::Relaxed),
             Upkeep::FlushQuota(key) => self.core.quotas().flush_soon(key),
             Upkeep::QuotaLevels(keys) => return Ok(Answer::QuotaLevels(self.core.quotas().own_levels(keys))),
         }

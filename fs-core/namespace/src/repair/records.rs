@@ -24,7 +24,7 @@ use crate::tier::records::{AGES, Object, POLICY};
 use bytes::Bytes;
 use map::MapError;
 use types::limits::{FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
-use types::{Cookie, FileId, Flaw, FsId, Slot};
+use types::{Cookie, FileId, Flaw, FsId, Slot, Suspects};
 
 /// Kinds whose modules keep them private.
 const ID_FLOOR: u8 = 0x0c;
@@ -59,6 +59,32 @@ pub(super) fn reencoded(of: u8, value: &[u8]) -> Option<Bytes> {
         OBJECT => again::<Object>(value),
         _ => None,
     }
+}
+
+/// Keeps the suspects that are repaired without an administrator: undecodable records that many files share and that
+/// follow from other records, and the counts of slots.
+pub fn keep_shared(suspects: &mut Suspects) {
+    suspects.retain(|key, flaw| match kind_of(key) {
+        kind::COUNTERS => *flaw != Flaw::Invalid,
+        kind::ACCOUNT
+        | kind::RENAMES
+        | kind::SCRUB
+        | kind::FILESYSTEM
+        | kind::FILESYSTEM_NAME
+        | ID_FLOOR
+        | snapshot::NUMBERS
+        | snapshot::STATE
+        | quota::STATE
+        | quota::COUNTED
+        | quota::USAGE
+        | quota::PROJECTS
+        | clone::LINEAGE
+        | clone::REPLACED
+        | clone::INHERITED
+        | POLICY
+        | LAST_OBJECT => *flaw == Flaw::Undecodable,
+        _ => false,
+    });
 }
 
 /// Whether a file can have this extent at `offset`.
