@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(super) const LIMIT_DEFAULT: u32 = 100;
 pub(super) const LIMIT_MAX: u32 = 1000;
@@ -63,6 +64,25 @@ impl EventLog {
         let logs: io::Result<Vec<_>> = tokio::task::spawn_blocking(read).await.map_err(failed)?;
         Ok(merge(logs.map_err(|error| failed(format!("cannot read the event log: {error}")))?, limit))
     }
+}
+
+/// Records `plexusd accept-loss` in the event log of the stopped daemon. Blocks on the disk.
+///
+/// # Errors
+/// The log cannot be written.
+pub fn log_accepted_loss(data: &Path, details: String) -> io::Result<()> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let order = i64::try_from(now.as_micros()).unwrap_or(i64::MAX);
+    let event = Event {
+        time: order / 1_000_000,
+        node: None,
+        actor: "(unknown)".to_owned(),
+        source: "daemon".to_owned(),
+        action: "accept_loss".to_owned(),
+        details,
+        error: None,
+    };
+    append(&data.join(CHANGES), &serde_json::to_string(&Entry { version: VERSION, order, event })?)
 }
 
 /// The newest `limit` entries of several logs, newest first.

@@ -49,6 +49,8 @@ mod totp;
 mod usage_scope;
 mod version_gate;
 
+pub use event_log::log_accepted_loss;
+
 use accounts::Accounts;
 use admin::errors::{conflict, invalid};
 use admin::{AdminListeners, Control, ControlError, ErrorKind, Event, Gate, Session};

@@ -101,6 +101,9 @@ fn accept_loss(data_dir: &std::path::Path) -> ExitCode {
     match node::lost_records::accept(data_dir) {
         Ok(losses) => {
             losses.iter().for_each(|loss| println!("accepted: {loss}"));
+            if let Err(error) = management::log_accepted_loss(data_dir, losses.join("; ")) {
+                eprintln!("plexusd: cannot write to the event log: {error}");
+            }
             println!("start plexusd, and then run `plexus fsck`");
             ExitCode::SUCCESS
         }

@@ -200,6 +200,8 @@ fn one_drive_with_a_shortened_log_starts_only_after_the_loss_is_accepted() {
     let checked = daemon.plexus(&["fsck"]).unwrap();
     assert!(checked.status.success(), "{checked:?}");
     assert!(!data.join("loss-accepted").exists());
+    let events = daemon.plexus(&["--json", "events"]).unwrap();
+    assert!(String::from_utf8_lossy(&events.stdout).contains("\"accept_loss\""), "{events:?}");
     daemon.kill().unwrap();
     daemon.revive().unwrap();
     must_have_files(&daemon);
