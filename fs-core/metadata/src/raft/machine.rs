@@ -211,7 +211,7 @@ impl Applier {
         debug_assert!(self.host.cluster_version() >= self.gate.cluster_version(), "the version went back");
         let changes = Arc::new(std::mem::take(changes));
         if self.gate.damaged.is_set() {
-            // `Replica::write` passes none of these replies on.
+            // `Replica::write_in_term` passes none of these replies on.
             for (responder, replies) in answers.drain(..) {
                 responder.send(replies);
             }

@@ -390,8 +390,6 @@ impl Replica {
             written = self.screen_and_write(batch, fence.term) => written,
         };
         self.writes.fetch_add(1, Ordering::Relaxed);
-        // A barrier may have committed the entry that shows the damage.
-        let written = written.map(|replies| replies.filter(|_| !self.is_damaged()));
         if !matches!(written, Ok(Some(_))) {
             fence.end.set();
         }
@@ -442,7 +440,8 @@ impl Replica {
             let (responder, outcome) = ProgressResponder::<TypeConfig, _>::complete_only();
             self.raft.write(batch.clone()).with_leader(term).responder(responder).await.map_err(stopped)?;
             match outcome.await.map_err(|_| stopped("Raft has ended during a write"))? {
-                Ok(response) => return Ok(Some(response.data)),
+                // This entry or an earlier one may have shown the damage, and was then not applied.
+                Ok(response) => return Ok((!self.is_damaged()).then_some(response.data)),
                 // Refused before it was appended.
                 Err(ClientWriteError::ForwardToLeader(_)) if self.leading() == Some(term) => {
                     tokio::time::sleep(REFUSED_PAUSE).await;

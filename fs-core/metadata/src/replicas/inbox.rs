@@ -88,6 +88,10 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             promise_leader(shard, step.term);
             replica(voter, shard)?.on_snapshot(from, step).await
         }
+        // It cannot take over, even if the damage is in another shard.
+        Request::Compare { .. } if voter.replicas().any(|replica| replica.is_damaged()) => {
+            return Err(format!("voter {} is about to be replaced", voter.id));
+        }
         Request::Compare { shard, index, batch } => replica(voter, shard)?.on_compare(index, batch).await,
         Request::Offer { .. } | Request::Reserved | Request::End { .. } | Request::InGroup { .. } => {
             return Err("malformed Raft message: unknown request".to_owned());
