@@ -88,6 +88,11 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
+    /// Whether `value` is a record that cannot be decoded. The host asks this where it only compares digests.
+    fn is_undecodable(&self, _key: &[u8], _value: &[u8]) -> bool {
+        false
+    }
+
     /// Whether a write of `key` counts against the limit on the keys of one command. The machine must bound the
     /// other writes by a small multiple of that limit.
     fn is_counted(&self, _key: &[u8]) -> bool {

@@ -35,7 +35,7 @@ use placement::SlotTable;
 use std::cell::Cell;
 use std::sync::Arc;
 use types::limits::COMMAND_KEYS_MAX;
-use types::{ShardId, Slot};
+use types::{Feature, ShardId, Slot};
 
 /// Most transactions that are prepared in a shard, and most that it has decided and not forgotten.
 const PREPARED_MAX: usize = 256;
@@ -232,6 +232,7 @@ impl Host {
             machine: &*self.machine,
             shard: self.shard,
             reads,
+            cluster_version: self.cluster_version,
             denied: Cell::new(None),
         };
         let mut writes = WriteSet::default();
@@ -289,6 +290,17 @@ impl Host {
     fn pending_mut(&mut self) -> &mut Pending {
         Arc::make_mut(&mut self.pending)
     }
+}
+
+/// Fails if a record that differs from what a transaction has read cannot be decoded. This store may be the only one in
+/// which it differs, so the answer `Stale` could make the voters diverge.
+fn check_changed(machine: &dyn Machine, version: u32, key: &[u8], value: &[u8]) -> Result<(), MapError> {
+    if Feature::StoreComparison.is_in(version) && machine.is_undecodable(key, value) {
+        return Err(MapError::Inconsistent(
+            "a record that a transaction has read cannot be decoded".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 pub(crate) fn write(store: &mut dyn OrderedMapMut, key: &[u8], change: Option<Bytes>) {

@@ -205,6 +205,10 @@ impl Machine for Namespace {
         is_probe.then(|| encode_outcome(&Err(FsError::Delay.into())))
     }
 
+    fn is_undecodable(&self, key: &[u8], value: &[u8]) -> bool {
+        crate::repair::is_unreadable(key, value)
+    }
+
     fn is_shared(&self, key: &[u8]) -> bool {
         let kinds = [snapshots::keys::kind::STATE, clones::keys::kind::LINEAGE, quotas::keys::kind::STATE];
         kinds.contains(&snapshots::keys::kind_of(key)) || crate::id_floor::is_key(key)

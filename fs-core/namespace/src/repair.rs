@@ -25,6 +25,7 @@ mod sums;
 pub(crate) use patch::run;
 pub use patch::{Edit, Patch, base_floor};
 pub use planner::plan;
+pub(crate) use records::is_unreadable;
 pub use records::keep_shared;
 
 use crate::records::Stripe;

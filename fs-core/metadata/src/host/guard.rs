@@ -2,7 +2,7 @@
 //! shards that a `Commit` carries. Any other read denies the command.
 
 use super::pending::{Pending, Unlocked};
-use super::slots_of_range;
+use super::{check_changed, slots_of_range};
 use crate::host::{OfMachine, holders, slot_of};
 use crate::transaction::{Digest, DigestKey, Foreign, TxId};
 use bytes::Bytes;
@@ -37,6 +37,7 @@ pub(crate) struct Guard<'a> {
     pub(crate) machine: &'a dyn Machine,
     pub(crate) shard: ShardId,
     pub(crate) reads: Option<&'a ForeignReads>,
+    pub(crate) cluster_version: u32,
     pub(crate) denied: Cell<Option<Denied>>,
 }
 
@@ -116,10 +117,13 @@ impl OrderedMap for Guard<'_> {
             && !here(key)
             && here(guard)
         {
-            let now = self.get(guard)?;
-            let now = reads.digest_key.value(now.as_deref());
+            let value = self.get(guard)?;
+            let now = reads.digest_key.value(value.as_deref());
             let is_unchanged = reads.guards.iter().any(|(known, was)| known == guard && *was == now);
             if !is_unchanged {
+                if let Some(value) = value {
+                    check_changed(self.machine, self.cluster_version, guard, &value)?;
+                }
                 return Err(self.deny(Denied::Changed));
             }
         }

@@ -2,7 +2,7 @@
 //! writes. `Finish` applies or discards the writes, and unlocks.
 
 use super::pending::{Held, Locks};
-use super::{Host, PREPARED_MAX, oldest_waiter, slots_of_range, stored, write};
+use super::{Host, PREPARED_MAX, check_changed, oldest_waiter, slots_of_range, stored, write};
 use crate::transaction::{Age, Answer, Prepare, TxId, Write, decode, encode};
 use crate::{MetadataError, Refused};
 use bytes::Bytes;
@@ -86,7 +86,7 @@ impl Host {
         if is_new && self.pending.prepared.len() >= PREPARED_MAX {
             return Ok(Answer::Full);
         }
-        let whole = is_unchanged(&stored::OfMachine(map), &prepare)?;
+        let whole = self.is_unchanged(&stored::OfMachine(map), &prepare)?;
         // Nothing fails from here on.
         oldest_waiter::passed(&mut self.oldest_waiter, map, age);
         let Prepare { round, coordinator, writes, .. } = prepare;
@@ -98,6 +98,40 @@ impl Host {
         let held = Held { tx, age, coordinator, round, whole, locks, values };
         self.pending_mut().prepared.insert(tx, Arc::new(held));
         Ok(if whole { Answer::Prepared } else { Answer::Stale })
+    }
+
+    /// Whether everything that was read still is as it was.
+    fn is_unchanged(&self, map: &dyn OrderedMap, prepare: &Prepare) -> Result<bool, MapError> {
+        let check =
+            |key: &[u8], value: &[u8]| check_changed(&*self.machine, self.cluster_version, key, value);
+        for (key, digest) in &prepare.gets {
+            let value = map.get(key)?;
+            if prepare.digest_key.value(value.as_deref()) != *digest {
+                if let Some(value) = value {
+                    check(&key[..], &value[..])?;
+                }
+                return Ok(false);
+            }
+        }
+        for (from, to, digest) in &prepare.ranges {
+            let mut digester = prepare.digest_key.begin();
+            let mut rows = 0_usize;
+            map.scan(from, to, &mut |key, value| {
+                digester.row(key, value);
+                rows += 1;
+                rows <= COMMAND_KEYS_MAX
+            })?;
+            if digester.end() != *digest {
+                let mut checked = Ok(());
+                map.scan(from, to, &mut |key, value| {
+                    checked = check(key, value);
+                    rows = rows.saturating_sub(1);
+                    checked.is_ok() && rows > 0
+                })?;
+                return checked.map(|()| false);
+            }
+        }
+        Ok(true)
     }
 
     fn check_prepare(&self, prepare: &Prepare) -> Result<(), Refused> {
@@ -155,26 +189,4 @@ impl Locks {
     fn want(&self, key: &[u8]) -> bool {
         self.bar_write(key)
     }
-}
-
-/// Whether everything that was read still is as it was.
-fn is_unchanged(map: &dyn OrderedMap, prepare: &Prepare) -> Result<bool, MapError> {
-    for (key, digest) in &prepare.gets {
-        if prepare.digest_key.value(map.get(key)?.as_deref()) != *digest {
-            return Ok(false);
-        }
-    }
-    for (from, to, digest) in &prepare.ranges {
-        let mut digester = prepare.digest_key.begin();
-        let mut rows = 0;
-        map.scan(from, to, &mut |key, value| {
-            digester.row(key, value);
-            rows += 1;
-            rows <= COMMAND_KEYS_MAX
-        })?;
-        if digester.end() != *digest {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }

@@ -25,6 +25,10 @@ impl Machine for Setter {
             }
         }
     }
+
+    fn is_undecodable(&self, _key: &[u8], value: &[u8]) -> bool {
+        value.is_empty()
+    }
 }
 
 const KEY: DigestKey = DigestKey([2; 16]);
@@ -151,6 +155,21 @@ fn a_transaction_finishes_although_its_stored_record_is_damaged() {
     assert_eq!(site.record(finish(1, true)), Answer::Done);
     assert_eq!(site.value(HIGH), Some(5));
     assert!(salvage::undecodable_keys(&site.map).unwrap().is_empty());
+}
+
+#[test]
+fn a_record_that_differs_because_it_is_undecodable_is_damage_and_no_change() {
+    let (from, to) = (Bytes::from_static(&[0x80, 1, 0]), Bytes::from_static(&[0x80, 1, 9]));
+    let ranges = vec![(from, to, KEY.begin().end())];
+    for reading in [prepare(1, HIGH, 5), Prepare { gets: Vec::new(), ranges, ..prepare(1, HIGH, 5) }] {
+        let (mut site, record) = (Site::new(1), Record::Prepare(reading));
+        site.map.put(&stored::of_machine(HIGH), Bytes::new());
+        let mut host = Host { cluster_version: Feature::StoreComparison.version(), ..site.host.clone() };
+        let applied = host.apply(&mut site.map, &Command::of_transaction(&record).unwrap());
+        assert!(matches!(applied, Err(MapError::Inconsistent(_))));
+        assert!(host.pending().is_empty());
+        assert_eq!(site.record(record), Answer::Stale, "as earlier releases answer");
+    }
 }
 
 #[test]

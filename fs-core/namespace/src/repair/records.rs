@@ -14,7 +14,7 @@ use crate::quotas::keys::kind as quota;
 use crate::quotas::records::{Counted, Projects, Quota, Relabel, Usage};
 use crate::records::{
     Body, Buried, Counters, Entry, EntryName, Extent, Inode, Intent, Orphan, Piece, Record, Removal, Renames,
-    Reserved, Source, Stripe, SystemValue, Unfolded, Xattr,
+    Reserved, Source, Stripe, SystemValue, Unfolded, Xattr, decode_as,
 };
 use crate::snapshots::archive::{self, Archive};
 use crate::snapshots::keys::{body, is_preserved, kind as snapshot, kind_of, whole};
@@ -59,6 +59,22 @@ pub(super) fn reencoded(of: u8, value: &[u8]) -> Option<Bytes> {
         OBJECT => again::<Object>(value),
         _ => None,
     }
+}
+
+/// Like [`crate::undecodable::is_undecodable`], and also for the records that only commands read.
+pub(crate) fn is_unreadable(key: &[u8], value: &[u8]) -> bool {
+    let error = match kind_of(key) {
+        kind::RENAMES => Renames::decode(value).err(),
+        kind::ORPHAN => Orphan::decode(value).err(),
+        snapshot::NUMBERS | BASE_FLOOR => Numbers::decode(value).err(),
+        quota::PROJECTS => Projects::decode(value).err(),
+        quota::RELABEL => Relabel::decode(value).err(),
+        ID_FLOOR => decode_as::<u64>(1, value).err(),
+        LAST_OBJECT => decode_as::<u32>(1, value).err(),
+        OBJECT => Object::decode(value).err(),
+        _ => return crate::undecodable::is_undecodable(key, value),
+    };
+    matches!(error, Some(MapError::Inconsistent(_)))
 }
 
 /// Keeps the suspects that are repaired without an administrator: undecodable records that many files share and that
