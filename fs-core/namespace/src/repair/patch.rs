@@ -4,6 +4,7 @@
 //! planned before another repair, never applies. That makes it safe to change a busy count by a difference: clients'
 //! commands change the count and what it counts alike, so only a repair changes the difference.
 
+use super::is_unreadable;
 use crate::inodes::{Step, Work};
 use crate::keys::{self, kind};
 use crate::outcome::Reply;
@@ -138,7 +139,7 @@ pub(crate) fn run(work: &mut Work<'_>, patch: Patch) -> Step<Reply> {
         return Err(FsError::Busy.into());
     }
     for (key, value) in &patch.expected {
-        if work.map.get(key)? != *value {
+        if !is_as_expected(key, work.map.get(key)?.as_deref(), value.as_deref()) {
             return Err(FsError::Busy.into());
         }
     }
@@ -160,6 +161,12 @@ pub(crate) fn run(work: &mut Work<'_>, patch: Patch) -> Step<Reply> {
     }
     work.put(&serial_key(), &Repairs { count: patch.serial.wrapping_add(1) });
     Ok(Reply::Done)
+}
+
+/// All undecodable values of a record count as equal. So voters that have different ones take the same step, and none
+/// passes for intact.
+fn is_as_expected(key: &[u8], found: Option<&[u8]>, expected: Option<&[u8]>) -> bool {
+    found == expected || [found, expected].into_iter().all(|it| it.is_some_and(|it| is_unreadable(key, it)))
 }
 
 /// The counts of an account, in the order of [`Edit::Raise`].
@@ -299,8 +306,26 @@ fn lost_and_found(work: &mut Work<'_>) -> Step<InodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Action, Command};
+    use crate::{Action, Command, Namespace, reply_of};
+    use map::{Machine, MemoryMap, OrderedMapMut};
     use types::Cred;
+
+    #[test]
+    fn a_record_that_is_damaged_in_another_way_is_confirmed_and_repaired_alike() {
+        let (key, intact) = (Bytes::from(keys::counters(FsId(0), Slot(0))), Counters::default().encode());
+        let probe = Patch::probe(key.clone(), intact.slice(..1));
+        let edits = vec![Edit::Set { key: key.clone(), value: Some(intact.clone()) }];
+        let step = Patch { edits, ..probe.clone() };
+        let mut map = MemoryMap::default();
+        map.put(&key, intact.slice(..2));
+        let mut apply = |patch: Patch| {
+            let command = Command::new(Time::default(), Cred::root(), FsId(0), Action::Repair(patch));
+            Namespace.apply(&mut map, &command.encode().unwrap()).map(|reply| reply_of(&reply).unwrap())
+        };
+        assert!(matches!(apply(probe.clone()), Err(MapError::Inconsistent(_))));
+        assert!(matches!(apply(step), Ok(Ok(Reply::Done))));
+        assert_eq!(apply(probe).unwrap(), Err(FsError::Busy.into()));
+    }
 
     #[test]
     fn the_stored_bytes_are_frozen() {
