@@ -96,7 +96,6 @@ impl CoreAdmin {
             Arc::downgrade(&checker),
             Arc::downgrade(&files),
             Arc::downgrade(&shared),
-            rebuilt.clone(),
         ));
         let snapshots = crate::snapshots::SnapshotAdmin::start(&files, &shared);
         let quotas = crate::quotas::QuotaAdmin::start(&files, &shared);

@@ -11,7 +11,7 @@ use namespace::repair::{self, Locate, Location, Step};
 use server::Coherent;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -28,11 +28,14 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_se
 const PAUSE_FACTOR: u32 = 10;
 
 /// What a repair examines.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone)]
 pub(crate) enum Scope {
     All,
-    /// See [`repair::keep_shared`].
-    SharedRecords,
+    /// See [`repair::keep_shared`]. The first step sets `recounts`, since a rebuilt count begins at zero. So no count
+    /// changes unless all voters have confirmed an undecodable record.
+    SharedRecords {
+        recounts: Arc<AtomicBool>,
+    },
 }
 
 /// Plans in new views of the shards.
@@ -166,15 +169,19 @@ async fn passes(
 ) -> Result<Vec<FsckStep>, ControlError> {
     let mut session = views.files.maintenance().begin_repair(accepted).await;
     loop {
+        let of_pass = scope.clone();
         let planning = views.with(move |this, view, locate, now| {
             let mut suspects = fsck::suspects(view, this.parts.map())?;
-            if scope == Scope::SharedRecords {
-                repair::keep_shared(&mut suspects);
+            if let Scope::SharedRecords { recounts } = of_pass {
+                repair::keep_shared(&mut suspects, recounts.load(Ordering::Relaxed));
             }
             repair::plan(view, &suspects, locate, now)
         });
         let pass = planning.await?;
         let has_more = session.apply(pass).await;
+        if let Scope::SharedRecords { recounts } = &scope {
+            recounts.fetch_or(!session.changed.is_empty(), Ordering::Relaxed);
+        }
         for fs in session.changed.clone() {
             // The recall ends with a write-back, which fails for a file that is still damaged.
             if fs != FsId(0)
@@ -198,9 +205,8 @@ pub(crate) async fn rebuild_shared_records(
     checker: Weak<Checker>,
     files: Weak<Frontend>,
     shared: Weak<Coherent>,
-    progress: Arc<::repair::Progress>,
 ) {
-    let mut pause = PAUSES.0;
+    let (mut pause, recounts) = (PAUSES.0, Arc::new(AtomicBool::new(false)));
     loop {
         sleep(POLL_INTERVAL).await;
         let (Some(checker), Some(files), Some(shared)) =
@@ -208,20 +214,24 @@ pub(crate) async fn rebuild_shared_records(
         else {
             return;
         };
-        if !files.peers().take_repair_request() {
+        // No owner notices the counts that an interrupted repair has left too low.
+        if !files.peers().take_repair_request() && !recounts.load(Ordering::Relaxed) {
             pause = PAUSES.0;
             continue;
         }
-        let paused = progress.pause_moves().await;
-        let begun = Instant::now();
-        match checker.repair(&files, &shared, Scope::SharedRecords, BTreeSet::new()).await {
-            Ok(steps) if steps.is_empty() => {}
-            Ok(_) => pause = PAUSES.0,
+        let (begun, scope) = (Instant::now(), Scope::SharedRecords { recounts: recounts.clone() });
+        match checker.repair(&files, &shared, scope, BTreeSet::new()).await {
+            Ok(steps) => {
+                recounts.store(false, Ordering::Relaxed);
+                if !steps.is_empty() {
+                    pause = PAUSES.0;
+                }
+            }
             Err(error) => tracing::warn!(%error, "the automatic repair of metadata has failed; will retry"),
         }
         // An owner that still knows of damage repeats its request.
         files.peers().take_repair_request();
-        drop((paused, checker, files, shared));
+        drop((checker, files, shared));
         sleep(pause.max(begun.elapsed() * PAUSE_FACTOR)).await;
         pause = (pause * 2).min(PAUSES.1);
     }

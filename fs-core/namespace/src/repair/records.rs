@@ -78,11 +78,12 @@ pub(crate) fn is_unreadable(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Keeps the suspects that are repaired without an administrator: undecodable records that many files share and that
-/// follow from other records, and the counts of slots.
-pub fn keep_shared(suspects: &mut Suspects) {
+/// follow from other records. If it `recounts`, it also keeps the slots with wrong counts.
+pub fn keep_shared(suspects: &mut Suspects, recounts: bool) {
     suspects.retain(|key, flaw| match kind_of(key) {
-        kind::COUNTERS => *flaw != Flaw::Invalid,
-        kind::ACCOUNT
+        kind::COUNTERS if *flaw == Flaw::Contradicted => recounts,
+        kind::COUNTERS
+        | kind::ACCOUNT
         | kind::RENAMES
         | kind::SCRUB
         | kind::FILESYSTEM
