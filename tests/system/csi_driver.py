@@ -96,7 +96,8 @@ class Driver:
         command += ["plexus-csi", part, f"--socket={self.directory}/{part}"]
         command += [f"--node={NODE}", f"--mounter={self.directory}/mounter"] if part == "plugin" else []
         command += [f"--key-file={self.key_file}"] if part == "plugin" and self.key_file.exists() else []
-        self.containers[part] = subprocess.Popen(command, env={"PATH": f"{self.programs}:{os.environ['PATH']}"})
+        environment = {"PATH": f"{self.programs}:{os.environ['PATH']}", "XDG_STATE_HOME": f"{self.directory}/state"}
+        self.containers[part] = subprocess.Popen(command, env=environment)
         wait_for_socket(self.directory / part, self.containers[part])
 
     def kill(self, part: str) -> None:

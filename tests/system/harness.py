@@ -299,6 +299,7 @@ class Owners(Daemon):
 class Case(unittest.TestCase):
     def setUp(self):
         self.scratch = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        os.environ["XDG_STATE_HOME"] = str(self.scratch / "client-state")
 
     def daemon(self, options="", name="node", size="128M"):
         is_single = not name.startswith("node-") and "drives" not in options

@@ -28,6 +28,7 @@ fn main() -> io::Result<ExitCode> {
     python.args(["-B", "runner.py"]).args(std::env::args_os().skip(1));
     python.envs(SETTINGS.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
     python.env("PLEXUS_PROGRAMS", programs.map_or_else(build_folder, Ok)?);
+    python.env("XDG_STATE_HOME", home.path());
     let status = isolate(&mut python, home.path()).status()?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

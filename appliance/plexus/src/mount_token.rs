@@ -64,8 +64,5 @@ pub(crate) async fn access(hosts: &[String], file: &Path) -> Result<Arc<TokenAcc
     let token: MountToken =
         read_token(file)?.parse().map_err(|error| Failure::Mount(format!("{}: {error}", file.display())))?;
     let seeds = Seeds::resolve(hosts, config::CLUSTER_PORT).await.map_err(Failure::Mount)?;
-    let trust = token.trust_kept_beside(file, |error| {
-        tracing::warn!(%error, "cannot keep the cluster's newest trust anchor; a new mount begins with the token's");
-    });
-    Ok(TokenAccess::discover_from(seeds, token.fingerprint, token.secret, trust).await?)
+    Ok(TokenAccess::discover_from(seeds, token.fingerprint, token.secret, token.trust()).await?)
 }

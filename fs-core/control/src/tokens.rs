@@ -11,8 +11,11 @@ use fabric::{Anchor, Trust};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::fs::{DirBuilder, File};
+use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 const JOIN: &str = "join";
@@ -100,26 +103,42 @@ pub struct MountToken {
 }
 
 impl MountToken {
-    /// The trust of a client that keeps nothing between its runs.
+    /// The trust of a client with this token, which keeps its newest anchor in the user's state directory.
     #[must_use]
     pub fn trust(&self) -> Trust {
-        Trust::new(self.anchor)
+        let xdg_state_home = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
+        let is_root = rustix::process::geteuid().is_root();
+        self.trust_kept_in(&state_directory(xdg_state_home, is_root, std::env::home_dir()))
     }
 
-    /// The trust of a client that has read this token from `file`. It keeps its newest anchor in `FILE.anchor`, and
-    /// calls `warn` if it cannot read or write that file.
-    pub fn trust_kept_beside(&self, file: &Path, warn: fn(std::io::Error)) -> Trust {
-        // A token that comes through a pipe has no directory.
-        let Some(file) = file.canonicalize().ok().filter(|file| file.is_file()) else { return self.trust() };
-        let mut path = file.into_os_string();
-        path.push(".anchor");
-        let own = hash(&self.secret);
-        let kept = record_file::read::<([u8; 32], Anchor)>(Path::new(&path)).map_err(warn).ok().flatten();
-        // The file may have held another token.
-        let kept = kept.filter(|(token, _)| *token == own).map(|(_, anchor)| anchor);
-        Trust::new(kept.or(self.anchor)).saving(move |anchor| {
-            record_file::replace(Path::new(&path), &(own, anchor)).unwrap_or_else(warn);
-        })
+    /// Each token has its own file, so that a new token overrules an anchor that a recovery has lost.
+    fn trust_kept_in(&self, directory: &Path) -> Trust {
+        let warn = |error: io::Error| {
+            tracing::warn!(%error, "cannot keep the cluster's newest trust anchor; a new start begins with the token's");
+        };
+        let path = directory.join(format!("{}.anchor", hex::encode(hash(&self.secret))));
+        let kept = record_file::read::<Anchor>(&path).map_err(warn).ok().flatten();
+        let directory = directory.to_owned();
+        Trust::new(kept.or(self.anchor))
+            .saving(move |anchor| keep_anchor(&directory, &path, anchor).unwrap_or_else(warn))
+    }
+}
+
+fn state_directory(xdg_state_home: Option<PathBuf>, is_root: bool, home: Option<PathBuf>) -> PathBuf {
+    let of_user = home.filter(|_| !is_root).map(|home| home.join(".local/state"));
+    let base = xdg_state_home.into_iter().chain(of_user).find(|path| path.is_absolute());
+    base.unwrap_or_else(|| PathBuf::from("/var/lib")).join("plexus-client")
+}
+
+/// Stores `anchor` at `path` in `directory`, unless another process with the same token has stored a newer one.
+fn keep_anchor(directory: &Path, path: &Path, anchor: Anchor) -> io::Result<()> {
+    let naming = |error: io::Error| io::Error::other(format!("{}: {error}", directory.display()));
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(naming)?;
+    let lock = File::open(directory)?;
+    lock.lock()?;
+    match record_file::read::<Anchor>(path) {
+        Ok(Some(kept)) if kept.generation >= anchor.generation => Ok(()),
+        _ => record_file::replace(path, &anchor),
     }
 }
 
@@ -276,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_begins_with_the_anchor_beside_its_token_or_else_with_that_in_it() {
+    fn a_client_begins_with_its_stored_anchor_or_else_with_that_of_its_token() {
         let [old, new] = [1, 2].map(|generation| Anchor { generation, key: [3; 32] });
         let token = MountToken { fingerprint: [1; 32], secret: [2; 32], anchor: Some(old) };
         let text = token.to_string();
@@ -284,16 +303,34 @@ mod tests {
         assert_eq!(bytes[..97], [&[1_u8; 32][..], &[2; 32], &[1], &[3; 32]].concat());
         assert!(text.parse::<MountToken>().is_ok_and(|parsed| parsed == token));
 
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("token");
-        std::fs::write(&file, text).unwrap();
-        let anchor = |token: &MountToken| token.trust_kept_beside(&file, drop).anchor();
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().join("state/plexus-client");
+        let path = directory.join(format!("{}.anchor", hex::encode(hash(&token.secret))));
+        let anchor = |token: &MountToken| token.trust_kept_in(&directory).anchor();
         assert_eq!(anchor(&token), Some(old));
-        record_file::replace(&directory.path().join("token.anchor"), &(hash(&token.secret), new)).unwrap();
-        assert_eq!(anchor(&token), Some(new));
+        assert!(!directory.exists());
+        for learned in [new, old] {
+            keep_anchor(&directory, &path, learned).unwrap();
+            assert_eq!(anchor(&token), Some(new));
+        }
         assert_eq!(anchor(&MountToken { secret: [4; 32], ..token.clone() }), Some(old));
-        std::fs::write(directory.path().join("token.anchor"), "damaged").unwrap();
+        std::fs::write(&path, "damaged").unwrap();
         assert_eq!(anchor(&token), Some(old));
+        keep_anchor(&directory, &path, new).unwrap();
+        assert_eq!(anchor(&token), Some(new));
+    }
+
+    #[test]
+    fn the_state_directory_follows_the_variable_and_else_the_user() {
+        for (variable, is_root, home, base) in [
+            (Some("/state"), true, Some("/root"), "/state"),
+            (None, true, Some("/root"), "/var/lib"),
+            (Some("relative"), false, Some("/home/ann"), "/home/ann/.local/state"),
+            (None, false, None, "/var/lib"),
+        ] {
+            let found = state_directory(variable.map(PathBuf::from), is_root, home.map(PathBuf::from));
+            assert_eq!(found, Path::new(base).join("plexus-client"));
+        }
     }
 
     #[test]

@@ -46,6 +46,7 @@ impl Mount {
     fn start(command: &mut Command, at: &Path) -> io::Result<Mount> {
         std::fs::create_dir_all(at)?;
         let mut child = command
+            .env("XDG_STATE_HOME", at.with_extension("state"))
             .args(extra_options().iter().flat_map(|options| ["-o", options]))
             .arg("default")
             .arg(at)

@@ -38,6 +38,9 @@ spec:
             - {name: kubelet, mountPath: {{ quote $kubelet }}, mountPropagation: Bidirectional}
         {{- if eq $part "mounter" }}
           command: [plexus-csi, mounter, --socket=/csi/mounter.sock]
+          env:
+            # The FUSE processes keep the cluster's trust anchors on the host.
+            - {name: XDG_STATE_HOME, value: /csi/state}
         {{- else }}
             - {name: key, mountPath: /secret}
           command: [plexus-csi, plugin, --socket=/csi/csi.sock, --mounter=/csi/mounter.sock, "--node=$(NAME)@$(IP)", --key-file=/secret/key]
