@@ -10,11 +10,13 @@ use admin::{
     NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
 };
 use control::documents::Documents;
+use control::tokens::JoinToken;
 use control::topology::outage::{Erasure, MAINTENANCE_DOCUMENT, Maintenance};
 use control::topology::{BAYS_MAX, NodeRecord, Topology, drive_number};
 use disks::commands::{DiskAdmin, DriveChecks};
 use env::{Clock, Random};
 use heads::Heads;
+use node::cluster_node::join::rejoin;
 use node::cluster_node::{ClusterNode, Standalone};
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -476,7 +478,12 @@ impl EnrolmentHandler for NodeAdmin {
         Err(self.is_a_node())
     }
 
-    async fn cluster_join(&self, _: admin::JoinCluster) -> Result<NodeReport, ControlError> {
-        Err(self.is_a_node())
+    async fn cluster_join(&self, request: admin::JoinCluster) -> Result<NodeReport, ControlError> {
+        let node = &self.parts.node;
+        let token = request.token.parse::<JoinToken>().ok().filter(|token| rejoin::applies(node, token));
+        let token = token.ok_or_else(|| self.is_a_node())?;
+        rejoin::rejoin(node, &token).await.map_err(control_error)?;
+        let members = self.nodes().await?.nodes;
+        members.into_iter().find(|member| member.id == node.id()).ok_or_else(|| self.is_a_node())
     }
 }

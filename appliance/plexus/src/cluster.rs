@@ -25,7 +25,7 @@ pub(crate) enum ClusterCommand {
     Create(CreateCluster),
     /// Print a token that lets one node join within an hour
     Token,
-    /// Make this daemon, which must hold no files, a node of an existing cluster
+    /// Make this daemon, which must hold no files, a node of an existing cluster; or bring back a node that missed a recovery
     Join {
         /// The output of `plexus cluster token` on a node of the cluster
         #[arg(required_unless_present = "token_file")]

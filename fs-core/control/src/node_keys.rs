@@ -57,13 +57,18 @@ impl TrustAnchors {
         if self.made_after == current {
             return false;
         }
+        self.push(seed());
+        self.made_after = current;
+        true
+    }
+
+    /// Adds a key as the newest.
+    pub fn push(&mut self, seed: [u8; 32]) {
         let generation = self.seeds.keys().next_back().map_or(1, |newest| newest.saturating_add(1));
-        self.seeds.insert(generation, seed());
+        self.seeds.insert(generation, seed);
         if self.seeds.len() > ANCHORS_MAX {
             self.seeds.pop_first();
         }
-        self.made_after = current;
-        true
     }
 }
 

@@ -1,5 +1,7 @@
 //! Creating a cluster, admitting nodes with one-time tokens, and renewing their certificates.
 
+pub mod rejoin;
+
 use super::{ClusterNode, NodeError, bind, key_rotation};
 use crate::platform::SystemPlatform;
 use bytes::Bytes;
@@ -296,11 +298,12 @@ pub(super) async fn renew_certificate(node: Arc<ClusterNode>) {
     }
 }
 
-/// Admits nodes.
-pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; SERVICES.len()] {
-    SERVICES.map(|(name, version)| {
+/// Admits new nodes, and members that have missed a recovery.
+pub(super) fn serve(node: &Arc<ClusterNode>) -> ([Registration; SERVICES.len()], Registration) {
+    let for_new_nodes = SERVICES.map(|(name, version)| {
         node.port.register(name, Access::Anyone, Arc::new(Service(node.clone(), version)), limits())
-    })
+    });
+    (for_new_nodes, rejoin::serve(node))
 }
 
 /// With the newest cluster version that its applicants implement.

@@ -78,6 +78,18 @@ async fn renew_anchor(node: &ClusterNode) -> Result<(), NodeError> {
     }
 }
 
+/// Adds an anchor to the documents of a recovery. The survivors may have missed a revocation, and then a discarded drive
+/// has all their anchors.
+pub(super) fn add_anchor(documents: &mut Snapshot, random: &dyn Random) -> Result<(), NodeError> {
+    if !Feature::TrustAnchors.is_in(documents.cluster_version()) {
+        return Ok(());
+    }
+    let anchors = documents.record::<TrustAnchors>(ANCHORS_DOCUMENT).map_err(NodeError::Failed)?;
+    let mut anchors = anchors.unwrap_or_default();
+    anchors.push(secret(random));
+    Ok(documents.set(ANCHORS_DOCUMENT, snapshot::encode(&anchors))?)
+}
+
 fn is_listed(node: &ClusterNode, id: u32, key: &[u8; 32]) -> bool {
     let keys = node.snapshot.read().record::<NodeKeys>(DOCUMENT);
     keys.is_ok_and(|keys| keys.is_none_or(|keys| keys.accepts(id, key)))

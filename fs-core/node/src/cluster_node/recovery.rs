@@ -293,6 +293,7 @@ pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -
             let table = GroupTable { generation: recovery.term, former_writers: SHARED_OWNERS_MAX, ..table };
             newest.set(GROUPS_DOCUMENT, snapshot::encode(&table))?;
         }
+        super::key_rotation::add_anchor(&mut newest, &*node.settings.random)?;
         newest.set(DOCUMENT, snapshot::encode(&recovery))?;
     }
     node.save(|state| state.snapshot = newest.clone()).await?;

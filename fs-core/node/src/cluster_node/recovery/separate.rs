@@ -139,6 +139,7 @@ pub(super) async fn decide(node: &ClusterNode, plan: &RecoveryPlan) -> Result<()
         next.set(&name, content)?;
     }
     next.set(EPOCH_DOCUMENT, snapshot::encode(&epoch))?;
+    crate::cluster_node::key_rotation::add_anchor(&mut next, &*node.settings.random)?;
     next.set(DOCUMENT, snapshot::encode(&plan.recovery))?;
     tracing::warn!(lost_nodes = ?plan.recovery.lost_nodes, groups = ?plan.survivors.keys(), "recovering shard groups from one voter each");
     node.install(next);
