@@ -27,6 +27,7 @@ mod explain;
 mod filesystems;
 mod inode;
 mod interface;
+pub mod location;
 mod maintenance;
 mod metadata_read;
 pub mod metrics;

@@ -6,12 +6,14 @@
 //!
 //! - `sealing`: the mount sees only encrypted inode numbers and IDs, so it can name only what it was given.
 //! - `subtree`: a directory that has been moved out of the token's directory is no longer served.
+//! - `files`: nor is such a file, unless the mount has it open.
 //! - `users`: the caller's credentials are replaced by those that the token allows.
 //!
 //! None of this keeps state that a fail-over could lose.
 
 mod calls;
 mod clients;
+mod files;
 mod reads;
 mod replies;
 mod requests;
@@ -29,6 +31,7 @@ use crate::sessions::fence::Fences;
 use bytes::Bytes;
 use clients::{Role, TokenClients};
 use fabric::{Access, Handler, Peer, Port, Registration, Who};
+use files::SeenNames;
 use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::tree::TreeCall;
@@ -105,6 +108,7 @@ impl ClusterHandler {
             clients: Mutex::default(),
             delayed: Mutex::default(),
             subtrees: Subtrees::new(),
+            seen: SeenNames::new(),
         });
         env::spawn(end_revoked(Arc::downgrade(&gate), changes));
         let mut service = self.serve(port, Access::Mounts, |handler| handler);
@@ -148,6 +152,7 @@ struct Gate {
     /// Until when the requests under a token wait, by the hash of its secret.
     delayed: Mutex<HashMap<[u8; 32], Instant>>,
     subtrees: Subtrees,
+    seen: SeenNames,
 }
 
 /// An authenticated connection.
@@ -322,7 +327,11 @@ impl Gate {
             ctx.in_flight = Some(self.fences.enter(session.grant.root.fs));
             self.check_token(&session).then_some(())?;
         }
+        let entry = files::entry_of(session.grant.root, &call);
         let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
+        if let Some(entry) = entry {
+            self.seen.note_answer(session.grant.root, entry, &answer);
+        }
         if is_unsearchable && let Answer::Done(Ok(Reply::ReadDir(listing)), _) = &mut answer {
             // A real inode number would open the file without a lookup.
             listing

@@ -217,7 +217,7 @@ impl Coherent {
         Coherent::new(files, tokio::time::Instant::now().into_std()).awaiting(mounts)
     }
 
-    fn frontend(&self) -> FsResult<&Frontend> {
+    pub(crate) fn frontend(&self) -> FsResult<&Frontend> {
         self.frontend.as_deref().ok_or(FsError::NotSupported)
     }
 

@@ -1,5 +1,6 @@
 //! Checks and rewrites a mount's calls. Whatever client a call names, it acts for the session's own.
 
+use super::files::FileUse;
 use super::sealing::Kind;
 use super::{Gate, MountUser, Session};
 use rpc::wire::{Answer, Call, LOCATE_FILES_MAX, RequestNote};
@@ -64,6 +65,12 @@ impl Gate {
                 // Buffered writes cannot be delayed, so they would escape the limit.
                 let is_limited = session.throttle.as_ref().is_some_and(|it| it.limits_bandwidth());
                 if session.grant.read_only || is_limited || self.unseal_file(session, file).is_err() {
+                    return refuse(Answer::WriteBehind(None));
+                }
+                // Otherwise the call is redirected.
+                if self.vfs.owners().owns(*file)
+                    && self.check_file(session, *file, FileUse::Other).await.is_err()
+                {
                     return refuse(Answer::WriteBehind(None));
                 }
             }

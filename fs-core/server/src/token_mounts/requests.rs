@@ -1,6 +1,8 @@
 //! Checks and rewrites a mount's VFS requests.
 
+use super::files::FileUse;
 use super::sealing::Kind;
+use super::subtree::is_whole_filesystem;
 use super::{Gate, MountUser, Session};
 use types::limits::GROUPS_MAX;
 use types::{AccessMask, Cred, FileId, FsError, SetAttr};
@@ -8,6 +10,13 @@ use vfs::*;
 
 /// Bounds the replies that the server keeps for one mount. A mount uses 64 channels, and as many for trees.
 const CHANNELS_MAX: u32 = 256;
+
+/// The server's numbers in a request; see [`Names`].
+struct Unsealed {
+    dirs: [Option<FileId>; 2],
+    files: [Option<FileId>; 2],
+    opens: [Option<OpenId>; 2],
+}
 
 /// The file whose open, data or modification time the request restores, if it does nothing else.
 fn restored_file(request: &Request) -> Option<FileId> {
@@ -71,12 +80,19 @@ impl Gate {
             TokenRule::Any(names) => (names, false),
             TokenRule::Writable(names) => (names, true),
         };
-        let dirs = self.unseal_names(session, names)?;
+        let Unsealed { dirs, files, opens } = self.unseal_names(session, names)?;
         if grant.read_only && writes {
             return Err(FsError::ReadOnly);
         }
         for dir in dirs.into_iter().flatten() {
             self.subtrees.check(&*self.vfs, grant.root, dir).await?;
+        }
+        if !is_whole_filesystem(grant.root) {
+            for (file, open) in files.into_iter().zip(opens) {
+                if let Some(file) = file {
+                    self.admit_file(session, request, file, open).await?;
+                }
+            }
         }
         match request {
             Request::Filesystem(wanted) if wanted.name != grant.filesystem => {
@@ -100,19 +116,46 @@ impl Gate {
         self.admit_context(session, ctx, request).await
     }
 
-    /// Replaces the mount's numbers by the server's, and returns the directories among them.
-    fn unseal_names(&self, session: &Session, names: Names<'_>) -> FsResult<[Option<FileId>; 2]> {
-        let Names { files, mut dirs, opens, client } = names;
-        for file in files.into_iter().flatten() {
+    /// Refuses a request for a file that has left the token's directory. The request names `open` with the file.
+    async fn admit_file(
+        &self,
+        session: &Session,
+        request: &Request,
+        file: FileId,
+        open: Option<OpenId>,
+    ) -> FsResult<()> {
+        let records = frontend::ClientRecords(self.vfs.frontend()?.clone());
+        if open.is_some_and(|open| records.file_of(open) == Some(file)) {
+            return Ok(());
+        }
+        match request {
+            // These end what the mount has begun while it had access.
+            Request::Commit(_) | Request::ReleaseOwner(_) => Ok(()),
+            Request::Link(_) => self.check_file(session, file, FileUse::Link).await,
+            _ if self.vfs.owners().owns(file) => self.check_file(session, file, FileUse::Other).await,
+            // Only the source's owner knows whether it is open. The mount falls back on reading the source.
+            Request::CloneRange(clone) if clone.to != file => {
+                let checked = self.check_file(session, file, FileUse::Other).await;
+                checked.map_err(|error| if error == FsError::Stale { FsError::NotSupported } else { error })
+            }
+            // The request is redirected to the file's owner.
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the mount's numbers by the server's, and returns those.
+    fn unseal_names(&self, session: &Session, names: Names<'_>) -> FsResult<Unsealed> {
+        let Names { mut files, mut dirs, mut opens, client } = names;
+        for file in files.iter_mut().flatten() {
             self.unseal_file(session, file)?;
         }
         for dir in dirs.iter_mut().flatten() {
             self.unseal_file(session, dir)?;
         }
-        for open in opens.into_iter().flatten() {
+        for open in opens.iter_mut().flatten() {
             session.sealer.unseal(Kind::Open, &mut open.0);
             // A much later tenure can reuse the ID.
-            if self.vfs.client_of(*open).is_some_and(|client| client != session.client) {
+            if self.vfs.client_of(**open).is_some_and(|client| client != session.client) {
                 return Err(FsError::BadOpen);
             }
         }
@@ -122,7 +165,11 @@ impl Gate {
             }
             *client = session.client;
         }
-        Ok(dirs.map(|dir| dir.copied()))
+        Ok(Unsealed {
+            dirs: dirs.map(|dir| dir.copied()),
+            files: files.map(|file| file.copied()),
+            opens: opens.map(|open| open.copied()),
+        })
     }
 
     async fn admit_context(&self, session: &Session, ctx: &mut Ctx, request: &Request) -> FsResult<()> {

@@ -10,6 +10,11 @@ use vfs::{Ctx, FsResult, LookupParent, Vfs};
 const TTL: Duration = Duration::from_secs(1);
 const CACHED_DIRECTORIES: usize = 16_384;
 
+/// Whether nothing can leave a token with this root.
+pub(super) fn is_whole_filesystem(root: FileId) -> bool {
+    root.ino == InodeId::ROOT && root.fs.is_live()
+}
+
 /// When each directory was last found below a root, by root and directory.
 pub(super) struct Subtrees(Cache<(FileId, FileId), Instant>);
 
@@ -20,7 +25,7 @@ impl Subtrees {
 
     /// Fails with [`FsError::Stale`] unless `dir` is `root` or below it. Both are of one filesystem.
     pub(super) async fn check(&self, vfs: &dyn Vfs, root: FileId, dir: FileId) -> FsResult<()> {
-        if root.ino == InodeId::ROOT && root.fs.is_live() {
+        if is_whole_filesystem(root) {
             return Ok(());
         }
         let (mut checked, mut walked, mut at) = (Instant::now(), Vec::new(), dir);

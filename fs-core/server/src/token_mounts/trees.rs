@@ -2,7 +2,9 @@
 //!
 //! The state machine confines a batch to the root and the numbers that the server has reserved.
 
+use super::files::FileUse;
 use super::sealing::Kind;
+use super::subtree::is_whole_filesystem;
 use super::{Gate, Session};
 use rpc::tree::{TreeAnswer, TreeCall};
 use std::collections::BTreeSet;
@@ -37,14 +39,21 @@ impl Gate {
             TreeCall::Apply(id, changes) => (id, &mut changes[..]),
         };
         session.sealer.unseal(Kind::Delegation, &mut id.0);
-        let mut all_dirs = BTreeSet::new();
+        let (mut all_dirs, mut by_number) = (BTreeSet::new(), BTreeSet::new());
         for (_, change) in changes {
             let (dirs, files) = change.inodes_mut();
+            let is_checked = dirs[0].is_none() && !is_whole_filesystem(session.grant.root);
             for dir in dirs.into_iter().flatten() {
                 self.unseal_plausible(session, dir)?;
                 all_dirs.insert(*dir);
             }
-            files.into_iter().flatten().try_for_each(|file| self.unseal_plausible(session, file))?;
+            for file in files.into_iter().flatten() {
+                self.unseal_plausible(session, file)?;
+                by_number.extend(is_checked.then_some(*file));
+            }
+        }
+        for file in by_number {
+            self.check_file(session, file, FileUse::Other).await?;
         }
         // A directory may have been moved out of the tree, and then out of the token's directory.
         for dir in all_dirs {

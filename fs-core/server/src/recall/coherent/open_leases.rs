@@ -173,6 +173,12 @@ pub(super) fn is_held_by_others(this: &Coherent, client: ClientId, file: FileId)
     this.open_leases.0.lock().leases.range(keys_of(file)).any(|(key, _)| key.1 != client)
 }
 
+/// Whether `client` may have opens of `file` that it has not reported, under a lease or a delegation.
+pub(crate) fn may_have_unreported_opens(this: &Coherent, client: ClientId, file: FileId) -> bool {
+    let is_leased = this.open_leases.0.lock().leases.contains_key(&(file, client));
+    is_leased || this.delegating.of_file(file).iter().any(|(holder, _)| *holder == client)
+}
+
 /// Whether a client has a lease.
 pub(crate) fn has_any(this: &Coherent, client: ClientId) -> bool {
     this.open_leases.0.lock().leases.keys().any(|key| key.1 == client)

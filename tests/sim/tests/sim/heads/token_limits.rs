@@ -158,6 +158,73 @@ async fn a_token_reaches_nothing_outside_its_directory() {
 }
 
 #[tokio::test]
+async fn a_file_that_leaves_the_directory_is_refused_unless_it_is_open() {
+    let cluster = Cluster::start().await;
+    let (top, files, ctx) = (cluster.root, cluster.files(), Ctx::new(Cred::root()));
+    let inside = cluster.directory(top, "inside").await;
+    let (sub, other) = (cluster.directory(inside, "sub").await, cluster.directory(inside, "other").await);
+    for text in ["moved", "open", "below"] {
+        cluster.file(inside, text, (0, 0), 0o666).await;
+    }
+    let file = cluster.file(top, "original", (0, 0), 0o666).await;
+    files.link(&ctx, Link { file, dir: inside, name: name("linked") }).await.unwrap();
+    let raw = cluster.raw(cluster.token(inside, Any, false)).await;
+    let number = async |text: &str| raw.lookup(raw.root, text).await.unwrap().file;
+    let (moved, open) = (number("moved").await, number("open").await);
+    let (below, linked) = (number("below").await, number("linked").await);
+    let read =
+        async |file: FileId| raw.ask(user(0), Read { file, open: None, offset: 0, length: 1 }).await.err();
+
+    let opened = raw.open(user(0), opening(open, READ_WRITE)).await.unwrap().open;
+    for (text, to_dir) in [("moved", top), ("open", top), ("below", sub), ("linked", other)] {
+        files.rename(&ctx, renaming(inside, text, to_dir)).await.unwrap();
+    }
+    assert_eq!(read(moved).await, Some(FsError::Stale));
+    for file in [open, below, linked] {
+        assert_eq!(read(file).await, None);
+    }
+    assert_eq!(raw.open(restoring(), opening(moved, READ_ONLY)).await.err(), Some(FsError::Stale));
+    let link = Link { file: open, dir: raw.root, name: name("back") };
+    assert_eq!(raw.ask(user(0), link).await.err(), Some(FsError::Stale));
+    raw.ask(user(0), Read { file: open, open: Some(opened), offset: 0, length: 1 }).await.unwrap();
+    raw.ask(user(0), Close { open: opened }).await.unwrap();
+    assert_eq!(read(open).await, Some(FsError::Stale));
+
+    // The inode then records no directory.
+    files.unlink(&ctx, Unlink { dir: top, name: name("original") }).await.unwrap();
+    assert_eq!(read(linked).await, None);
+    files.link(&ctx, Link { file, dir: top, name: name("original") }).await.unwrap();
+    files.unlink(&ctx, Unlink { dir: other, name: name("linked") }).await.unwrap();
+    assert_eq!(read(linked).await, Some(FsError::Stale));
+
+    files.rename(&ctx, renaming(inside, "sub", top)).await.unwrap();
+    eventually("the directory's file is refused", async || read(below).await == Some(FsError::Stale)).await;
+    files.rename(&ctx, renaming(top, "moved", inside)).await.unwrap();
+    assert_eq!(read(moved).await, None);
+}
+
+#[tokio::test]
+async fn a_file_of_another_owner_is_refused_once_it_leaves_the_directory() {
+    let (cluster, [first, inside, last]) = crate::heads::owners::start().await;
+    let (node, ctx) = (cluster.node(100).await, crate::heads::requests::of(0));
+    let file = cluster.file(first, "original", (0, 0), 0o666).await;
+    node.vfs.link(&ctx, Link { file, dir: inside, name: name("linked") }).await.unwrap();
+    cluster.file(last, "moved", (0, 0), 0o666).await;
+    node.vfs.rename(&ctx, renaming(last, "moved", inside)).await.unwrap();
+    let (vfs, dir) = cluster.mount(cluster.token(inside, Any, false)).await;
+    let chmod = async |file: FileId| {
+        let set = SetAttr { mode: Some(Mode(0o644)), ..SetAttr::default() };
+        vfs.setattr(&user(0), setting(file, set)).await.err()
+    };
+    for text in ["linked", "moved"] {
+        let file = vfs.lookup(&user(0), Lookup { dir, name: name(text) }).await.unwrap().attr.file;
+        assert_eq!(chmod(file).await, None);
+        node.vfs.rename(&ctx, renaming(inside, text, last)).await.unwrap();
+        eventually("the file is refused", async || chmod(file).await == Some(FsError::Stale)).await;
+    }
+}
+
+#[tokio::test]
 async fn guessing_inode_numbers_is_slow() {
     let cluster = Cluster::start().await;
     let raw = cluster.raw(cluster.token(cluster.root, Any, false)).await;
