@@ -4,6 +4,7 @@
 
 pub mod chunk;
 pub mod directory;
+mod disk_threads;
 pub mod footprint;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -24,6 +25,7 @@ pub mod synthetic;
 
 pub use chunk::{ChunkInfo, ChunkKey, Incarnation, Shape};
 pub use directory::{Devices, DriveDirectory, DriveIdentity, IdentityError};
+pub use disk_threads::DiskThreads;
 pub use service::{ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, Purpose, WriteChunk, Writer};
 pub use store::{ChunkStore, SplitGate};
 

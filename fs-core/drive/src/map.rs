@@ -9,10 +9,13 @@ mod compaction;
 mod dead;
 mod fence;
 #[cfg(test)]
+mod hangs;
+#[cfg(test)]
 mod large_tables;
 mod no_space;
 mod open;
 mod recent;
+mod resident;
 mod scrub;
 mod sealed;
 mod sealing;

@@ -1,6 +1,7 @@
 //! What a drive's maps are kept in: the LSM, or memory in a simulation.
 
 use super::{MapOpenError, StoreDamage, StoreTable};
+use crate::DiskThreads;
 use bytes::Bytes;
 use map::{MapError, OrderedMap, WriteSet};
 use std::sync::Arc;
@@ -32,8 +33,10 @@ pub(super) trait Copies: Send + Sync {
     /// See [`super::DriveMap::probe`].
     fn probe(&self) -> std::io::Result<()>;
 
-    /// See [`super::DriveMap::interrupt`].
-    fn interrupt(&self) {}
+    /// The threads for work that can reach the disk. A simulation has none.
+    fn disk(&self) -> Option<&DiskThreads> {
+        None
+    }
 
     /// See [`super::DriveMap::tables`].
     fn tables(&self) -> Vec<StoreTable> {

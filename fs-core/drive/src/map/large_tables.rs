@@ -49,10 +49,12 @@ fn a_key_costs_a_few_blocks_however_large_its_table_is() {
         map.persist().unwrap();
     }
     let random = SeededRandom::new(1);
+    // A single caller always gets the same disk thread.
+    let read_there = || drive.on_disk(|_| Ok(read_here())).unwrap();
     let bytes_for_each = || {
-        let before = read_here();
+        let before = read_there();
         (0..500).for_each(|_| drop(map.get(&key(1 + 2 * random.below(KEYS))).unwrap()));
-        (read_here() - before) / 500
+        (read_there() - before) / 500
     };
     let tables = dir.path().join("shards.4/0.1/tables");
     let deadline = Instant::now() + Duration::from_secs(120);

@@ -4,7 +4,9 @@ use super::cells::Copies;
 use super::fence::Fences;
 use super::tables::Tables;
 use super::{MapOpenError, MapOptions, ShardMap, StoreDamage, StoreTable};
+use crate::DiskThreads;
 use crate::directory::Keeper;
+use crate::disk_threads::NO_ANSWER;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -59,7 +61,7 @@ impl DriveMap {
             return Err(MapOpenError::Engine(format!("generation {generation} after {last}")));
         }
         let map = self.take(shard, generation)?;
-        self.copies.keep_new()?;
+        self.on_disk(|copies| copies.keep_new())?;
         Ok(map)
     }
 
@@ -70,7 +72,7 @@ impl DriveMap {
     pub fn keep_only(&self, shard: ShardId, kept: Option<&ShardMap>) -> Result<(), MapOpenError> {
         let kept = kept.map(ShardMap::generation);
         let gone = self.generations(shard).into_iter().filter(|generation| Some(*generation) != kept);
-        gone.into_iter().try_for_each(|generation| self.copies.delete(shard, generation))
+        gone.into_iter().try_for_each(|generation| self.delete(shard, generation))
     }
 
     /// As [`DriveMap::create`], but `current` stays writable until the shard's store is opened again.
@@ -86,9 +88,9 @@ impl DriveMap {
         if let Some(last) = self.generations(shard).into_iter().max().filter(|last| *last >= generation) {
             return Err(MapOpenError::Engine(format!("generation {generation} after {last}")));
         }
-        let map = ShardMap::new(self.copies.open(shard, generation)?, generation, current.pass());
-        self.copies.keep_new()?;
-        Ok(map)
+        let cells = self.on_disk(move |copies| copies.open(shard, generation))?;
+        self.on_disk(|copies| copies.keep_new())?;
+        Ok(ShardMap::new(cells, generation, current.pass()))
     }
 
     /// Deletes one generation of `shard`'s store.
@@ -96,7 +98,17 @@ impl DriveMap {
     /// # Errors
     /// Those of [`DriveMap::keep_only`].
     pub fn delete(&self, shard: ShardId, generation: u64) -> Result<(), MapOpenError> {
-        self.copies.delete(shard, generation)
+        self.on_disk(move |copies| copies.delete(shard, generation))
+    }
+
+    /// Runs `work` so that [`DriveMap::interrupt`] ends the wait for it.
+    pub(super) fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Copies) -> Result<T, MapOpenError> + Send + 'static,
+    ) -> Result<T, MapOpenError> {
+        let Some(disk) = self.copies.disk() else { return work(&*self.copies) };
+        let copies = self.copies.clone();
+        disk.run(move || work(&*copies)).unwrap_or_else(|| Err(MapOpenError::Engine(NO_ANSWER.to_owned())))
     }
 
     /// The generations of `shard` that are here.
@@ -113,7 +125,7 @@ impl DriveMap {
                 shard.0
             ))
         })?;
-        Ok(ShardMap::new(self.copies.open(shard, generation)?, generation, pass))
+        Ok(ShardMap::new(self.on_disk(move |copies| copies.open(shard, generation))?, generation, pass))
     }
 
     /// Waits for the operations in progress, closes all files and gives up the locks. Remaining handles and snapshots
@@ -128,17 +140,25 @@ impl DriveMap {
         self.copies.is_flushing()
     }
 
-    /// Makes one small change durable, to show that the disk answers. Blocks on the disk.
+    /// See [`DiskThreads::is_late`]. Does not wait for the disk.
+    #[must_use]
+    pub fn is_late(&self) -> bool {
+        self.copies.disk().is_some_and(DiskThreads::is_late)
+    }
+
+    /// Waits for late work, and makes one small change durable, to show that the disk answers. Blocks on the disk.
     ///
     /// # Errors
     /// Those of the file system.
     pub fn probe(&self) -> std::io::Result<()> {
+        self.copies.disk().into_iter().for_each(DiskThreads::wait_for_late);
         self.copies.probe()
     }
 
-    /// Lets the commits return that wait for flushes and merges now. They have taken effect.
+    /// Ends the calls that wait for the disk now, except a flush in [`ShardMap::persist`]. They fail, unless they are
+    /// commits that have taken effect.
     pub fn interrupt(&self) {
-        self.copies.interrupt();
+        self.copies.disk().into_iter().for_each(DiskThreads::interrupt);
     }
 
     /// The shards that have a map here.

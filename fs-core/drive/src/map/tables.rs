@@ -2,11 +2,14 @@
 
 use super::cells::{Cells, Copies, Stored};
 use super::dead::Last;
+use super::resident::NoFiles;
 use super::sealing::SealingCells;
 use super::tree::{self, CLOSED, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
 use super::{MapOpenError, MapOptions, StoreDamage, StoreTable, scrub, verify};
+use crate::DiskThreads;
 use crate::directory::Keeper;
+use crate::disk_threads::NO_ANSWER;
 use bytes::Bytes;
 use crypto::cluster_key::{self, ENVELOPE_FILE};
 use env::durable::{self, FileLock};
@@ -40,7 +43,10 @@ type Trees = BTreeMap<(ShardId, u64), Arc<Tree>>;
 /// All of a drive's tables.
 pub(super) struct Tables {
     dir: PathBuf,
+    /// Never held while the disk is used.
     copies: Arc<Mutex<Trees>>,
+    /// Held while a tree is opened or deleted.
+    changing: Mutex<()>,
     /// The deleted trees that may still be in use.
     deleted: Mutex<Vec<Weak<Tree>>>,
     workers: Arc<Workers>,
@@ -51,13 +57,13 @@ pub(super) struct Tables {
 pub(super) struct Common {
     pub(super) cache: Arc<Cache>,
     pub(super) files: Arc<DescriptorTable>,
+    pub(super) no_files: NoFiles,
+    pub(super) disk: DiskThreads,
     pub(super) last_for_dead: Last,
     /// Bytes that are in no table yet.
     pub(super) in_memory: AtomicU64,
     /// The flushes in progress.
     pub(super) flushes: AtomicU64,
-    /// Counts the calls of [`Copies::interrupt`].
-    pub(super) interrupts: AtomicU64,
     memtable_bytes: u64,
     failed: AtomicBool,
     /// The first damage found in each tree, by its directory.
@@ -144,10 +150,11 @@ impl Tables {
         let common = Arc::new(Common {
             cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
             files: Arc::new(DescriptorTable::new(options.open_files)),
+            no_files: NoFiles::new().map_err(io(dir))?,
+            disk: DiskThreads::default(),
             last_for_dead: Last::default(),
             in_memory: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
-            interrupts: AtomicU64::new(0),
             memtable_bytes: options.memtable_bytes,
             failed: AtomicBool::new(false),
             damage: Mutex::default(),
@@ -157,6 +164,7 @@ impl Tables {
         let tables = Tables {
             dir: dir.to_path_buf(),
             copies: Arc::default(),
+            changing: Mutex::default(),
             deleted: Mutex::default(),
             workers,
             common,
@@ -207,9 +215,9 @@ impl Tables {
     }
 
     /// The copy, opened or made when that is not done yet.
-    fn tree(&self, shard: ShardId, generation: u64) -> Result<Arc<Tree>, MapOpenError> {
-        let mut copies = self.copies.lock();
-        if let Some(tree) = copies.get(&(shard, generation)) {
+    pub(super) fn tree(&self, shard: ShardId, generation: u64) -> Result<Arc<Tree>, MapOpenError> {
+        let _changing = self.changing.lock();
+        if let Some(tree) = self.copies.lock().get(&(shard, generation)) {
             return Ok(tree.clone());
         }
         let locks =
@@ -219,7 +227,7 @@ impl Tables {
         let opened = catch_unwind(AssertUnwindSafe(|| Tree::open(path.clone(), self.common.clone(), locks)));
         let opened = opened.map_err(|_| verify::damaged(&path, "the engine panicked"))?;
         let tree = Arc::new(opened.map_err(|error| verify::classify(&path, &error))?);
-        copies.insert((shard, generation), tree.clone());
+        self.copies.lock().insert((shard, generation), tree.clone());
         Ok(tree)
     }
 }
@@ -265,22 +273,23 @@ impl Copies for Tables {
     }
 
     fn delete(&self, shard: ShardId, generation: u64) -> Result<(), MapOpenError> {
-        let mut copies = self.copies.lock();
-        if let Some(tree) = copies.get(&(shard, generation)) {
-            tree.delete().map_err(io(&self.dir))?;
-            let mut deleted = self.deleted.lock();
-            deleted.retain(|tree| tree.strong_count() > 0);
-            deleted.push(Arc::downgrade(tree));
-        }
-        let gone = copies.remove(&(shard, generation));
+        let changing = self.changing.lock();
+        let Some(tree) = self.copies.lock().get(&(shard, generation)).cloned() else { return Ok(()) };
+        tree.delete().map_err(io(&self.dir))?;
+        let mut deleted = self.deleted.lock();
+        deleted.retain(|tree| tree.strong_count() > 0);
+        deleted.push(Arc::downgrade(&tree));
+        drop(deleted);
+        self.copies.lock().remove(&(shard, generation));
+        drop(changing);
         // Its files may go with it.
-        drop(copies);
-        drop(gone);
+        drop(tree);
         Ok(())
     }
 
     fn release(&self) {
         *self.common.locks.lock() = None;
+        let _changing = self.changing.lock();
         let mut trees: Vec<_> = self.copies.lock().values().cloned().collect();
         trees.extend(self.deleted.lock().iter().filter_map(Weak::upgrade));
         trees.iter().for_each(|tree| tree.close());
@@ -300,8 +309,8 @@ impl Copies for Tables {
         directory.sync_all()
     }
 
-    fn interrupt(&self) {
-        self.common.interrupts.fetch_add(1, Ordering::Relaxed);
+    fn disk(&self) -> Option<&DiskThreads> {
+        Some(&self.common.disk)
     }
 
     fn tables(&self) -> Vec<StoreTable> {
@@ -339,11 +348,17 @@ impl Table {
     /// Has what the copy has in memory written to a table.
     fn begin_table(&self) -> Result<(), MapError> {
         self.tree.keep_pace()?;
-        self.tree.common.leave_space();
-        if let Some(memory) = self.tree.seal() {
-            self.workers.order(Order { tree: self.tree.clone(), memory: Some(memory) });
+        let tree = self.tree.clone();
+        let sealed = self.tree.common.disk.run(move || {
+            tree.common.leave_space();
+            tree.seal()
+        });
+        let outcome = if sealed.is_some() { Ok(()) } else { Err(MapError::Away(NO_ANSWER.to_owned())) };
+        // An interrupted seal still takes effect, and needs a flush too.
+        if !matches!(sealed, Some(None)) {
+            self.workers.order(Order { tree: self.tree.clone(), memory: sealed.flatten() });
         }
-        Ok(())
+        outcome
     }
 
     /// Call after a commit, which has left `own` bytes in memory.
@@ -367,41 +382,41 @@ impl Table {
 
 impl Stored for Table {
     fn mark(&self) -> Result<Option<Bytes>, MapError> {
-        self.tree.mark(LATEST)
+        self.tree.mark(LATEST, &self.tree.resident())
     }
 }
 
 impl OrderedMap for Table {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.tree.get(key, LATEST)
+        self.tree.get(key, LATEST, &self.tree.resident())
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.tree.scan((from, to), LATEST, false, visit)
+        self.tree.scan((from, to), LATEST, &self.tree.resident(), false, visit)
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.tree.scan((from, to), LATEST, true, visit)
+        self.tree.scan((from, to), LATEST, &self.tree.resident(), true, visit)
     }
 }
 
 impl Stored for Moment {
     fn mark(&self) -> Result<Option<Bytes>, MapError> {
-        self.tree.mark(self.at)
+        self.tree.mark(self.at, &self.resident)
     }
 }
 
 impl OrderedMap for Moment {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.tree.get(key, self.at)
+        self.tree.get(key, self.at, &self.resident)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.tree.scan((from, to), self.at, false, visit)
+        self.tree.scan((from, to), self.at, &self.resident, false, visit)
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.tree.scan((from, to), self.at, true, visit)
+        self.tree.scan((from, to), self.at, &self.resident, true, visit)
     }
 }
 
@@ -424,7 +439,7 @@ mod tests {
         let (waiting, begun) = (std::thread::spawn(move || tree.keep_pace()), Instant::now());
         while !waiting.is_finished() {
             assert!(begun.elapsed() < Duration::from_secs(60), "the commit still waits");
-            tables.interrupt();
+            tables.common.disk.interrupt();
             std::thread::sleep(Duration::from_millis(10));
         }
         assert!(matches!(waiting.join().unwrap(), Err(MapError::Away(_))));

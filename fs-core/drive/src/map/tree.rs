@@ -1,16 +1,20 @@
 //! One copy of a shard's map: an LSM tree in a folder of its own, without a journal.
 //!
 //! Each commit has a number. Who looks at one moment sees what has a lower one than the next commit had then.
+//!
+//! Reads and commits use only memory ([`Resident`]) on their caller's thread. The rest runs on a disk thread.
 
 use super::cell;
 use super::compaction::{Levels, OVERLAPPING_MAX, TABLE_BYTES};
 use super::dead::Dead;
 use super::no_space::{self, Attempt};
 use super::recent::Recent;
+use super::resident::{Bounds, CachedTables, Miss, Resident};
 use super::sealing::Sealing;
 use super::shard::{KEY_BYTES_MAX, MARK_KEY};
 use super::tables::{Common, Locks};
 use super::verify;
+use crate::disk_threads::NO_ANSWER;
 use bytes::Bytes;
 use env::durable;
 use lsm_tree::config::{
@@ -19,7 +23,8 @@ use lsm_tree::config::{
 };
 use lsm_tree::file::CURRENT_VERSION_FILE;
 use lsm_tree::{
-    AbstractTree, AnyTree, CompressionType, Config, Guard, Memtable, SeqNo, SequenceNumberCounter,
+    AbstractTree, AnyTree, CompressionType, Config, Guard, InternalValue, KvPair, Memtable, SeqNo,
+    SequenceNumberCounter, Slice, ValueType,
 };
 use map::{MapError, Visit, WriteSet};
 use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
@@ -39,6 +44,11 @@ const SEALED_MAX: usize = 4;
 
 /// A shorter value is copied: its block would stay in memory for it, which may have several times as many bytes.
 const SHARED_BYTES_MIN: usize = 4096;
+
+/// What a scan reads from the disk at once.
+const BATCH_KEYS_MIN: usize = 4;
+const BATCH_KEYS_MAX: usize = 1024;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// How long a commit waits for that before it looks whether the drive has failed.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -60,6 +70,8 @@ pub(super) struct Tree {
     /// Held by a commit: it goes to one table as a whole.
     writing: Mutex<()>,
     moments: Mutex<Moments>,
+    /// Held by [`Tree::publish`].
+    publishing: Mutex<()>,
     recent: Mutex<Recent>,
     /// For who waits until something was written or merged.
     turn: Mutex<()>,
@@ -81,6 +93,8 @@ struct Moments {
     /// The number of the next commit.
     now: SeqNo,
     held: BTreeMap<SeqNo, usize>,
+    /// What a moment reads that begins now.
+    resident: Arc<Resident>,
 }
 
 /// Whether the folder `path` has a whole copy: neither one that was never made to the end, nor a deleted one.
@@ -120,6 +134,8 @@ impl Tree {
             .open()?;
         let now = engine.get_highest_seqno().unwrap_or_default() + 1;
         numbers.fetch_max(now);
+        let tables = Arc::new(CachedTables::default().refreshed(&engine, &common.no_files));
+        let resident = Arc::new(Resident { memtables: vec![engine.active_memtable()], tables });
         Ok(Tree {
             open: RwLock::new(Some((engine, locks))),
             is_closing: AtomicBool::new(false),
@@ -127,7 +143,8 @@ impl Tree {
             path,
             numbers,
             writing: Mutex::default(),
-            moments: Mutex::new(Moments { now, held: BTreeMap::new() }),
+            moments: Mutex::new(Moments { now, held: BTreeMap::new(), resident }),
+            publishing: Mutex::default(),
             recent: Mutex::new(Recent::new(now)),
             turn: Mutex::default(),
             went_on: Condvar::new(),
@@ -147,22 +164,58 @@ impl Tree {
             .ok_or_else(|| MapError::Broken(CLOSED.to_owned()))
     }
 
+    pub(super) fn resident(&self) -> Arc<Resident> {
+        self.moments.lock().resident.clone()
+    }
+
+    fn change_resident(&self, change: impl FnOnce(&mut Resident)) {
+        let mut moments = self.moments.lock();
+        let mut next = Resident::clone(&moments.resident);
+        change(&mut next);
+        let before = std::mem::replace(&mut moments.resident, Arc::new(next));
+        // Freeing a memtable takes long.
+        drop(moments);
+        drop(before);
+    }
+
+    /// Shows the engine's current tables to readers, in place of the `flushed` oldest memtables. Blocks on the disk.
+    fn publish(&self, engine: &AnyTree, flushed: usize) {
+        let _publishing = self.publishing.lock();
+        let before = self.resident().tables.clone();
+        let tables = Arc::new(before.refreshed(engine, &self.common.no_files));
+        self.change_resident(|resident| {
+            debug_assert!(flushed <= resident.sealed_count(), "the active memtable is not flushed");
+            resident.memtables.truncate(resident.memtables.len() - flushed);
+            resident.tables = tables;
+        });
+    }
+
     /// Has `changes` and the mark in memory; says how many bytes the copy has there now.
     pub(super) fn commit(&self, changes: &WriteSet, mark: &[u8]) -> Result<u64, MapError> {
-        let engine = self.engine()?;
+        let _open = self.engine()?;
         let (mut added, mut removed) = (0, 0);
-        let _alone = self.writing.lock();
-        let number = self.numbers.next();
+        let _alone = self.common.disk.lock(&self.writing).ok_or_else(|| self.no_answer())?;
+        let (number, resident) = (self.numbers.next(), self.resident());
+        // The engine's own insertions take the lock under which it syncs its table list.
+        let active = &resident.memtables[0];
+        let insert = |key: &[u8], value: &[u8]| {
+            active.insert(InternalValue::from_components(
+                key,
+                cell::seal(key, value),
+                number,
+                ValueType::Value,
+            ))
+        };
         for (key, change) in changes.iter() {
             added += match change {
-                Some(value) => engine.insert(key, cell::seal(key, value), number).0,
+                Some(value) => insert(key, &value[..]).0,
                 None => {
                     removed += 1;
-                    engine.remove(key, number).0
+                    active.insert(InternalValue::new_tombstone(key, number)).0
                 }
             };
         }
-        let (last, own) = engine.insert(MARK_KEY, cell::seal(MARK_KEY, mark), number);
+        let (last, own) = insert(MARK_KEY, mark);
         self.recent.lock().committed(changes, number + 1);
         self.moments.lock().now = number + 1;
         self.dead.removed(removed);
@@ -183,16 +236,19 @@ impl Tree {
     /// Whether what was removed makes reads slow that a new table would make fast.
     pub(super) fn wants_table(&self) -> bool {
         self.dead.takes_turn(|| {
-            let engine = self.engine().ok()?;
-            (engine.sealed_memtable_count() == 0).then(|| engine.disk_space())
+            let resident = self.resident();
+            (resident.sealed_count() == 0).then_some(resident.tables.bytes)
         })
     }
 
-    /// What is in memory is to go to a table; later commits go elsewhere.
+    /// What is in memory is to go to a table; later commits go elsewhere. Blocks on the disk.
     pub(super) fn seal(&self) -> Option<Arc<Memtable>> {
         let _alone = self.writing.lock();
         self.dead.written();
-        self.engine().ok()?.rotate_memtable()
+        let engine = self.engine().ok()?;
+        let (sealed, active) = (engine.rotate_memtable()?, engine.active_memtable());
+        self.change_resident(|resident| resident.memtables.insert(0, active));
+        Some(sealed)
     }
 
     /// Waits while tables are written or merged too slowly for what comes.
@@ -200,16 +256,18 @@ impl Tree {
     /// # Errors
     /// [`MapError::Away`] if the wait is interrupted.
     pub(super) fn keep_pace(&self) -> Result<(), MapError> {
-        let interrupts = self.common.interrupts.load(Ordering::Relaxed);
+        let interrupts = self.common.disk.interrupts();
         let is_behind = || {
-            self.engine()
-                .map(|it| it.sealed_memtable_count() >= SEALED_MAX || it.l0_run_count() >= OVERLAPPING_MAX)
+            let resident = self.resident();
+            let is_behind =
+                resident.sealed_count() >= SEALED_MAX || resident.tables.overlapping >= OVERLAPPING_MAX;
+            self.engine().map(|_| is_behind)
         };
         let mut turn = self.turn.lock();
         while is_behind()? {
             self.check()?;
-            if self.common.interrupts.load(Ordering::Relaxed) != interrupts {
-                return Err(MapError::Away("the drive does not answer".to_owned()));
+            if self.common.disk.interrupts() != interrupts {
+                return Err(MapError::Away(NO_ANSWER.to_owned()));
             }
             self.went_on.wait_for(&mut turn, PATIENCE);
         }
@@ -241,8 +299,10 @@ impl Tree {
         let engine = self.engine()?;
         let turn = engine.get_flush_lock();
         self.common.check()?;
+        // A memtable that is sealed after this stays resident until the flush that its seal orders.
+        let sealed = self.resident().sealed_count();
         // Commits must not wait for space, which may never return.
-        let can_wait = engine.sealed_memtable_count() < SEALED_MAX;
+        let can_wait = sealed < SEALED_MAX;
         if self.lacks_space() {
             self.common.leave_space();
             if can_wait && self.free_bytes() <= self.in_memory.load(Ordering::Relaxed) {
@@ -261,6 +321,7 @@ impl Tree {
         // Nobody writes after an error, not even who waits for the turn.
         let bytes = written.map_err(broken).inspect_err(|error| self.common.fail(error))?.unwrap_or_default();
         self.lacks_space.store(false, Ordering::Relaxed);
+        self.publish(&engine, sealed);
         drop(turn);
         self.in_memory.fetch_sub(bytes, Ordering::Relaxed);
         self.common.in_memory.fetch_sub(bytes, Ordering::Relaxed);
@@ -298,6 +359,7 @@ impl Tree {
         }
         let merged = merged.map_err(|error| self.unreadable(&error));
         let has_more = merged.inspect_err(|error| self.common.fail(error))?;
+        self.publish(&engine, 0);
         self.forget();
         self.go_on();
         Ok(has_more)
@@ -308,8 +370,10 @@ impl Tree {
         self.common.leave_space();
         self.forget();
         let _merging = self.merging.lock();
-        let merged = self.engine()?.major_compact(TABLE_BYTES, self.first_moment());
+        let engine = self.engine()?;
+        let merged = engine.major_compact(TABLE_BYTES, self.first_moment());
         merged.map_err(|error| self.unreadable(&error)).inspect_err(|error| self.common.fail(error))?;
+        self.publish(&engine, 0);
         self.forget();
         self.go_on();
         Ok(())
@@ -351,11 +415,16 @@ impl Tree {
     }
 
     /// The value of `key` as it was `at` a moment.
-    pub(super) fn get(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
+    pub(super) fn get(
+        self: &Arc<Self>,
+        key: &[u8],
+        at: SeqNo,
+        resident: &Resident,
+    ) -> Result<Option<Bytes>, MapError> {
         if let Some(known) = self.recent.lock().get(key, at) {
             return Ok(known);
         }
-        let value = self.stored(key, at)?;
+        let value = self.stored(key, at, resident)?;
         // What is read at no moment may be from before or after any commit.
         if at != LATEST {
             self.recent.lock().read(key, value.as_ref(), at);
@@ -364,8 +433,8 @@ impl Tree {
     }
 
     /// The host's mark as it was `at` a moment.
-    pub(super) fn mark(&self, at: SeqNo) -> Result<Option<Bytes>, MapError> {
-        self.stored(MARK_KEY, at)
+    pub(super) fn mark(self: &Arc<Self>, at: SeqNo, resident: &Resident) -> Result<Option<Bytes>, MapError> {
+        self.stored(MARK_KEY, at, resident)
     }
 
     /// A failed read, with the path that names the drive.
@@ -380,10 +449,40 @@ impl Tree {
         cell::open(key, stored).map_err(|error| self.common.damaged(&self.path, &error))
     }
 
-    fn stored(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
-        let Some(cell) = self.engine()?.get(key, at).map_err(|e| self.unreadable(&e))? else {
-            return Ok(None);
+    fn no_answer(&self) -> MapError {
+        MapError::Broken(format!("{}: {NO_ANSWER}", self.path.display()))
+    }
+
+    /// Runs a read of the engine `at` a moment on a disk thread.
+    fn on_disk<T: Send + 'static>(
+        self: &Arc<Self>,
+        at: SeqNo,
+        read: impl FnOnce(&AnyTree) -> T + Send + 'static,
+    ) -> Result<T, MapError> {
+        // The engine must keep the moment's tables, also after an interrupted caller has dropped its own.
+        let moment = Moment::no_later_than(self.clone(), at);
+        let read = self.common.disk.run(move || {
+            let open = moment.tree.open.read_recursive();
+            open.as_ref().map(|(engine, _)| read(engine))
+        });
+        read.ok_or_else(|| self.no_answer())?.ok_or_else(|| MapError::Broken(CLOSED.to_owned()))
+    }
+
+    fn stored(
+        self: &Arc<Self>,
+        key: &[u8],
+        at: SeqNo,
+        resident: &Resident,
+    ) -> Result<Option<Bytes>, MapError> {
+        let _open = self.engine()?;
+        let cell = match resident.get(key, at) {
+            Ok(cell) => cell,
+            Err(Miss) => {
+                let key = Slice::from(key);
+                self.on_disk(at, move |engine| engine.get(key, at))?.map_err(|e| self.unreadable(&e))?
+            }
         };
+        let Some(cell) = cell else { return Ok(None) };
         let value = self.value(key, &cell)?;
         if value.len() < SHARED_BYTES_MIN {
             return Ok(Some(Bytes::copy_from_slice(value)));
@@ -394,25 +493,67 @@ impl Tree {
 
     /// Visits the keys from `from` to before `to` as they were `at` a moment, in order or backwards.
     pub(super) fn scan(
-        &self,
+        self: &Arc<Self>,
         (from, to): (&[u8], &[u8]),
         at: SeqNo,
+        resident: &Resident,
         is_back: bool,
         visit: &mut Visit<'_>,
     ) -> Result<(), MapError> {
         let Some(range) = range(from, to) else { return Ok(()) };
-        let engine = self.engine()?;
-        let mut cells = engine.range::<&[u8], _>(range, at, None);
-        let (begun, mut found) = (Instant::now(), 0);
-        while let Some(guard) = if is_back { cells.next_back() } else { cells.next() } {
+        let _open = self.engine()?;
+        let mut goes_on = |key: &[u8], cell: &[u8]| -> Result<bool, MapError> {
+            Ok(key == MARK_KEY || visit(key, self.value(key, cell)?))
+        };
+        let mut cells = resident.range(range, at);
+        let (begun, mut found, mut last) = (Instant::now(), 0, None);
+        while let Some(next) = if is_back { cells.next_back() } else { cells.next() } {
+            let Ok((key, cell)) = next else {
+                return self.scan_on_disk(range, last, at, is_back, &mut goes_on);
+            };
             found += 1;
-            let (key, stored) = guard.into_inner().map_err(|e| self.unreadable(&e))?;
-            if *key != *MARK_KEY && !visit(&key, self.value(&key, &stored)?) {
+            if !goes_on(&key, &cell)? {
                 break;
             }
+            last = Some(key);
         }
         self.dead.scanned(begun, found);
         Ok(())
+    }
+
+    /// The rest of a scan beyond the key `last`, in batches that grow, since most scans want only a few keys.
+    fn scan_on_disk(
+        self: &Arc<Self>,
+        range: Bounds<'_>,
+        mut last: Option<Slice>,
+        at: SeqNo,
+        is_back: bool,
+        goes_on: &mut impl FnMut(&[u8], &[u8]) -> Result<bool, MapError>,
+    ) -> Result<(), MapError> {
+        let (mut rest, mut count) = ((range.0.map(Slice::from), range.1.map(Slice::from)), BATCH_KEYS_MIN);
+        loop {
+            if let Some(last) = last.take() {
+                let (near, far) = if is_back { (&mut rest.1, range.0) } else { (&mut rest.0, range.1) };
+                if far == Bound::Included(&*last) {
+                    return Ok(());
+                }
+                *near = Bound::Excluded(last);
+            }
+            let bounds = rest.clone();
+            let (batch, has_more) =
+                self.on_disk(at, move |engine| read_batch(engine, bounds, at, is_back, count))?;
+            for next in batch {
+                let (key, cell) = next.map_err(|e| self.unreadable(&e))?;
+                if !goes_on(&key, &cell)? {
+                    return Ok(());
+                }
+                last = Some(key);
+            }
+            if !has_more {
+                return Ok(());
+            }
+            count = BATCH_KEYS_MAX.min(4 * count);
+        }
     }
 
     /// Waits for the operations in progress and drops the engine. Removes the files of a deleted tree.
@@ -426,10 +567,15 @@ impl Tree {
         for table in engine.current_version().iter_tables() {
             self.common.files.remove_for_table(&(engine.id(), table.id()).into());
         }
-        if self.is_deleted.load(Ordering::Relaxed)
-            && let Err(error) = remove(&self.path)
-        {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove a deleted metadata store replica; will retry at the next start");
+        if self.is_deleted.load(Ordering::Relaxed) {
+            // The last user may be a reader.
+            let path = self.path.clone();
+            self.common.disk.run(move || {
+                if let Err(error) = remove(&path) {
+                    tracing::warn!(path = %path.display(), %error, "cannot remove a deleted metadata store replica; will retry at the next start");
+                }
+                drop(open);
+            });
         }
     }
 }
@@ -457,16 +603,22 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 pub(super) struct Moment {
     pub(super) tree: Arc<Tree>,
     pub(super) at: SeqNo,
+    pub(super) resident: Arc<Resident>,
 }
 
 impl Moment {
     /// Now.
     pub(super) fn of(tree: Arc<Tree>) -> Moment {
+        Moment::no_later_than(tree, LATEST)
+    }
+
+    /// An earlier moment must be held already, and cannot be read through the `resident` of the result.
+    fn no_later_than(tree: Arc<Tree>, at: SeqNo) -> Moment {
         let mut moments = tree.moments.lock();
-        let at = moments.now;
+        let (at, resident) = (at.min(moments.now), moments.resident.clone());
         *moments.held.entry(at).or_default() += 1;
         drop(moments);
-        Moment { tree, at }
+        Moment { tree, at, resident }
     }
 }
 
@@ -482,7 +634,26 @@ impl Drop for Moment {
     }
 }
 
-type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+/// The first `count` cells of a range, and whether more may follow. An error is the last item, so that it fails only a
+/// scan that gets so far. Blocks on the disk.
+fn read_batch(
+    engine: &AnyTree,
+    range: (Bound<Slice>, Bound<Slice>),
+    at: SeqNo,
+    is_back: bool,
+    count: usize,
+) -> (Vec<lsm_tree::Result<KvPair>>, bool) {
+    let (mut cells, mut batch, mut bytes) = (engine.range::<Slice, _>(range, at, None), Vec::new(), 0);
+    while let Some(guard) = if is_back { cells.next_back() } else { cells.next() } {
+        let next = guard.into_inner();
+        bytes += next.as_ref().map_or(BATCH_BYTES_MAX, |(key, cell)| key.len() + cell.len());
+        batch.push(next);
+        if batch.len() >= count || bytes >= BATCH_BYTES_MAX {
+            return (batch, true);
+        }
+    }
+    (batch, false)
+}
 
 /// The range `from..to` in bounds that the engine can take; none where no key can be.
 fn range<'a>(from: &'a [u8], to: &'a [u8]) -> Option<Bounds<'a>> {
