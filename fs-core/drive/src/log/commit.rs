@@ -56,7 +56,10 @@ pub(super) async fn run(
                     for (done, result) in dones.into_iter().zip(results) {
                         done(result);
                     }
-                    since_purge += bytes as u64;
+                    // The empty writes of the watchdog must not wake an idle disk.
+                    if writes.iter().any(|(_, write)| *write != LogWrite::default()) {
+                        since_purge += bytes as u64;
+                    }
                     if since_purge >= options.file_bytes / 2 {
                         since_purge = 0;
                         poisoned = purge(&*store, &pressures);
