@@ -50,6 +50,8 @@ class Full(SickDrives):
 
 @long_run("alerts")
 class Frozen(SickDrives):
+    """A freeze blocks the writes of the log, the store and the watchdog's probe. It blocks no read."""
+
     def mount(self, disk):
         image = disk.parents[1] / "image"
         run("mkfs.ext4", "-q", image, "512M")

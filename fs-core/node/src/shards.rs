@@ -21,7 +21,7 @@ use tokio::sync::{OwnedRwLockWriteGuard, RwLock as AsyncRwLock, watch};
 use tokio::task::JoinSet;
 
 /// How long the reopening of a shard waits for the queued writes of a log that may hang.
-const LOG_BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+pub(crate) const LOG_BARRIER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// How long a pause waits for the commands in flight. The caller of one may itself wait for a shard that is paused.
 const PAUSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -208,6 +208,13 @@ impl Inner {
         (self.open_again(config, false).await.map_err(|error| error.to_string()), outcome)
     }
 
+    /// Whether any replica of `config` is withdrawn.
+    fn has_withdrawn(&self, config: &ShardConfig) -> bool {
+        let latest = self.latest.lock();
+        config.stores.iter().any(|store| latest.withdrawn.contains(&store.incarnation))
+            || config.log_replicas.iter().any(|log| latest.withdrawn.contains(&log.incarnation))
+    }
+
     /// Opens a shard that has just been closed. An attempt fails if its primary store does, so each store gets one.
     async fn open_again(&self, mut config: ShardConfig, is_joint: bool) -> Result<Arc<Shard>, MetadataError> {
         // A joint configuration is given up instead, because its new log replicas must be unused.
@@ -228,6 +235,10 @@ impl Inner {
                     let (shard, mut latest) = (Arc::new(shard), self.latest.lock());
                     (latest.shard, latest.status) = (Arc::downgrade(&shard), shard.status());
                     return Ok(shard);
+                }
+                Err(error) if !is_joint && self.has_withdrawn(&config) => {
+                    tracing::warn!(%error, "reopening a shard without a withdrawn drive");
+                    continue;
                 }
                 Err(error) if attempts > 1 => tracing::warn!(%error, "cannot reopen a shard; trying again"),
                 Err(error) => return Err(error),

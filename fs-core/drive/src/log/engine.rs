@@ -31,6 +31,10 @@ pub(super) trait Store: Send + Sync {
     fn mark(&self, shard: ShardId, mark: Mark) -> Result<Option<Bytes>, LogError>;
     fn shards(&self) -> Vec<ShardId>;
     fn bytes(&self) -> u64;
+    /// Whether [`Store::read`] can wait for a disk.
+    fn has_files(&self) -> bool {
+        false
+    }
     /// Creates, renames and deletes no file from now on.
     fn freeze(&self) {}
     /// Called after the last write. Blocks on the disk.
@@ -341,6 +345,10 @@ impl<F: FileSystem> Store for Files<F> {
 
     fn bytes(&self) -> u64 {
         self.engine.get_used_size() as u64
+    }
+
+    fn has_files(&self) -> bool {
+        true
     }
 
     fn freeze(&self) {

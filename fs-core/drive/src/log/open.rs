@@ -7,6 +7,7 @@ use super::shard::ShardLog;
 use super::synced::{self, Ends, MarkWriter, QUEUES};
 use super::watched::{Failed, Watched};
 use super::{LogError, LogOptions, Mark, verify};
+use crate::DiskThreads;
 use crate::headroom::Headroom;
 use env::Workers;
 use raft_engine::env::{DefaultFileSystem, FileSystem};
@@ -29,6 +30,7 @@ pub struct DriveLog {
     queue: mpsc::Sender<Request>,
     store: Arc<dyn Store>,
     pressures: Pressures,
+    disk: Arc<DiskThreads>,
 }
 
 impl DriveLog {
@@ -184,7 +186,7 @@ impl DriveLog {
         let (queue, receiver) = mpsc::channel(QUEUE);
         let pressures = Pressures::default();
         workers.start("log", commit::run(store.clone(), receiver, options, pressures.clone()))?;
-        Ok(DriveLog { queue, store, pressures })
+        Ok(DriveLog { queue, store, pressures, disk: Arc::default() })
     }
 
     /// The log of `shard`, empty when it is new here.
@@ -192,7 +194,13 @@ impl DriveLog {
     pub fn shard(&self, shard: ShardId) -> ShardLog {
         let mut pressures = self.pressures.lock().unwrap_or_else(PoisonError::into_inner);
         let pressure = pressures.entry(shard).or_default().clone();
-        ShardLog { shard, queue: self.queue.clone(), store: self.store.clone(), pressure }
+        ShardLog {
+            shard,
+            queue: self.queue.clone(),
+            store: self.store.clone(),
+            pressure,
+            disk: self.disk.clone(),
+        }
     }
 
     /// The shards that have a log here.

@@ -4,6 +4,8 @@ use super::commit::Request;
 use super::engine::Store;
 use super::record::{LogRecord, Mark};
 use super::{Done, LogError};
+use crate::DiskThreads;
+use crate::disk_threads::NO_ANSWER;
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -48,6 +50,7 @@ pub struct ShardLog {
     pub(super) queue: mpsc::Sender<Request>,
     pub(super) store: Arc<dyn Store>,
     pub(super) pressure: Arc<Notify>,
+    pub(super) disk: Arc<DiskThreads>,
 }
 
 impl ShardLog {
@@ -101,8 +104,20 @@ impl ShardLog {
     ///
     /// # Errors
     /// [`LogError::Damaged`] or [`LogError::UnknownVersion`]: an entry cannot be trusted.
+    /// [`LogError::Unreadable`] after an interruption.
     pub fn read(&self, from: u64, to: u64, bytes: usize) -> Result<Vec<LogRecord>, LogError> {
-        self.store.read(self.shard, from, to, bytes)
+        let (store, shard) = (self.store.clone(), self.shard);
+        let read = move || store.read(shard, from, to, bytes);
+        if !self.store.has_files() {
+            return read();
+        }
+        self.disk.run(read).unwrap_or_else(|| Err(LogError::Unreadable(NO_ANSWER.to_owned())))
+    }
+
+    /// The threads that read the drive's log, for all shards.
+    #[must_use]
+    pub fn disk(&self) -> &DiskThreads {
+        &self.disk
     }
 
     /// The value of `mark`.

@@ -14,6 +14,7 @@ use crate::replica_status::StatusTable;
 use crate::stores::{self, Shared, Stores};
 use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, log_replicas, raft};
 use bytes::Bytes;
+use drive::log::ShardLog;
 use env::answer_and_go_on;
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeMap;
@@ -158,7 +159,14 @@ pub(super) fn run(
     let ending = Ending(gate.clone());
     async move {
         let _ending = ending;
-        match start((config, mode), gate.clone(), (status_table, pending_transactions)).await {
+        let logs: Vec<ShardLog> = config.log_replicas.iter().map(|replica| replica.log.clone()).collect();
+        // Recovery may end anywhere, as in a crash. The tasks that it has spawned end with this thread.
+        let started = tokio::select! {
+            biased;
+            started = start((config, mode), gate.clone(), (status_table, pending_transactions)) => started,
+            () = any_interrupted(logs) => Err(stopped("the drive of a log replica hangs")),
+        };
+        match started {
             Ok(running) => {
                 gate.open();
                 let _ = opened.send(Ok((running.stores.shared(), running.replica.clone())));
@@ -170,6 +178,14 @@ pub(super) fn run(
             }
         }
     }
+}
+
+/// Waits until the node gives up the drive of one of `logs`.
+async fn any_interrupted(logs: Vec<ShardLog>) {
+    if logs.is_empty() {
+        std::future::pending::<()>().await;
+    }
+    futures_util::future::select_all(logs.iter().map(|log| Box::pin(log.disk().interrupted()))).await;
 }
 
 async fn start(

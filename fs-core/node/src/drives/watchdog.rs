@@ -1,10 +1,10 @@
 //! Withdraws a drive of a single node from the metadata when it hangs or its file system is full, provided that the
 //! other drives suffice.
 //!
-//! Requests pay nothing for this. When a log write or a flush lasts from one check to the next, all drives with
-//! metadata are probed. A drive *hangs* if all of this holds:
+//! Requests pay nothing for this. When a log write, a flush or a read lasts from one check to the next, all drives
+//! with metadata are probed. A drive *hangs* if all of this holds:
 //!
-//! - That write and the probe are both overdue.
+//! - That operation and the probe are both overdue.
 //! - It has finished no chunk write meanwhile, so it is not just busy.
 //! - Enough drives on other file systems have answered two later probes, so the machine is not just slow.
 //!
@@ -18,7 +18,7 @@ use super::{DriveManager, DriveSet};
 use crate::bays::{Bay, OpenDrive};
 use crate::headrooms::{Headrooms, Need};
 use crate::shards;
-use drive::log::LogWrite;
+use drive::log::{LogWrite, ShardLog};
 use futures_util::FutureExt;
 use metadata::ReplicaStatus;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,11 +51,11 @@ pub(crate) struct Watchdog {
 struct Watch {
     /// Its file system. The headrooms forget that when a part of the drive fails.
     device: Option<u64>,
-    /// An empty write, which ends when the log has finished the writes before it.
+    /// An empty write, which ends when the log has finished the writes before it. It does not reach the disk.
     barrier: Option<JoinHandle<()>>,
-    /// How many checks in a row have seen this barrier, and a flush, while the number of `chunks` stayed the same.
+    /// How many checks in a row have seen this barrier, and a flush or a late read, while `chunks` stayed the same.
     log_checks: u64,
-    flush_checks: u64,
+    other_checks: u64,
     chunks: u64,
     /// The probe in progress, and the check that started it.
     probe: Option<(u64, JoinHandle<bool>)>,
@@ -77,30 +77,30 @@ impl Watch {
     }
 
     /// Brings [`Watch::stall`] up to date.
-    fn observe_writes(&mut self, set: &DriveSet, drive: DriveId, open: &OpenDrive) {
+    fn observe(&mut self, open: &OpenDrive, log: Option<ShardLog>) {
         let chunks = open.chunks.stat().chunks;
+        let is_waiting = open.map.is_flushing()
+            || open.map.is_late()
+            || log.as_ref().is_some_and(|log| log.disk().is_late());
         if std::mem::replace(&mut self.chunks, chunks) != chunks {
-            (self.log_checks, self.flush_checks) = (0, 0);
+            (self.log_checks, self.other_checks) = (0, 0);
         }
         if self.barrier.as_ref().is_none_or(JoinHandle::is_finished) {
-            let placement = set.layout.log_replicas.iter().find(|at| at.drive == drive);
-            let shard = set.layout.slots.runs().next().map(|(_, _, shard)| shard);
-            let log = placement.zip(shard).and_then(|(at, shard)| open.log_replica(shard, at.since));
-            self.barrier = log.map(|replica| {
+            self.barrier = log.map(|log| {
                 env::spawn(async move {
                     // The shards notice a log that has failed.
-                    let _ = replica.log.write_durably(LogWrite::default()).await;
+                    let _ = log.write_durably(LogWrite::default()).await;
                 })
             });
             self.log_checks = 0;
         }
         self.log_checks += 1;
-        self.flush_checks = if open.map.is_flushing() { self.flush_checks + 1 } else { 0 };
+        self.other_checks = if is_waiting { self.other_checks + 1 } else { 0 };
     }
 
-    /// The checks since the drive began a write of metadata, or last finished a write of chunks.
+    /// The checks since the drive began a read or write of metadata, or last finished a write of chunks.
     fn stall(&self) -> u64 {
-        self.log_checks.max(self.flush_checks).saturating_sub(1)
+        self.log_checks.max(self.other_checks).saturating_sub(1)
     }
 
     /// The age of the probe in progress, or 0.
@@ -112,6 +112,12 @@ impl Watch {
 /// The bays whose drives are open.
 fn open_drives(set: &DriveSet) -> impl Iterator<Item = (&Bay, &Arc<OpenDrive>)> {
     set.bays.iter().filter_map(|bay| Some((bay, bay.open.as_ref().ok()?)))
+}
+
+/// The log of any shard on a drive. All shards share its queue and its threads.
+fn any_log(set: &DriveSet, open: &OpenDrive) -> Option<ShardLog> {
+    let (_, _, shard) = set.layout.slots.runs().next()?;
+    Some(open.log_replica(shard, 0)?.log)
 }
 
 impl Watchdog {
@@ -170,6 +176,9 @@ impl Watchdog {
         shards::withdraw(&self.manager.shards, &withdrawn);
         for open in hung {
             open.map.interrupt();
+            if let Some(log) = any_log(&set, open) {
+                log.disk().interrupt();
+            }
         }
         // Last, or the shards could be reopened without these drives.
         for drive in recovered {
@@ -183,14 +192,16 @@ impl Watchdog {
         self.watches.retain(|drive, _| present.contains(drive));
         set.withdrawals.drives.lock().retain(|drive, _| present.contains(drive));
         let devices: BTreeSet<u64> = self.watches.values().filter_map(|watch| watch.device).collect();
-        let mut is_any_late = false;
+        // A log that moves is filled on a drive that has no metadata yet.
+        let (mut is_any_late, is_changing) = (false, self.manager.changing.try_lock().is_err());
         for (bay, open) in open_drives(set) {
             let watch = self.watches.entry(bay.drive).or_default();
             watch.device = self.headrooms.device(bay.drive).or(watch.device);
             watch.collect_probe();
             // Drives on one file system hang together.
             if devices.len() > 1 {
-                watch.observe_writes(set, bay.drive, open);
+                let may_have_log = is_changing || set.layout.has_metadata(bay.drive);
+                watch.observe(open, may_have_log.then(|| any_log(set, open)).flatten());
                 is_any_late |= watch.stall() > 0 && set.withdrawal(bay.drive).is_none();
             }
             let is_good = watch.delay(self.now) < OVERDUE_CHECKS / 2 && !self.headrooms.is_full(bay.drive);
@@ -201,11 +212,19 @@ impl Watchdog {
         }
         for (bay, open) in open_drives(set) {
             let watch = self.watches.entry(bay.drive).or_default();
-            let is_wanted =
-                set.withdrawal(bay.drive).is_some() || is_any_late && set.layout.has_metadata(bay.drive);
+            let is_wanted = set.withdrawal(bay.drive).is_some()
+                || watch.stall() > 0
+                || is_any_late && set.layout.has_metadata(bay.drive);
             if is_wanted && watch.probe.is_none() {
                 let (map, workers) = (open.map.clone(), self.manager.settings.platform.workers());
-                watch.probe = Some((self.now, workers.blocking(move || map.probe().is_ok())));
+                let log = any_log(set, open);
+                let probe = workers.blocking(move || {
+                    if let Some(log) = log {
+                        log.disk().wait_for_late();
+                    }
+                    map.probe().is_ok()
+                });
+                watch.probe = Some((self.now, probe));
             }
         }
     }

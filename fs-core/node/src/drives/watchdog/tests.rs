@@ -115,6 +115,34 @@ async fn each_hung_store_is_withdrawn_in_turn_and_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reopening_goes_on_without_a_log_that_hangs_in_its_recovery() {
+    let mut fixture = Fixture::start([0, 1, 2]).await;
+    let manager = fixture.watchdog.manager.clone();
+    let log = any_log(&manager.current(), manager.current().bays[2].open.as_ref().unwrap()).unwrap();
+    // The log's thread runs this callback, and is blocked until the sender is dropped.
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (blocks, is_blocked) = oneshot::channel();
+    let block: drive::log::Done = Box::new(move |_| {
+        blocks.send(()).unwrap();
+        let _ = released.recv();
+    });
+    log.write(LogWrite::default(), block).await.unwrap();
+    is_blocked.await.unwrap();
+    fixture.hang(&[2]);
+    // Recovery will have to copy these entries to the log.
+    raise_all(&manager).await;
+    let reopening = fixture.reopen();
+    tokio::time::sleep(shards::LOG_BARRIER_TIMEOUT + Duration::from_secs(1)).await;
+    fixture.check_until("the reopening", |_| reopening.is_finished()).await;
+    reopening.await.unwrap().unwrap();
+    assert_eq!(fixture.withdrawn(), [(DriveId(2), Withdrawal::Hung)]);
+    raise_all(&manager).await;
+    drop((release, log));
+    fixture.hang(&[]);
+    manager.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_drive_stays_while_it_finishes_writes_of_chunks() {
     let mut fixture = Fixture::start([0, 1, 2]).await;
     let (open, reopening) = fixture.hang_first().await;
