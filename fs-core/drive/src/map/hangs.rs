@@ -1,4 +1,4 @@
-//! A store whose disk hangs, and reads that find only some blocks in the cache.
+//! A store whose disk hangs or has a bad block, and reads that find only some blocks in the cache.
 
 use super::cells::Copies;
 use super::tables::Tables;
@@ -9,6 +9,7 @@ use env::{Random, SeededRandom};
 use lsm_tree::AbstractTree;
 use map::{MapError, MemoryMap, OrderedMap, OrderedMapMut, WriteSet};
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::thread;
@@ -19,6 +20,10 @@ fn put(store: &ShardMap, key: &[u8], bytes: usize) -> Result<(), MapError> {
     let mut changes = WriteSet::default();
     changes.record(key, Some(Bytes::from(vec![7; bytes])));
     store.commit(&changes, b"mark")
+}
+
+fn first_table(drive: &Path) -> PathBuf {
+    fs::read_dir(drive.join(COPIES).join("0.1/tables")).unwrap().next().unwrap().unwrap().path()
 }
 
 fn wait_until(what: &str, holds: impl Fn() -> bool) {
@@ -55,8 +60,7 @@ fn a_read_that_hangs_is_interrupted_and_holds_up_no_other() {
     store.persist().unwrap();
     put(&store, b"new", 1).unwrap();
     // No read has opened the table yet. Opening a FIFO blocks until it has a writer.
-    let table =
-        fs::read_dir(dir.path().join(COPIES).join("0.1/tables")).unwrap().next().unwrap().unwrap().path();
+    let table = first_table(dir.path());
     fs::remove_file(&table).unwrap();
     assert!(Command::new("mkfifo").arg(&table).status().unwrap().success());
 
@@ -101,6 +105,24 @@ fn reads_and_commits_go_on_while_a_switch_of_tables_hangs() {
     drive.probe().unwrap();
     store.persist().unwrap();
     assert_eq!(listed(&store, b"a", b"z", false).len(), 3 + usize::from(is_committed));
+}
+
+#[test]
+fn a_merge_that_meets_a_bad_block_leaves_the_store_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let drive = DriveMap::open(dir.path(), &MapOptions::default()).unwrap();
+    let store = copy_of(&drive, ShardId(0));
+    let add_table = |key: u8| put(&store, &[key], 10_000).and_then(|()| store.persist()).unwrap();
+    add_table(1);
+    let table = first_table(dir.path());
+    let mut content = fs::read(&table).unwrap();
+    content[5_000] ^= 1;
+    fs::write(&table, content).unwrap();
+    (2..=4).for_each(add_table);
+    wait_until("the merge", || !drive.damage().is_empty());
+    add_table(5);
+    assert!(!drive.has_failed());
+    assert!(store.get(&[1]).is_err() && store.get(&[2]).unwrap().is_some());
 }
 
 #[test]

@@ -350,9 +350,15 @@ impl Tree {
         let (attempt, merging) = (Attempt::begin(&engine, &self.path), self.merging.lock());
         let merged = levels.merge_next(self.free_bytes(), self.first_moment());
         drop(merging);
-        if can_wait && merged.as_ref().is_err_and(no_space::is_cause) {
+        // The intact tables of a damaged store stay in use, since it may be the only copy.
+        if can_wait
+            && let Err(error) = &merged
+            && (no_space::is_cause(error) || verify::is_damage(error))
+        {
             let _no_flush = engine.get_flush_lock();
             if attempt.undo_merge() {
+                // This records any damage.
+                drop(self.unreadable(error));
                 // The next flush orders the merge again.
                 return Ok(false);
             }

@@ -413,7 +413,11 @@ impl Running {
         let screening = self.raft.with_state_machine(move |applier: &mut Applier| {
             Box::pin(async move { applier.screen(batch).await })
         });
-        let screened = screening.await.map_err(stopped)?;
+        let mut screened = screening.await.map_err(stopped)?;
+        if let Some(why) = screened.unreadable.take() {
+            // In the log, the batch would stop the shard again at every start.
+            return Err(why);
+        }
         let written = self.raft.client_write(screened.batch.clone()).await.map_err(stopped)?;
         Ok(Some(screened.replies(written.data)))
     }

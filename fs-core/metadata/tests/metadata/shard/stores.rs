@@ -192,6 +192,26 @@ async fn a_copy_whose_transactions_cannot_be_read_keeps_no_shard_from_opening() 
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_meets_damage_in_the_only_store_prevents_no_later_start() {
+    let (cluster, key) = (Cluster::new(1, 100_000), |n: u64| [&b"k"[..], &n.to_be_bytes()].concat());
+    for run in 0..3 {
+        let (logs, stores, shard) = cluster.open(&[0]).await;
+        let shard = shard.unwrap();
+        for n in [70, 71].into_iter().filter(|_| run == 0) {
+            shard.submit(add(&key(n), n)).await.unwrap();
+        }
+        assert_eq!(total(&shard.view().unwrap(), &key(70)), 70);
+        assert_eq!(shard.submit(add(&key(71), 1)).await.is_ok(), run == 0);
+        assert_eq!(shard.close().await.is_ok(), run == 0);
+        drop((shard, stores));
+        close(logs).await;
+        if run == 0 {
+            change_value(&cluster, 0, None);
+        }
+    }
+}
+
 /// Adds 1 until nothing of the present log is needed any more; how often.
 async fn add_until_purged(shard: &Shard, drive: &DriveLog) -> u64 {
     let log = drive.shard(ID);
