@@ -145,7 +145,7 @@ pub struct Integrity {
 }
 
 /// A damaged metadata replica on a drive, or the reason why a drive is not in use.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DriveFault {
     /// The drive's number.
     pub drive: u32,
@@ -153,6 +153,12 @@ pub struct DriveFault {
     pub reason: String,
     /// Whether the replica has been refilled from other drives.
     pub repaired: bool,
+    /// Whether the fault is damage in a metadata store that is still in use.
+    #[serde(default)]
+    pub in_use: bool,
+    /// Whether the fault is a full file system.
+    #[serde(default)]
+    pub full: bool,
 }
 
 /// `plexus status`.

@@ -1,7 +1,7 @@
 //! The rules that turn what the monitor observes into alerts. They do no I/O and read no clock.
 
 use admin::{Alert, Drive, DriveHealth, DriveState, Health, Severity, Status};
-use node::cluster_node::{DriveReport, GroupOutage};
+use node::cluster_node::GroupOutage;
 use std::time::Duration;
 use telemetry::thresholds;
 
@@ -76,7 +76,7 @@ impl StorageRules {
             self.damage_until = now + DAY_SECONDS;
         }
         self.damage_found = found;
-        let in_use = status.drive_faults.iter().find(|fault| fault.reason.ends_with(DriveReport::IN_USE));
+        let in_use = status.drive_faults.iter().find(|fault| fault.in_use);
         let since = self.unrepaired_since.unwrap_or(now);
         self.unrepaired_since = in_use.map(|_| since);
         let is_stuck = status.failures_left.metadata == 0 || now - since >= REBUILD_SECONDS;
@@ -100,8 +100,8 @@ fn protection(status: &Status) -> Option<Alert> {
     match status.health {
         Health::Healthy => None,
         Health::Degraded => {
-            let is_full = status.capacity.metadata_left == Some(0)
-                || status.drive_faults.iter().any(|it| it.reason.ends_with(" is full"));
+            let is_full =
+                status.capacity.metadata_left == Some(0) || status.drive_faults.iter().any(|it| it.full);
             let cause =
                 if is_full { "the file system under a drive is full" } else { "protection is reduced" };
             let mut conditions = status.cluster.iter().flat_map(|cluster| &cluster.node_conditions);
@@ -264,9 +264,8 @@ mod tests {
     #[test]
     fn a_damaged_store_that_is_not_replaced_is_critical() {
         let (mut rules, mut status) = (StorageRules::default(), healthy());
-        let reason = format!("table 0 is bad{}", DriveReport::IN_USE);
         status.integrity.found = 1;
-        status.drive_faults.push(admin::DriveFault { drive: 0, reason, repaired: false });
+        status.drive_faults.push(admin::DriveFault { in_use: true, ..admin::DriveFault::default() });
         let over_time = [0, REBUILD_SECONDS, 2 * DAY_SECONDS].map(|now| kinds(rules.check(&status, now)));
         assert_eq!(over_time, ["damage_found", "damage_found!", "damage_found!"]);
         status.failures_left.metadata = 0;

@@ -144,10 +144,13 @@ impl OwnerAdmin {
                 drive: drive_number(drive.id),
                 reason: reason.clone(),
                 repaired,
+                ..DriveFault::default()
             };
             for reason in &drive.damage {
-                let is_in_use = reason.ends_with(node::cluster_node::DriveReport::IN_USE);
-                faults.push(fault(reason, is_redundant && drive.can_vote && !is_in_use));
+                // The reports of nodes have no field for this.
+                let in_use = reason.ends_with(node::cluster_node::DriveReport::IN_USE);
+                faults
+                    .push(DriveFault { in_use, ..fault(reason, is_redundant && drive.can_vote && !in_use) });
             }
             faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
         }
@@ -161,7 +164,7 @@ impl OwnerAdmin {
             if report.failed_voter == Some(voter.id) || !can_vote {
                 let reason =
                     format!("the voter of node {node} has failed, so its metadata replica is out of service");
-                faults.push(DriveFault { drive: drive_number(voter.drive), reason, repaired: false });
+                faults.push(DriveFault { drive: drive_number(voter.drive), reason, ..DriveFault::default() });
             }
         }
         // Unchecked nodes take the redundancy away, but nothing is known to be lost because of them.
@@ -173,7 +176,7 @@ impl OwnerAdmin {
         for drive in drives().filter(|drive| observed.unchecked.contains(&node_of_drive(drive.id))) {
             if drive.serves() && map.drive(drive.id).is_some() {
                 let reason = "its node has started, and its chunks are being checked".to_owned();
-                faults.push(DriveFault { drive: drive_number(drive.id), reason, repaired: false });
+                faults.push(DriveFault { drive: drive_number(drive.id), reason, ..DriveFault::default() });
             }
         }
         let counters = repair::integrity::counters(self.ownership.store(), self.ownership.owners()).await;

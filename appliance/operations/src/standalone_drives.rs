@@ -36,11 +36,18 @@ pub(crate) async fn storage(
         directories.iter().map(|path| metadata_bytes(path)).sum::<std::io::Result<u64>>()
     });
     let metadata = metadata.await.unwrap_or_else(|error| Err(error.into()));
-    let report = |DriveFault { drive, reason, repaired }| admin::DriveFault { drive, reason, repaired };
+    let report = |DriveFault { drive, reason, repaired, in_use }| admin::DriveFault {
+        drive,
+        reason,
+        repaired,
+        in_use,
+        full: false,
+    };
     let full = current.bays.iter().filter(|bay| headrooms.is_full(bay.drive)).map(|bay| admin::DriveFault {
         drive: u32::from(bay.number),
         reason: format!("the file system of {} is full", bay.path.display()),
-        repaired: false,
+        full: true,
+        ..admin::DriveFault::default()
     });
     Ok(StorageStatus {
         parity: current.layout.map.scheme.parity(),

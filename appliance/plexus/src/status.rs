@@ -83,7 +83,7 @@ fn reason(status: &Status) -> Option<String> {
             "a voter has failed; see the drive below".to_owned()
         }
         _ if status.capacity.metadata_left == Some(0) => "the file system under a drive is full".to_owned(),
-        _ if status.drive_faults.iter().any(|it| it.reason.ends_with(" is full")) => {
+        _ if status.drive_faults.iter().any(|it| it.full) => {
             "the file system under a drive is full".to_owned()
         }
         _ if work == Some(admin::WorkKind::Reencode) => {
@@ -326,7 +326,7 @@ mod tests {
         status.drive_faults.push(DriveFault {
             drive: 3,
             reason: "out of service".to_owned(),
-            repaired: false,
+            ..DriveFault::default()
         });
         let summary = text(&status, false);
         for line in [

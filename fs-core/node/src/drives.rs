@@ -85,6 +85,8 @@ pub struct DriveFault {
     pub reason: String,
     /// The replica has been refilled from other drives.
     pub repaired: bool,
+    /// The fault is damage in a metadata store that is still in use.
+    pub in_use: bool,
 }
 
 /// Why the drives were not changed.

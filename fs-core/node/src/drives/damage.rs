@@ -78,13 +78,20 @@ impl DriveManager {
         let mut faults = Vec::new();
         for bay in &current.bays {
             let drive = u32::from(bay.number);
-            let fault = |reason: &String, repaired| DriveFault { drive, reason: reason.clone(), repaired };
+            let fault = |reason: &String, repaired| DriveFault {
+                drive,
+                reason: reason.clone(),
+                repaired,
+                in_use: false,
+            };
             faults.extend(bay.damage.iter().map(|reason| fault(reason, is_redundant && bay.is_healthy())));
             let has_moved = current.layout.store_replicas.iter().all(|at| at.drive != bay.drive);
             for damage in bay.store_damage() {
                 let is_replaced = damage.is_deleted || has_moved;
                 let state = if is_replaced { "" } else { DriveReport::IN_USE };
-                faults.push(fault(&format!("{}{state}", damage.reason), is_redundant && is_replaced));
+                let reason = format!("{}{state}", damage.reason);
+                faults
+                    .push(DriveFault { in_use: !is_replaced, ..fault(&reason, is_redundant && is_replaced) });
             }
             faults.extend(current.hang_fault(bay.drive).map(|reason| fault(&reason, false)));
             faults.extend(bay.open.as_ref().err().map(|reason| fault(reason, false)));
