@@ -103,6 +103,7 @@ fn reads_and_commits_go_on_while_a_switch_of_tables_hangs() {
 
     drop(switching);
     drive.probe().unwrap();
+    wait_until("the flush of the late seal", || tree.resident().sealed_count() == 0);
     store.persist().unwrap();
     assert_eq!(listed(&store, b"a", b"z", false).len(), 3 + usize::from(is_committed));
 }
@@ -143,7 +144,7 @@ fn reads_are_right_whichever_blocks_are_cached() {
             changes.record(&key, change);
         }
         store.commit(&changes, b"mark").unwrap();
-        if round % 3 > 0 {
+        if !round.is_multiple_of(3) {
             store.persist().unwrap();
         }
         for (snapshot, model) in [before, (store.snapshot(), model.clone())] {

@@ -348,17 +348,15 @@ impl Table {
     /// Has what the copy has in memory written to a table.
     fn begin_table(&self) -> Result<(), MapError> {
         self.tree.keep_pace()?;
-        let tree = self.tree.clone();
-        let sealed = self.tree.common.disk.run(move || {
+        let (tree, workers) = (self.tree.clone(), self.workers.clone());
+        // The job orders the flush itself, because it may seal long after an interrupted caller has left.
+        let seal = move || {
             tree.common.leave_space();
-            tree.seal()
-        });
-        let outcome = if sealed.is_some() { Ok(()) } else { Err(MapError::Away(NO_ANSWER.to_owned())) };
-        // An interrupted seal still takes effect, and needs a flush too.
-        if !matches!(sealed, Some(None)) {
-            self.workers.order(Order { tree: self.tree.clone(), memory: sealed.flatten() });
-        }
-        outcome
+            if let Some(sealed) = tree.seal() {
+                workers.order(Order { tree, memory: Some(sealed) });
+            }
+        };
+        self.tree.common.disk.run(seal).ok_or_else(|| MapError::Away(NO_ANSWER.to_owned()))
     }
 
     /// Call after a commit, which has left `own` bytes in memory.
