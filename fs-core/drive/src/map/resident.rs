@@ -109,7 +109,7 @@ impl CachedTables {
         };
         let (version, mut runs) = (engine.current_version(), Vec::new());
         for run in version.iter_levels().flat_map(|level| level.iter()) {
-            runs.push(run.iter().map(&cached).collect::<Vec<_>>());
+            runs.push(run.iter().map(cached).collect::<Vec<_>>());
         }
         let overlapping = version.level(0).map_or(0, |level| level.run_count());
         let bytes = version.iter_tables().map(|table| table.metadata.file_size).sum();
@@ -160,6 +160,7 @@ impl Resident {
         at: SeqNo,
     ) -> impl DoubleEndedIterator<Item = Result<(Slice, Slice), Miss>> + use<'a> {
         let keys = (range.0.map(Slice::from), range.1.map(Slice::from));
+        // Errors must pass, or a miss would look like the end of a table.
         let is_visible = move |entry: &lsm_tree::Result<InternalValue>| {
             !entry.as_ref().is_ok_and(|entry| entry.key.seqno >= at)
         };
@@ -169,10 +170,10 @@ impl Resident {
                 Bound::Included(key) | Bound::Excluded(key) => from_key(run, key),
                 Bound::Unbounded => &run[..],
             };
+            // The engine would never load a block of a table that begins at an excluded bound.
             let end = match range.1 {
-                Bound::Included(key) | Bound::Excluded(key) => {
-                    rest.partition_point(|table| **table.keys.min() <= *key)
-                }
+                Bound::Included(key) => rest.partition_point(|table| **table.keys.min() <= *key),
+                Bound::Excluded(key) => rest.partition_point(|table| **table.keys.min() < *key),
                 Bound::Unbounded => rest.len(),
             };
             let tables = &rest[..end];
