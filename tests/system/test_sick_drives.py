@@ -23,10 +23,10 @@ def health(daemon):
 
 
 class SickDrives(Case):
-    def start(self, drives, protection, mount):
-        """Returns a node, and its first drive. That has the primary store, and `mount` gives it a file system."""
+    def start(self, drives, protection, mount, sick=0):
+        """Returns a node, and the drive to which `mount` gives a file system. Drive 0 has the primary store."""
         daemon = Daemon(self.scratch / f"node-{drives}", f'drives = {drives}\nprotection = "{protection}"', "64M")
-        disk = daemon.data / "drive-0"
+        disk = daemon.data / f"drive-{sick}"
         disk.mkdir(parents=True)
         mount(disk)
         self.addCleanup(run, "umount", "-l", disk)
@@ -50,28 +50,53 @@ class Full(SickDrives):
 
 @long_run("alerts")
 class Frozen(SickDrives):
-    """A freeze blocks the writes of the log, the store and the watchdog's probe. It blocks no read."""
+    """Each drive is frozen and then filled under load. A freeze blocks all writes, but no read."""
 
     def mount(self, disk):
         image = disk.parents[1] / "image"
         run("mkfs.ext4", "-q", image, "512M")
         run("mount", "-o", "loop", image, disk)
 
-    def check(self, drives, protection):
-        daemon, disk = self.start(drives, protection, self.mount)
+    def load(self, daemon, name):
+        for number in range(60):
+            begun = time.monotonic()
+            upload(daemon, f"default/{name}-{number}", "text")
+            self.assertLess(time.monotonic() - begun, OPERATION_SECONDS)
+            time.sleep(0.2)
+
+    def check(self, drives, protection, sick):
+        daemon, disk = self.start(drives, protection, self.mount, sick)
+
+        def has_fault(text):
+            faults = daemon.get("/v1/status")["drive_faults"]
+            return any(it["drive"] == sick and text in it["reason"] for it in faults)
+
+        def failures_left():
+            return daemon.get("/v1/status")["failures_left"]["metadata"]
+
         with contextlib.ExitStack() as stack:
             run("fsfreeze", "--freeze", disk)
             stack.callback(run, "fsfreeze", "--unfreeze", disk)
-            for number in range(60):
-                begun = time.monotonic()
-                upload(daemon, f"default/file-{number}", "text")
-                self.assertLess(time.monotonic() - begun, OPERATION_SECONDS)
-                time.sleep(0.2)
-            wait_for("the withdrawal", lambda: "stopped answering" in str(daemon.get("/v1/status")["drive_faults"]))
-        wait_for("the drive's return", lambda: daemon.get("/v1/status")["failures_left"]["metadata"] == 1, seconds=180)
+            self.load(daemon, "frozen")
+            wait_for("the withdrawal", lambda: has_fault("stopped answering"))
+        wait_for("the drive's return", lambda: failures_left() == 1, seconds=180)
 
-    def test_three_drives(self):
-        self.check(3, "2+1")
+        with subprocess.Popen(["dd", "if=/dev/zero", f"of={disk}/other", "bs=1M"], stderr=subprocess.DEVNULL):
+            self.load(daemon, "filling")
+        wait_for("the second withdrawal", lambda: has_fault("is full") and failures_left() == 0)
+        self.load(daemon, "full")
 
-    def test_a_mirror(self):
-        self.check(2, "1+1")
+    def test_the_first_of_three_drives(self):
+        self.check(3, "2+1", 0)
+
+    def test_the_second_of_three_drives(self):
+        self.check(3, "2+1", 1)
+
+    def test_the_third_of_three_drives(self):
+        self.check(3, "2+1", 2)
+
+    def test_the_first_drive_of_a_mirror(self):
+        self.check(2, "1+1", 0)
+
+    def test_the_second_drive_of_a_mirror(self):
+        self.check(2, "1+1", 1)
