@@ -6,7 +6,7 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -23,15 +23,15 @@ type Job = Box<dyn FnOnce() + Send>;
 /// The threads of a drive's log or metadata store. Each runs one job at a time, and ends with its sender.
 #[derive(Default)]
 pub struct DiskThreads {
-    idle: Mutex<Vec<Sender<Job>>>,
+    idle: Mutex<Vec<SyncSender<Job>>>,
     /// A token of each late job, which the job drops when it ends.
     late: Mutex<Vec<Weak<()>>>,
     interrupts: AtomicU64,
     interrupted: Notify,
 }
 
-fn start_thread() -> Option<Sender<Job>> {
-    let (sender, jobs) = mpsc::channel::<Job>();
+fn start_thread() -> Option<SyncSender<Job>> {
+    let (sender, jobs) = mpsc::sync_channel::<Job>(1);
     env::threads::spawn("disk", move || jobs.into_iter().for_each(|job| job())).ok()?;
     Some(sender)
 }
