@@ -7,5 +7,6 @@
 
 pub mod audit;
 pub mod checked;
+pub mod frees;
 pub mod parts;
 pub mod weather;

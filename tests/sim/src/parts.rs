@@ -431,9 +431,10 @@ pub struct MemoryStripes {
 }
 
 impl MemoryStripes {
-    /// With stripes of at most `bytes_max` bytes.
+    /// With stripes of at most `bytes_max` bytes. From now on a [wrong free](crate::frees) fails the program.
     #[must_use]
     pub fn new(bytes_max: usize) -> MemoryStripes {
+        crate::frees::watch();
         let narrow = Arc::new(AtomicUsize::new(bytes_max));
         MemoryStripes {
             stripes: Arc::default(),

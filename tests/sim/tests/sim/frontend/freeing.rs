@@ -92,6 +92,7 @@ async fn a_write_back_with_an_undecodable_reply_keeps_its_stripes() {
 #[cfg(debug_assertions)]
 #[tokio::test(start_paused = true)]
 async fn a_free_of_a_committed_stripe_is_found() {
+    sim::frees::check_in_test();
     let mut rig = rig_with(|map, command| Namespace.apply(map, command));
     let (real, top) = rig.start().await;
     let one = file(&real, top, "one").await;

@@ -102,7 +102,6 @@ impl Rig {
 
     /// The map is in order, and every stripe that it knows is there.
     pub(crate) async fn audit(&self) {
-        assert!(!frontend::sim::take_wrong_free(), "a stripe was to be freed that a file refers to");
         let map = self.shards.recovered().await.unwrap();
         let findings = audit(&map).unwrap();
         assert!(findings.is_empty(), "{}", findings.join("\n"));

@@ -200,6 +200,7 @@ impl Site {
 
     /// A process from its start until `life` has ended; what it has not done by then it never will.
     pub(crate) fn live<T>(&mut self, life: impl AsyncFnOnce(&Core) -> T) -> T {
+        sim::frees::check_in_test();
         // An earlier seed with a planted bug may have left it set.
         let _ = frontend::sim::take_wrong_free();
         let mut builder = tokio::runtime::Builder::new_current_thread();
