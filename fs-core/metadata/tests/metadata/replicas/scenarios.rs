@@ -3,7 +3,7 @@
 use crate::replicas::cluster::{Cluster, Drive, Pause};
 use crate::replicas::journal::{PERSIST_COMMANDS, append, configs, length, read};
 use bytes::Bytes;
-use drive::log::{LogOptions, LogWrite, Mark};
+use drive::log::{DriveLog, LogError, LogOptions, LogRecord, LogWrite, Mark};
 use futures_util::FutureExt;
 use metadata::{MetadataError, Shard, Tenure};
 use std::collections::BTreeSet;
@@ -421,16 +421,47 @@ fn a_single_founder_grows_and_is_then_removed() {
     assert_holds(&cluster, &last, 5);
 }
 
-/// Leaves the log of a stopped voter as it is opened after the loss of `count` entries before its synced mark.
-fn lose_entries(drive: &Drive, count: u64) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+/// Damages the synced record of a stopped voter's `count`th entry from the end, and returns its index.
+/// Entry 0 is spared: its record also names the voter, which cannot open without it.
+///
+/// The simulated log has no bytes. So a real log with the same indices is damaged, and decides what the voter finds.
+fn lose_entries(drive: &Drive, count: u64) -> u64 {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.unwrap().block_on(async {
         let opened = drive.log.open(LogOptions::default(), &env::sim::workers(drive.random.clone())).unwrap();
-        let log = opened.shard(ShardId(0));
-        let cut_from = Some(log.bounds().unwrap().last + 1 - count);
-        let marks = vec![(Mark::Incomplete, Bytes::from_static(Mark::REVERTED))];
+        let (log, dir) = (opened.shard(ShardId(0)), tempfile::tempdir().unwrap());
+        let (bounds, dir) = (log.bounds().unwrap(), dir.path());
+        let body = |index: u64| Bytes::from(format!("<entry {index}>"));
+        let real = DriveLog::open(dir, LogOptions::default()).unwrap();
+        let voter = LogWrite { marks: vec![(Mark::Voter, Bytes::from_static(b"v"))], ..LogWrite::default() };
+        real.shard(ShardId(0)).write_durably(voter).await.unwrap();
+        for index in bounds.first..=bounds.last {
+            let entries = vec![LogRecord { index, term: 1, body: body(index) }];
+            real.shard(ShardId(0)).write_durably(LogWrite { entries, ..LogWrite::default() }).await.unwrap();
+        }
+        real.close().await;
+
+        let index = (bounds.last + 1).saturating_sub(count).max(1);
+        let (file, damaged) = (dir.join("0000000000000001.raftlog"), body(index));
+        let mut bytes = std::fs::read(&file).unwrap();
+        let at = bytes.windows(damaged.len()).position(|window| *window == damaged[..]).unwrap();
+        bytes[at] ^= 0xff;
+        std::fs::write(&file, bytes).unwrap();
+        // A node accepts the loss of the log's end by itself. Damage before the end needs an administrator.
+        match DriveLog::verify(dir) {
+            Err(LogError::Lost(_)) => DriveLog::accept_loss(dir).unwrap(),
+            Err(LogError::Damaged(_)) => DriveLog::salvage(dir).unwrap(),
+            other => other.unwrap(),
+        }
+
+        let real = DriveLog::open(dir, LogOptions::default()).unwrap();
+        let cut_from = Some(real.shard(ShardId(0)).bounds().map_or(bounds.first, |left| left.last + 1));
+        let why = real.shard(ShardId(0)).mark(Mark::Incomplete).unwrap().unwrap_or_default();
+        real.close().await;
+        let marks = vec![(Mark::Incomplete, why)];
         log.write_durably(LogWrite { cut_from, marks, ..LogWrite::default() }).await.unwrap();
-    });
+        index
+    })
 }
 
 /// Whether no voter gets a tenure, for longer than a voter waits after a torn tail.
@@ -448,7 +479,7 @@ fn has_no_owner(cluster: &mut Cluster) -> bool {
 
 #[test]
 fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
-    for (count, absent) in (1..=2).flat_map(|count| (0..4).map(move |absent| (count, absent))) {
+    for (count, absent) in (1..).flat_map(|count| (0..4).map(move |absent| (count, absent))) {
         let mut cluster = Cluster::started(3, 1);
         let owner = cluster.tenure();
         until_current(&mut cluster, &owner, &[1, 2, 3]);
@@ -457,18 +488,21 @@ fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
         write(&mut cluster, &owner, 0..2);
         cluster.crash(owner.0);
         cluster.crash(damaged);
-        lose_entries(&cluster.drives[&damaged], count);
+        let index = lose_entries(&cluster.drives[&damaged], count);
         let is_absent = |voter: &u64| absent & (if *voter == behind { 1 } else { 2 }) != 0;
         let (late, early): (Vec<u64>, Vec<u64>) = [owner.0, behind].into_iter().partition(is_absent);
         for voter in early.into_iter().chain([damaged]) {
             cluster.start(voter, false).unwrap();
         }
         if !late.is_empty() {
-            assert!(has_no_owner(&mut cluster), "{count} lost, {late:?} absent");
+            assert!(has_no_owner(&mut cluster), "entry {index} damaged, {late:?} absent");
         }
         late.into_iter().for_each(|voter| cluster.start(voter, false).unwrap());
         let next = cluster.tenure();
         assert_holds(&cluster, &next, 2);
+        if (index, absent) == (1, 3) {
+            break;
+        }
     }
 }
 
