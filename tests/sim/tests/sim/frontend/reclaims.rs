@@ -46,6 +46,15 @@ impl World {
         self.tenure = self.rig.start_owners(owners).await;
     }
 
+    /// One owner fails alone, and its clients reclaim.
+    async fn restart_owner(&mut self, owner: usize) {
+        self.rig.restart_owner(&mut self.tenure, owner).await;
+        self.reclaim_if(|file| self.tenure.owner_of(file) == owner).await;
+        for client in 1..=CLIENTS {
+            reclaimed(&self.tenure.files[owner], client.into()).await;
+        }
+    }
+
     async fn lock(&mut self, client: u128, file: FileId) {
         // The session of a client refuses it new locks until the loss of an earlier one is stored.
         let is_near = |other: FileId| self.tenure.owner_of(other) == self.tenure.owner_of(file);
@@ -86,8 +95,14 @@ impl World {
 
     /// All clients reclaim what they believe to hold, the lost locks first.
     async fn reclaim(&self) {
+        self.reclaim_if(|_| true).await;
+    }
+
+    async fn reclaim_if(&self, is_chosen: impl Fn(FileId) -> bool) {
         for is_held in [false, true] {
-            for (&(client, file), _) in self.locks.iter().filter(|(_, seen)| seen.is_some() == is_held) {
+            let chosen =
+                self.locks.iter().filter(|(key, seen)| is_chosen(key.1) && seen.is_some() == is_held);
+            for (&(client, file), _) in chosen {
                 let reclaim = Lock { reclaim: true, ..locking(client, file) };
                 let outcome = self.owner(file).lock(&of(client), reclaim).await;
                 assert_eq!(outcome, if is_held { Ok(()) } else { Err(FsError::NoGrace) }, "{client} {file}");
@@ -131,8 +146,12 @@ async fn a_reclaim_succeeds_exactly_if_the_lock_was_never_taken_away() {
     for seed in 0..3 {
         println!("seed {seed}");
         let (mut world, random) = (World::new().await, SeededRandom::new(seed));
+        let crashes = SeededRandom::new(100 + seed);
         for round in 0..4 {
             for _ in 0..24 {
+                if crashes.below(16) == 0 {
+                    world.restart_owner(crashes.below(world.tenure.files.len() as u64) as usize).await;
+                }
                 let client = u128::from(1 + random.below(CLIENTS));
                 let (dir, file) = world.files[random.below(3) as usize];
                 match random.below(8) {

@@ -184,22 +184,29 @@ async fn a_kept_client_that_the_first_owner_has_ended_closes_its_opens_at_the_ot
 
 #[tokio::test]
 async fn a_regrouping_gives_no_expired_client_its_lock_back() {
+    tokio::join!(cut_and_regroup(2, 1), cut_and_regroup(0, 2), cut_and_regroup(1, 3));
+}
+
+/// Cuts a client from one of three owners until it has lost its lock there, and then starts `owners` new ones.
+async fn cut_and_regroup(cut: usize, owners: u16) {
     let (mut cluster, dirs) = start().await;
     cluster.client_lease = Duration::from_secs(1);
     cluster.fail_over().await;
     let (away, node) = (cluster.node(100).await, cluster.node(200).await);
     let held = lock_in_each(&*away.vfs, 1, dirs).await;
-    away.set_to(cluster.node_of(2), Link::Down);
-    eventually("the lock is released", async || contend(&*node.vfs, dirs[2]).await.is_ok()).await;
+    away.set_to(cluster.node_of(cut as u16), Link::Down);
+    eventually("the lock is released", async || contend(&*node.vfs, dirs[cut]).await.is_ok()).await;
     node.vfs.end_client(&of(9), EndClient { client: ClientId(9) }).await.unwrap();
     away.set(Link::Down);
     // A missing session keeps the grace period open.
     node.set(Link::Down);
-    (cluster.owners, cluster.running, cluster.client_lease) = (1, Some(200), Duration::from_secs(90));
+    (cluster.owners, cluster.running, cluster.client_lease) = (owners, Some(200), Duration::from_secs(90));
     cluster.fail_over().await;
-    for (file, outcome) in held.iter().zip([Ok(()), Ok(()), Err(FsError::NoGrace)]) {
+    for (former, file) in held.iter().enumerate() {
         let reclaim = Lock { open: None, reclaim: true, ..file.locking() };
-        assert_eq!(cluster.files().lock(&of(1), reclaim).await, outcome);
+        let owner = cluster.all_files().iter().find(|files| files.owners().owns(file.id)).unwrap();
+        let outcome = if former == cut { Err(FsError::NoGrace) } else { Ok(()) };
+        assert_eq!(owner.lock(&of(1), reclaim).await, outcome, "cut from {cut}, lock at {former}");
     }
 }
 
