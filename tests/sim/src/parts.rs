@@ -28,7 +28,7 @@ use types::{FsId, GroupId, ShardId, Slot, StripeId};
 
 /// The life of a process: what is on its way when it ends has no effect any more, and gets no answer.
 #[derive(Clone, Default)]
-pub struct Life(Arc<AtomicBool>, Option<Arc<AtomicBool>>);
+pub struct Life(Arc<AtomicBool>, Option<Arc<AtomicBool>>, Arc<AtomicBool>);
 
 impl Life {
     /// A crash.
@@ -39,10 +39,18 @@ impl Life {
     /// A process that can crash alone, and also ends with this one.
     #[must_use]
     pub fn child(&self) -> Life {
-        Life(Arc::default(), Some(self.0.clone()))
+        Life(Arc::default(), Some(self.0.clone()), self.2.clone())
+    }
+
+    /// Holds back the commands and stripe writes of this process, its parent and its children, or releases them.
+    pub fn stall(&self, is_stalled: bool) {
+        self.2.store(is_stalled, Ordering::Relaxed);
     }
 
     async fn goes_on(&self) {
+        while self.2.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         if self.1.iter().chain([&self.0]).any(|has_ended| has_ended.load(Ordering::Relaxed)) {
             std::future::pending::<()>().await;
         }

@@ -170,6 +170,11 @@ impl Cluster {
         self.owner.as_ref().unwrap().lease.store(is_held, Ordering::SeqCst);
     }
 
+    /// Holds back what the owners send to shards and stripes, or releases it.
+    pub(crate) fn stall_storage(&self, is_stalled: bool) {
+        self.owner.as_ref().unwrap().life.stall(is_stalled);
+    }
+
     /// The first owner's stored list of sessions.
     pub(crate) fn sessions(&self) -> String {
         MountRegistry::stored_text(self.files())

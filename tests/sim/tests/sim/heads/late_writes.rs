@@ -1,19 +1,24 @@
 //! No write from before a fence or a restore lands after it.
 
-use crate::frontend::rig::read;
+use crate::frontend::rig::{commit, read, write};
 use crate::heads::cluster::Cluster;
 use crate::heads::proxy::Link;
 use crate::heads::requests::*;
 use env::SeededRandom;
 use frontend::RestoreError;
+use futures_util::future::join_all;
 use server::MountUser::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 use types::{FileId, FsError};
 use vfs::WriteOffset::At;
 use vfs::*;
+
+/// Long enough for a request to get as far as it can.
+const WHILE: Duration = Duration::from_millis(300);
 
 /// The admission of a connection that is older than every fence.
 #[derive(Debug, Default)]
@@ -50,6 +55,70 @@ async fn a_head_gives_up_a_write_that_is_older_than_a_fence() {
     assert_eq!(file.read(&*node.vfs).await.unwrap(), "new");
 }
 
+/// Where a write is held.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Hop {
+    /// The head cannot reach the owner.
+    Head,
+    Network,
+    /// The owner has accepted it, and waits for its storage.
+    Owner,
+    /// It has taken effect, and the head is going to resend it.
+    Reply,
+}
+
+/// Holds a write, fences or restores its filesystem, writes newer data, and releases the write.
+async fn overtake(hop: Hop, restores: bool) {
+    let cluster = Cluster::start().await;
+    let (node, files, fs) = (cluster.node(100).await, cluster.files(), cluster.root.fs);
+    let server = cluster.coherent.lock().clone().unwrap();
+    let file = open(&*node.vfs, 7, cluster.root, "file", NONE).await.unwrap();
+    server.create_snapshot(fs, "empty", None).await.unwrap();
+    match hop {
+        Hop::Head => node.set(Link::Down),
+        Hop::Network => node.set(Link::Held),
+        Hop::Owner => cluster.stall_storage(true),
+        Hop::Reply => node.set(Link::OneWay),
+    }
+    let ctx = Ctx { admission: Some(Arc::new(OldConnection::default()) as Arc<dyn Admission>), ..of(7) };
+    let (vfs, durability) = (node.vfs.clone(), Durability::File);
+    let old = Write { file: file.id, open: Some(file.open), offset: At(0), data: "old".into(), durability };
+    let writing = tokio::spawn(async move { vfs.write(&ctx, old).await });
+    if hop == Hop::Reply {
+        eventually("the write is visible", async || read(files, file.id, 0, 3).await == "old").await;
+        commit(files, file.id).await.unwrap();
+        node.set(Link::Down);
+    }
+    sleep(WHILE).await;
+
+    // This raises the revision of the documents.
+    cluster.token(cluster.root, Any, false);
+    let has_waited = hop == Hop::Owner && timeout(WHILE, server::fence(files.owners(), fs, 1)).await.is_err();
+    cluster.stall_storage(false);
+    if restores {
+        server.restore_snapshot(fs, "empty", true).await.unwrap();
+    } else {
+        server::fence(files.owners(), fs, 1).await.unwrap();
+    }
+    write(files, file.id, 0, b"new").await.unwrap();
+    commit(files, file.id).await.unwrap();
+
+    node.set(Link::Up);
+    let outcome = writing.await.unwrap();
+    assert_eq!(read(files, file.id, 0, 3).await, "new", "{hop:?}");
+    assert!(outcome.is_err() || has_waited || hop == Hop::Reply, "the fence has missed a write at {hop:?}");
+}
+
+#[tokio::test]
+async fn a_write_that_is_held_at_any_hop_does_not_land_after_a_fence() {
+    join_all([Hop::Head, Hop::Network, Hop::Owner, Hop::Reply].map(|hop| overtake(hop, false))).await;
+}
+
+#[tokio::test]
+async fn a_write_from_before_a_restore_is_not_repeated_after_it() {
+    overtake(Hop::Reply, true).await;
+}
+
 #[tokio::test]
 async fn no_write_is_replayed_over_a_restore_that_a_crash_has_followed() {
     let mut cluster = Cluster::start().await;
@@ -75,7 +144,7 @@ async fn no_write_is_replayed_over_a_restore_that_a_crash_has_followed() {
     eventually("the other filesystem drains", async || files.snapshots().is_draining(other)).await;
     assert_eq!(elsewhere.write(&*node.vfs, At(0), "any").await.unwrap().durability, Durability::File);
     let restoring = tokio::spawn(async move { server.restore_snapshot(fs, "old", true).await });
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    sleep(WHILE).await;
     file.write(&*node.vfs, At(0), "new").await.unwrap();
     drop(release);
 

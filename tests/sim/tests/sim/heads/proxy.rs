@@ -1,4 +1,4 @@
-//! A TCP relay that can lose replies and cut connections.
+//! A TCP relay that can delay requests, lose replies and cut connections.
 
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -8,6 +8,8 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Link {
     Up,
+    /// Requests wait in the relay.
+    Held,
     /// Requests arrive, and replies are dropped.
     OneWay,
     /// Connections are closed.
@@ -32,11 +34,20 @@ async fn connection(mut client: TcpStream, target: SocketAddr, link: watch::Rece
     server.set_nodelay(true).unwrap();
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
         (client.split(), server.split());
-    let mut down = link.clone();
+    let (mut down, mut held) = (link.clone(), link.clone());
+    let requests = async {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(count @ 1..) = from_client.read(&mut buffer).await {
+            drop(held.wait_for(|link| *link != Link::Held).await);
+            if to_server.write_all(&buffer[..count]).await.is_err() {
+                return;
+            }
+        }
+    };
     let replies = async {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(count @ 1..) = from_server.read(&mut buffer).await {
-            let is_up = *link.borrow() == Link::Up;
+            let is_up = matches!(*link.borrow(), Link::Up | Link::Held);
             if is_up && to_client.write_all(&buffer[..count]).await.is_err() {
                 return;
             }
@@ -45,7 +56,7 @@ async fn connection(mut client: TcpStream, target: SocketAddr, link: watch::Rece
     tokio::select! {
         biased;
         () = async { drop(down.wait_for(|link| *link == Link::Down).await) } => {}
-        _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
+        () = requests => {}
         () = replies => {}
     }
 }
