@@ -506,6 +506,42 @@ fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
     }
 }
 
+#[test]
+fn a_voter_that_has_lost_its_promotion_waits_for_a_leader() {
+    // Entry 0 names only the founder. Without it, the voter knows no membership.
+    for kept in [0, 1] {
+        let mut cluster = Cluster::started(1, 1);
+        let founder = cluster.tenure();
+        (2..=3).for_each(|voter| cluster.start(voter, true).unwrap());
+        set_voters(&mut cluster, &founder, &[1, 2, 3]).unwrap();
+        until_current(&mut cluster, &founder, &[1, 2, 3]);
+        cluster.crash(1);
+        let owner = cluster.tenure();
+        let damaged = others(&cluster, owner.0)[0];
+        write(&mut cluster, &owner, 0..2);
+        cluster.crash(owner.0);
+        cluster.crash(damaged);
+
+        let drive = cluster.drives.get_mut(&damaged).unwrap();
+        drive.stores = Drive::new(1).stores;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(async {
+            let workers = env::sim::workers(drive.random.clone());
+            let log = drive.log.open(LogOptions::default(), &workers).unwrap();
+            let marks = vec![(Mark::Incomplete, Bytes::from_static(Mark::REVERTED))];
+            let loss = LogWrite { cut_from: Some(kept), marks, ..LogWrite::default() };
+            log.shard(ShardId(0)).write_durably(loss).await.unwrap();
+        });
+        cluster.start(1, false).unwrap();
+        cluster.start(damaged, false).unwrap();
+        assert!(has_no_owner(&mut cluster), "{kept} entries kept");
+        cluster.start(owner.0, false).unwrap();
+        let next = cluster.tenure();
+        assert_holds(&cluster, &next, 2);
+        assert!(cluster.until(|cluster| !cluster.set(damaged).progress()[0].is_reverted));
+    }
+}
+
 /// Cuts the power of voter 1, whose store has synced nothing yet.
 fn crash_before_store_sync(cluster: &mut Cluster) {
     cluster.crash(1);
