@@ -1,4 +1,4 @@
-//! No write from before a fence or a restore lands after it.
+//! No write from before a fence lands after it, and none that has taken effect is repeated after a restore.
 
 use crate::frontend::rig::{commit, read, write};
 use crate::heads::cluster::Cluster;
