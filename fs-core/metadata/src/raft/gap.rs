@@ -6,7 +6,7 @@
 
 use super::Members;
 use super::wire::{Position, ShardState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a replica that has only dropped its tail waits for more voters than a majority. A power loss often
@@ -45,7 +45,8 @@ impl Gap {
         self.bound.filter(|_| !self.has_settled)?.last
     }
 
-    /// Sets the bound, if `peers` include another member of every quorum that `own` was a part of.
+    /// Sets the bound, if `peers` include another member of every quorum that `own` was a part of. After a proven loss,
+    /// `members` are those of the longest log.
     pub(super) fn learn(
         &mut self,
         own: u64,
@@ -54,10 +55,18 @@ impl Gap {
         now: Duration,
     ) {
         let is_unheard = |id| !peers.contains_key(&id);
-        let suffice = !members.is_quorum(is_unheard)
-            || members.voters().into_iter().all(|id| id == own || !is_unheard(id))
+        let is_surveyed = |members: &Members| {
+            !members.is_quorum(is_unheard)
+                || members.voters().into_iter().all(|id| id == own || !is_unheard(id))
+        };
+        let suffice = if self.is_tail {
             // A leader has all committed entries. But a reverted replica would also follow a deposed one.
-            || self.is_tail && self.leader.is_some_and(|leader| !is_unheard(leader));
+            is_surveyed(members) || self.leader.is_some_and(|leader| !is_unheard(leader))
+        } else {
+            // The lost entries may have ended a joint configuration, and either set may have gone on alone.
+            let alone = |set: &BTreeSet<u64>| Members { configs: vec![set.clone()], nodes: set.clone() };
+            !members.voters().is_empty() && members.configs.iter().all(|set| is_surveyed(&alone(set)))
+        };
         let has_majority = members.is_quorum(|id| id == own || !is_unheard(id));
         self.has_settled |=
             self.is_tail && has_majority && now >= *self.waiting_since.get_or_insert(now) + TAIL_TIMEOUT;

@@ -4,7 +4,7 @@ use super::gap::Gap;
 use super::peers::Network;
 use super::snapshot::{Receiver, Sender};
 use super::types::{Membership, TypeConfig, Vote};
-use super::wire::{Append, Position, Reply, Request, ShardState, SnapshotStep, malformed};
+use super::wire::{Append, LoggedVoters, Position, Reply, Request, ShardState, SnapshotStep, malformed};
 use super::{Applier, Peers, Raft, RaftLog};
 use crate::batch::{Batch, Replies};
 use crate::error::stopped;
@@ -182,6 +182,17 @@ impl Replica {
         self.intact_peer.get().copied()
     }
 
+    /// Reads the end of the log and its voters together. [`Self::members`] may lag behind [`Self::last`].
+    pub(crate) async fn logged_voters(&self) -> Result<LoggedVoters, MetadataError> {
+        let shard = self.shard;
+        let reading = self.raft.with_raft_state(move |state| LoggedVoters {
+            shard,
+            last: state.log_ids.last().map(|id| Position::from(*id)),
+            configs: state.membership_state.effective().get_joint_config().clone(),
+        });
+        reading.await.map_err(stopped)
+    }
+
     /// Whether the log may lack entries that this replica has acknowledged.
     pub(crate) fn has_gap(&self) -> bool {
         self.gap.lock().is_some()
@@ -213,10 +224,10 @@ impl Replica {
     /// Bounds the gap by the states of `peers`, and closes it if the log has reached that bound.
     pub(crate) async fn narrow_gap(
         &self,
+        members: Members,
         peers: BTreeMap<u64, ShardState>,
         now: Duration,
     ) -> Result<(), MetadataError> {
-        let members = self.members();
         self.gap.lock().iter_mut().for_each(|gap| gap.learn(self.voter, &members, &peers, now));
         if self.has_gap() && self.may_lead() {
             self.log.set_incomplete(&[]).await?;

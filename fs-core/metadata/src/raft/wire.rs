@@ -10,6 +10,7 @@ use drive::log::LogRecord;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use types::ShardId;
 
 /// The largest message between voters, request or reply.
@@ -136,6 +137,8 @@ pub(crate) enum Request {
         index: u64,
         batch: Batch,
     },
+    /// A survey that also asks for the voters of every shard. Release 0.12 answers that it is malformed.
+    SurveyWithVoters,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -160,6 +163,7 @@ pub(crate) enum Reply {
     Outvoted(Ballot),
     /// To a comparison: the positions of the refused commands in the batch.
     Refused(Vec<usize>),
+    SurveyWithVoters(Vec<(ShardState, LoggedVoters)>),
 }
 
 /// One voter's state in one shard.
@@ -169,6 +173,14 @@ pub(crate) struct ShardState {
     pub(crate) term: u64,
     pub(crate) last: Option<Position>,
     pub(crate) is_voter: bool,
+}
+
+/// The latest sets of voters in a log that ends with `last`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LoggedVoters {
+    pub(crate) shard: ShardId,
+    pub(crate) last: Option<Position>,
+    pub(crate) configs: Vec<BTreeSet<u64>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -193,6 +205,11 @@ pub(crate) struct SnapshotStep {
     pub(super) marker: Option<Bytes>,
 }
 
+/// Whether a call has failed because a message could not be decoded.
+pub(crate) fn is_undecodable(error: &std::io::Error) -> bool {
+    error.to_string().starts_with("malformed Raft message")
+}
+
 pub(super) fn malformed(what: &str) -> MetadataError {
     MetadataError::Damaged(format!("malformed Raft message: {what}"))
 }
@@ -202,6 +219,7 @@ impl Request {
     pub(crate) fn has_valid_term(&self) -> bool {
         match self {
             Request::Survey
+            | Request::SurveyWithVoters
             | Request::Offer { .. }
             | Request::Reserved
             | Request::End { .. }
@@ -291,6 +309,13 @@ pub(crate) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_refusal_of_an_unknown_request_is_recognized() {
+        let refusal = decode::<Envelope>(&[VERSION, 1, 2, 127]).unwrap_err();
+        assert!(is_undecodable(&std::io::Error::other(refusal)));
+        assert!(!is_undecodable(&std::io::ErrorKind::TimedOut.into()));
+    }
 
     #[test]
     fn the_messages_about_groups_and_offers_are_frozen() {

@@ -8,7 +8,7 @@
 
 use super::{ReplicaSet, Voter, gather};
 use crate::MetadataError;
-use crate::raft::wire::ShardState;
+use crate::raft::wire::{LoggedVoters, ShardState};
 use crate::raft::{Members, Replica};
 use env::SpawnOn;
 use futures_util::future::try_join_all;
@@ -95,8 +95,9 @@ pub(super) async fn run(voter: Arc<Voter>) {
         tracing::warn!(
             "this voter may have lost log entries; it abstains until it has compared its log with the other voters'"
         );
+        let mut named = BTreeSet::new();
         while has_gap() {
-            if let Err(error) = compare(&voter, opened_with_loss).await {
+            if let Err(error) = compare(&voter, opened_with_loss, &mut named).await {
                 return voter.stop(error);
             }
             tokio::time::sleep(SURVEY_PAUSE).await;
@@ -119,22 +120,45 @@ fn learners_can_supply(replica: &Replica, peers: &BTreeMap<u64, ShardState>) -> 
         && !Members { configs: vec![nodes.clone()], nodes }.is_quorum(|id| !peers.contains_key(&id))
 }
 
-async fn compare(voter: &Voter, opened_with_loss: bool) -> Result<(), MetadataError> {
+/// The membership in the longest log, of `replica` or of `others`. The lost entries may have changed the voters.
+fn newest_members<'a>(replica: &Replica, others: impl Iterator<Item = &'a LoggedVoters>) -> Members {
+    match others.max_by_key(|it| it.last).filter(|it| it.last >= replica.last()) {
+        Some(LoggedVoters { configs, .. }) => {
+            Members { configs: configs.clone(), nodes: configs.iter().flatten().copied().collect() }
+        }
+        None => replica.members(),
+    }
+}
+
+/// Surveys once. `named` collects the voters that the logs have named, and later surveys include them.
+async fn compare(
+    voter: &Voter,
+    opened_with_loss: bool,
+    named: &mut BTreeSet<u64>,
+) -> Result<(), MetadataError> {
     let is_stranded = |replica: &Replica| opened_with_loss && is_alone_with_loss(voter, replica);
-    let mut peers = BTreeSet::new();
+    let mut peers = named.clone();
     for replica in voter.replicas() {
         let members = replica.members();
         peers.extend(if is_stranded(replica) { members.nodes } else { members.voters() });
     }
     peers.remove(&voter.id);
-    let survey = gather::survey(voter, peers).await;
+    let is_loss_proven = voter.replicas().any(|replica| replica.is_reverted());
+    let (survey, logged) = if is_loss_proven {
+        gather::survey_with_voters(voter, peers).await
+    } else {
+        (gather::survey(voter, peers).await, Vec::new())
+    };
     let _only_one = voter.marking.lock().await;
     let mut narrowing = Vec::new();
-    for replica in voter.replicas() {
+    // A loss that was proven during a plain survey waits for the next survey.
+    for replica in voter.replicas().filter(|replica| is_loss_proven || !replica.is_reverted()) {
+        let members = newest_members(replica, logged.iter().filter(|it| it.shard == replica.shard));
+        named.extend(members.voters());
         let states: BTreeMap<u64, ShardState> =
             survey.iter().filter(|(_, state)| state.shard == replica.shard).copied().collect();
         if !is_stranded(replica) || learners_can_supply(replica, &states) {
-            narrowing.push(replica.narrow_gap(states, voter.now()));
+            narrowing.push(replica.narrow_gap(members, states, voter.now()));
         }
     }
     try_join_all(narrowing).await.map(drop)

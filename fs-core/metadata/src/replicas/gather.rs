@@ -6,7 +6,7 @@
 use super::election::election_timeout;
 use super::{Group, Voter};
 use crate::raft::Replica;
-use crate::raft::wire::{Reply, Request, ShardState};
+use crate::raft::wire::{self, LoggedVoters, Reply, Request, ShardState};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,6 +77,36 @@ pub(super) async fn survey(voter: &Voter, peers: BTreeSet<u64>) -> Vec<(u64, Sha
         }
     };
     join_all(peers.into_iter().map(ask)).await.concat()
+}
+
+/// Like [`survey`], with the voters in the peers' logs. A peer of release 0.12 gives only its states.
+pub(super) async fn survey_with_voters(
+    voter: &Voter,
+    peers: BTreeSet<u64>,
+) -> (Vec<(u64, ShardState)>, Vec<LoggedVoters>) {
+    let ask = |peer: u64| async move {
+        (peer, timeout(SURVEY_TIMEOUT, voter.peers.call(peer, Request::SurveyWithVoters)).await)
+    };
+    let replies = join_all(peers.into_iter().map(ask)).await;
+    let (mut states, mut logged, mut older) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (peer, reply) in replies {
+        match reply {
+            Ok(Ok(Reply::SurveyWithVoters(shards))) => {
+                for (state, voters) in shards {
+                    // A bound must cover the entry that names these voters.
+                    states.push((peer, ShardState { last: state.last.max(voters.last), ..state }));
+                    logged.push(voters);
+                }
+            }
+            Ok(Err(error)) if wire::is_undecodable(&error) => {
+                older.insert(peer);
+            }
+            _ => {}
+        }
+    }
+    let plain = survey(voter, older).await;
+    states.extend(plain);
+    (states, logged)
 }
 
 /// Takes one step in one shard. Returns a better voter if this one has been behind for too long.

@@ -3,6 +3,7 @@
 use super::{Group, Voter};
 use crate::raft::Replica;
 use crate::raft::wire::{self, Envelope, Position, Reply, Request};
+use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use types::ShardId;
@@ -66,11 +67,16 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             let granted = is_current && !promises.is_frozen && promises.may_vote(voter.now());
             Ok(Reply::Answer { granted, term: own })
         }
-        Request::Survey if voter.is_leaving.load(Ordering::SeqCst) => {
+        Request::Survey | Request::SurveyWithVoters if voter.is_leaving.load(Ordering::SeqCst) => {
             return Err(format!("voter {} is leaving", voter.id));
         }
         Request::Survey => {
             Ok(Reply::Survey(voter.replicas().map(|replica| replica.voting_state()).collect()))
+        }
+        Request::SurveyWithVoters => {
+            let logged = try_join_all(voter.replicas().map(|replica| replica.logged_voters())).await;
+            let states = voter.replicas().map(|replica| replica.voting_state());
+            logged.map(|logged| Reply::SurveyWithVoters(states.zip(logged).collect()))
         }
         Request::Campaign { shard, term } => {
             let (_same_groups, replica) = (voter.voting.read().await, replica(voter, shard)?);

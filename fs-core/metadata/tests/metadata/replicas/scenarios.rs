@@ -542,6 +542,37 @@ fn a_voter_that_has_lost_its_promotion_waits_for_a_leader() {
     }
 }
 
+#[test]
+fn a_voter_that_has_lost_a_growth_waits_for_the_new_voters() {
+    let mut cluster = Cluster::started(3, 1);
+    let owner = cluster.tenure();
+    until_current(&mut cluster, &owner, &[1, 2, 3]);
+    let [joint, behind] = others(&cluster, owner.0)[..] else { panic!() };
+    let last = |cluster: &Cluster, voter: u64| cluster.set(voter).progress()[0].last;
+    let before = last(&cluster, owner.0);
+    cluster.crash(behind);
+    (4..=5).for_each(|voter| cluster.start(voter, true).unwrap());
+    let tenure = owner.1.clone();
+    let growing = cluster.spawn(owner.0, async move { tenure.set_voters(&[1, 2, 3, 4, 5]).await });
+    // The first entry adds the learners, and the second is the joint configuration.
+    assert!(cluster.until(|cluster| last(cluster, joint) >= before + 2));
+    cluster.network.lock().cut.insert((owner.0, joint));
+    cluster.finish(growing).unwrap();
+    write(&mut cluster, &owner, 0..2);
+    let lost = last(&cluster, owner.0) - before;
+    cluster.running().into_iter().for_each(|voter| cluster.crash(voter));
+    cluster.heal();
+
+    cluster.drives.get_mut(&owner.0).unwrap().stores = Drive::new(1).stores;
+    lose_entries(&cluster.drives[&owner.0], lost);
+    (1..=3).for_each(|voter| cluster.start(voter, false).unwrap());
+    assert!(has_no_owner(&mut cluster));
+    cluster.start(4, false).unwrap();
+    let next = cluster.tenure();
+    assert_holds(&cluster, &next, 2);
+    assert!(cluster.until(|cluster| !cluster.set(owner.0).progress()[0].is_reverted));
+}
+
 /// Cuts the power of voter 1, whose store has synced nothing yet.
 fn crash_before_store_sync(cluster: &mut Cluster) {
     cluster.crash(1);
