@@ -19,6 +19,8 @@ pub(crate) struct Gap {
     pub(super) is_tail: bool,
     /// The leader whose entries it has accepted last, in this run.
     pub(super) leader: Option<u64>,
+    /// The voter that has polled it last, in this run.
+    pub(super) candidate: Option<u64>,
     pub(super) bound: Option<Bound>,
     /// Since when a majority has answered without a new bound.
     pub(super) waiting_since: Option<Duration>,

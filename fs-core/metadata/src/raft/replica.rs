@@ -212,6 +212,17 @@ impl Replica {
         self.is_covered_by(self.last())
     }
 
+    /// Remembers a voter that asks for support, if the log has a gap.
+    pub(crate) fn note_candidate(&self, voter: u64) {
+        self.gap.lock().iter_mut().for_each(|gap| gap.candidate = Some(voter));
+    }
+
+    /// The voter to ask for the membership, if the log has a gap and names no voter.
+    pub(crate) fn candidate_to_ask(&self) -> Option<u64> {
+        let candidate = self.gap.lock().and_then(|gap| gap.candidate);
+        candidate.filter(|_| self.members().voters().is_empty())
+    }
+
     /// Records that the log is older than it has been.
     pub(crate) async fn open_gap(&self) -> Result<(), MetadataError> {
         if self.is_reverted() {

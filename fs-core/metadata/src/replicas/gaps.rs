@@ -141,6 +141,7 @@ async fn compare(
     for replica in voter.replicas() {
         let members = replica.members();
         peers.extend(if is_stranded(replica) { members.nodes } else { members.voters() });
+        peers.extend(replica.candidate_to_ask());
     }
     peers.remove(&voter.id);
     let is_loss_proven = voter.replicas().any(|replica| replica.is_reverted());

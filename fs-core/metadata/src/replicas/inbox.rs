@@ -59,6 +59,7 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             Ok(Reply::Answer { granted: false, term: own })
         }
         Request::Poll { last, released } => {
+            voter.replicas().for_each(|replica| replica.note_candidate(from));
             let group = addressed()?;
             let anchor = group.anchor();
             let (own, is_current) = (anchor.term(), last >= anchor.last() && anchor.is_covered_by(last));

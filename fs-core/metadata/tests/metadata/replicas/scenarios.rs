@@ -506,6 +506,35 @@ fn after_a_proven_loss_the_cluster_waits_or_has_every_acknowledged_entry() {
     }
 }
 
+/// Leaves the stopped `voter` with a proven loss, empty stores and its first `kept` entries.
+fn revert_to(cluster: &mut Cluster, voter: u64, kept: u64) {
+    let drive = cluster.drives.get_mut(&voter).unwrap();
+    drive.stores = Drive::new(1).stores;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let workers = env::sim::workers(drive.random.clone());
+        let log = drive.log.open(LogOptions::default(), &workers).unwrap();
+        let marks = vec![(Mark::Incomplete, Bytes::from_static(Mark::REVERTED))];
+        let loss = LogWrite { cut_from: Some(kept), marks, ..LogWrite::default() };
+        log.shard(ShardId(0)).write_durably(loss).await.unwrap();
+    });
+}
+
+#[test]
+fn two_voters_with_empty_logs_elect_the_third() {
+    let mut cluster = Cluster::started(1, 1);
+    let founder = cluster.tenure();
+    (2..=3).for_each(|voter| cluster.start(voter, true).unwrap());
+    set_voters(&mut cluster, &founder, &[1, 2, 3]).unwrap();
+    write(&mut cluster, &founder, 0..2);
+    until_current(&mut cluster, &founder, &[1, 2, 3]);
+    (1..=3).for_each(|voter| cluster.crash(voter));
+    (2..=3).for_each(|voter| revert_to(&mut cluster, voter, 0));
+    (1..=3).for_each(|voter| cluster.start(voter, false).unwrap());
+    let next = cluster.tenure();
+    assert_holds(&cluster, &next, 2);
+}
+
 #[test]
 fn a_voter_that_has_lost_its_promotion_waits_for_a_leader() {
     // Entry 0 names only the founder. Without it, the voter knows no membership.
@@ -522,16 +551,7 @@ fn a_voter_that_has_lost_its_promotion_waits_for_a_leader() {
         cluster.crash(owner.0);
         cluster.crash(damaged);
 
-        let drive = cluster.drives.get_mut(&damaged).unwrap();
-        drive.stores = Drive::new(1).stores;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.unwrap().block_on(async {
-            let workers = env::sim::workers(drive.random.clone());
-            let log = drive.log.open(LogOptions::default(), &workers).unwrap();
-            let marks = vec![(Mark::Incomplete, Bytes::from_static(Mark::REVERTED))];
-            let loss = LogWrite { cut_from: Some(kept), marks, ..LogWrite::default() };
-            log.shard(ShardId(0)).write_durably(loss).await.unwrap();
-        });
+        revert_to(&mut cluster, damaged, kept);
         cluster.start(1, false).unwrap();
         cluster.start(damaged, false).unwrap();
         assert!(has_no_owner(&mut cluster), "{kept} entries kept");
