@@ -7,8 +7,8 @@
 use super::{CONNECT_TIMEOUT, JOIN_TIMEOUT, TOKENS_DOCUMENT, limits};
 use crate::cluster_node::{ClusterNode, NodeError, key_rotation};
 use bytes::Bytes;
-use control::documents::Documents;
 use control::node_keys::NodeKey;
+use control::recovery::Recovery;
 use control::snapshot::Snapshot;
 use control::tokens::{IssuedJoinTokens, JoinToken};
 use env::Clock;
@@ -25,6 +25,8 @@ struct Rejoin {
     node: u32,
     /// The fingerprint of the member's new key.
     key: [u8; 32],
+    /// The term of the last recovery that the member knows of.
+    recovery: Option<u64>,
 }
 
 impl Query for Rejoin {}
@@ -47,7 +49,7 @@ pub async fn rejoin(node: &ClusterNode, token: &JoinToken) -> Result<(), NodeErr
         node.authority()?.issue(node.id, node.clock().now().seconds).map_err(NodeError::failed)?;
     let key = fabric::key_fingerprint(&credentials.certificate)
         .ok_or_else(|| NodeError::failed("this node's new certificate is malformed"))?;
-    let request = Rejoin { secret: token.secret, node: node.id, key };
+    let request = Rejoin { secret: token.secret, node: node.id, key, recovery: last_recovery(node)? };
     let (reply, _) =
         client.call(request, Bytes::new(), Some(JOIN_TIMEOUT)).await.map_err(NodeError::failed)?;
     let documents = reply.map_err(NodeError::Refused)?;
@@ -55,6 +57,11 @@ pub async fn rejoin(node: &ClusterNode, token: &JoinToken) -> Result<(), NodeErr
     node.use_credentials(credentials).await?;
     node.install(documents);
     node.save(|_| {}).await
+}
+
+fn last_recovery(node: &ClusterNode) -> Result<Option<u64>, NodeError> {
+    let record = node.snapshot.read().record::<Recovery>(control::recovery::DOCUMENT);
+    Ok(record.map_err(NodeError::Failed)?.map(|recovery| recovery.term))
 }
 
 async fn connect(token: &JoinToken) -> Result<Client<Rejoin, RejoinReply>, NodeError> {
@@ -80,7 +87,7 @@ struct Service(Arc<ClusterNode>);
 
 impl Service {
     async fn admit(&self, peer: &Peer, request: Rejoin) -> Result<Snapshot, NodeError> {
-        let (node, Rejoin { secret, node: id, key }) = (&self.0, request);
+        let (node, Rejoin { secret, node: id, key, recovery }) = (&self.0, request);
         let now = env::steady::time(node.clock().now().seconds);
         let redeem = |tokens: &mut IssuedJoinTokens| {
             tokens.redeem(&secret, now).map_err(|error| NodeError::Refused(error.to_string()))
@@ -92,8 +99,9 @@ impl Service {
         if node.topology().node(id).is_none_or(|member| member.removed) {
             return refuse("it was removed; to use the machine again, empty its data directory and join");
         }
-        if node.get(control::recovery::DOCUMENT).is_none() {
-            return refuse("it is still a member, and the cluster has had no recovery");
+        // An old copy of a member is refused for a good reason: its voter has forgotten what it has acknowledged.
+        if last_recovery(node)?.is_none_or(|last| Some(last) == recovery) {
+            return refuse("it is still a member, and has missed no recovery");
         }
         if node.is_up(id) {
             return refuse("a daemon with that id is up");

@@ -9,7 +9,7 @@ use crate::platform::SystemPlatform;
 use control::authority::Authority;
 use control::node_directory::NodeDirectory;
 use control::node_keys::{self, ANCHORS_DOCUMENT, NodeKeys, TrustAnchors};
-use control::recovery::{self, REVISION_GAP, Recovery};
+use control::recovery::{self, REVISION_GAP};
 use control::snapshot::encode;
 use control::topology::{Applicant, Topology, Voter};
 use env::{SystemClock, SystemRandom};
@@ -96,6 +96,9 @@ async fn a_member_that_missed_a_recovery_returns_with_a_token_and_refuses_a_disc
     assert_eq!(member.identity.newest_anchor(), token.anchor);
     let refusal = rejoin(&member, &token).await.unwrap_err().to_string();
     assert!(refusal.contains("already been used"), "{refusal}");
+    let (second, _) = survivor.issue_join_token().await.unwrap();
+    let refusal = rejoin(&member, &second).await.unwrap_err().to_string();
+    assert!(refusal.contains("has missed no recovery"), "{refusal}");
     member.close().await.unwrap();
     survivor.close().await.unwrap();
 }
