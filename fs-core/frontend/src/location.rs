@@ -40,5 +40,5 @@ pub async fn list(frontend: &Frontend, dir: FileId, after: Cookie) -> Result<Rea
 /// Whether `client` has `file` open at this owner. Passes over all opens.
 #[must_use]
 pub fn is_open(frontend: &Frontend, client: ClientId, file: FileId) -> bool {
-    frontend.opens.of_client(client).into_iter().any(|open| frontend.opens.of(open, file).is_ok())
+    frontend.opens.has(client, file)
 }

@@ -131,6 +131,11 @@ impl Opens {
         table.values().filter(|opened| opened.file.fs == fs && opened.role != Role::MetadataHandle).count()
     }
 
+    /// Whether `client` has an open of `file`.
+    pub(crate) fn has(&self, client: ClientId, file: FileId) -> bool {
+        self.table.lock().values().any(|opened| opened.file == file && opened.client == client)
+    }
+
     /// All opens of a client.
     pub(crate) fn of_client(&self, client: ClientId) -> Vec<OpenId> {
         let table = self.table.lock();

@@ -276,6 +276,11 @@ impl DelegationTable {
         Box::pin(self.clear(ctx, &[(file, need)])).await
     }
 
+    /// Whether `client` holds a delegation of `file`.
+    pub(crate) fn is_held_by(&self, client: ClientId, file: FileId) -> bool {
+        self.table.lock().held_by(client, file).is_some()
+    }
+
     /// The holders of delegations of `file`.
     pub(crate) fn of_file(&self, file: FileId) -> Vec<(ClientId, vfs::HeldDelegation)> {
         let kind = |held: &Held| match held.kind {

@@ -100,6 +100,10 @@ impl Gate {
 
     async fn may_use_file(&self, session: &Session, file: FileId, used: FileUse) -> FsResult<bool> {
         let (frontend, root, client) = (self.vfs.frontend()?, session.grant.root, session.client);
+        // First, so that recalled writes wait for no other owner. A mount reports its opens before it returns a lease.
+        if used == FileUse::Other && may_have_unreported_opens(&self.vfs, client, file) {
+            return Ok(true);
+        }
         let mut former = None;
         for _ in 0..ATTEMPTS {
             // Without an inode, the operation reports that, or repeats its stored reply.
@@ -121,11 +125,7 @@ impl Gate {
             if has_other_names && self.has_seen_name(root, file).await? {
                 return Ok(true);
             }
-            // In this order, because a mount reports its opens before it returns a lease.
-            if used == FileUse::Other
-                && (may_have_unreported_opens(&self.vfs, client, file)
-                    || location::is_open(frontend, client, file))
-            {
+            if used == FileUse::Other && location::is_open(frontend, client, file) {
                 return Ok(true);
             }
             if has_other_names && self.search(root, file).await? {

@@ -1,7 +1,7 @@
 //! Encrypts the numbers that a mount sees, so that it can name only what the server has given to it.
 //!
-//! Files have no parent, so an inode number does not show whether a file is below the token's directory.
-//! Instead a mount sees each number through a keyed permutation of the 64-bit values: a Feistel network with
+//! A real inode number would open a file without the right to search its directories.
+//! So a mount sees each number through a keyed permutation of the 64-bit values: a Feistel network with
 //! SipHash-2-4 as its round function. A number that the mount makes up decrypts to a random one, which
 //! exists with a probability of (inodes in the filesystem) / 2^64.
 //!

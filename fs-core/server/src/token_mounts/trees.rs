@@ -9,7 +9,7 @@ use super::{Gate, Session};
 use rpc::tree::{TreeAnswer, TreeCall};
 use std::collections::BTreeSet;
 use types::{Cred, FileId, FsError};
-use vfs::{BATCH_CHANGES_MAX, Ctx, FsResult, LookupParent, Vfs};
+use vfs::{BATCH_CHANGES_MAX, Ctx, FsResult, LookupParent, TreeChange, Vfs};
 
 impl Gate {
     /// Rewrites the call into what the token allows, or refuses it.
@@ -39,17 +39,24 @@ impl Gate {
             TreeCall::Apply(id, changes) => (id, &mut changes[..]),
         };
         session.sealer.unseal(Kind::Delegation, &mut id.0);
-        let (mut all_dirs, mut by_number) = (BTreeSet::new(), BTreeSet::new());
+        let (mut all_dirs, mut created, mut by_number) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let is_subtree = !is_whole_filesystem(session.grant.root);
         for (_, change) in changes {
+            let creates = matches!(change, TreeChange::Create { .. });
             let (dirs, files) = change.inodes_mut();
-            let is_checked = dirs[0].is_none() && !is_whole_filesystem(session.grant.root);
+            let has_no_name = dirs[0].is_none();
             for dir in dirs.into_iter().flatten() {
                 self.unseal_plausible(session, dir)?;
                 all_dirs.insert(*dir);
             }
             for file in files.into_iter().flatten() {
                 self.unseal_plausible(session, file)?;
-                by_number.extend(is_checked.then_some(*file));
+                // A batch that creates a file with the number of an existing one fails at that step.
+                if is_subtree && creates {
+                    created.insert(*file);
+                } else if is_subtree && has_no_name && !created.contains(&*file) {
+                    by_number.insert(*file);
+                }
             }
         }
         for file in by_number {

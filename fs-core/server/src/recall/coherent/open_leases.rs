@@ -176,7 +176,7 @@ pub(super) fn is_held_by_others(this: &Coherent, client: ClientId, file: FileId)
 /// Whether `client` may have opens of `file` that it has not reported, under a lease or a delegation.
 pub(crate) fn may_have_unreported_opens(this: &Coherent, client: ClientId, file: FileId) -> bool {
     let is_leased = this.open_leases.0.lock().leases.contains_key(&(file, client));
-    is_leased || this.delegating.of_file(file).iter().any(|(holder, _)| *holder == client)
+    is_leased || this.delegating.is_held_by(client, file)
 }
 
 /// Whether a client has a lease.

@@ -209,8 +209,8 @@ async fn a_file_of_another_owner_is_refused_once_it_leaves_the_directory() {
     let (node, ctx) = (cluster.node(100).await, crate::heads::requests::of(0));
     let file = cluster.file(first, "original", (0, 0), 0o666).await;
     node.vfs.link(&ctx, Link { file, dir: inside, name: name("linked") }).await.unwrap();
-    cluster.file(last, "moved", (0, 0), 0o666).await;
-    node.vfs.rename(&ctx, renaming(last, "moved", inside)).await.unwrap();
+    cluster.file(first, "moved", (0, 0), 0o666).await;
+    node.vfs.rename(&ctx, renaming(first, "moved", inside)).await.unwrap();
     let (vfs, dir) = cluster.mount(cluster.token(inside, Any, false)).await;
     let chmod = async |file: FileId| {
         let set = SetAttr { mode: Some(Mode(0o644)), ..SetAttr::default() };
