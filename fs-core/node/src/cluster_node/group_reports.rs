@@ -106,8 +106,10 @@ impl Led {
     }
 
     async fn store_bytes(&self) -> Option<u64> {
-        let id = self.node.topology().all_voters().find(|voter| voter.id == self.tenure.voter())?.drive;
-        let path = self.node.local.reports().into_iter().find(|drive| drive.id == id)?.path;
+        let topology = self.node.topology();
+        let id = topology.all_voters().find(|voter| voter.id == self.tenure.voter())?.drive;
+        let drives = self.node.local.reports(&topology, self.node.id);
+        let path = drives.into_iter().find(|drive| drive.id == id)?.path;
         let (map, shards) = (self.node.local.drive(id)?.map.clone(), self.shards.clone());
         self.node
             .blocking(move || drive::footprint::store_bytes(Path::new(&path), &map, &shards))

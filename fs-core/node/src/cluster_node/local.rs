@@ -112,14 +112,14 @@ impl Local {
         self.failed.lock().first().map(|(_, voter)| *voter)
     }
 
-    pub(super) fn reports(&self) -> Vec<DriveReport> {
+    pub(super) fn reports(&self, topology: &Topology, node: u32) -> Vec<DriveReport> {
         let report = |bay: &Bay| DriveReport {
             id: bay.drive,
             path: bay.path.display().to_string(),
             size: bay.size,
             stat: bay.open.as_ref().map(|open| open.chunks.stat()).map_err(Clone::clone),
             can_vote: bay.is_healthy(),
-            damage: self.damage_on(bay),
+            damage: self.damage_on(bay, topology, node),
             metadata_bytes: 0,
         };
         self.bays.read().values().map(report).collect()

@@ -284,7 +284,7 @@ impl ClusterNode {
     }
 
     fn report(&self) -> NodeReport {
-        let (space, mut drives) = (self.headrooms.status(), self.local.reports());
+        let (space, mut drives) = (self.headrooms.status(), self.local.reports(&self.topology(), self.id));
         drives.iter_mut().for_each(|drive| drive.can_vote &= self.roles.compute);
         let is_missing = |id: &u32| self.peer(*id).is_some_and(|peer| peer.is_missing());
         let polled = self.peers.polled.lock().clone();

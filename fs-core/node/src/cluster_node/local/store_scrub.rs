@@ -6,7 +6,7 @@ use super::voters::{self, OpenSet};
 use super::{DRIVE_TIMEOUT, Local, drive_replicas};
 use crate::bays::Bay;
 use crate::cluster_node::{ClusterNode, DriveReport, NodeError};
-use control::topology::drive_number;
+use control::topology::{Topology, drive_number};
 use drive::map::{DriveMap, StoreDamage};
 use env::Running;
 use futures_util::FutureExt;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use types::DriveId;
+use types::{DriveId, ShardId};
 
 /// The delay before the first pass.
 const FIRST: Duration = Duration::from_secs(600);
@@ -145,12 +145,20 @@ async fn rebuild(node: &Arc<ClusterNode>, set: &OpenSet) -> Result<(), NodeError
     node.converge_working_drives().await
 }
 
+/// Whether a voter of `node` may need the store of `shard` on `drive`. A voter that moves leaves its stores behind.
+fn is_assigned(topology: &Topology, node: u32, drive: DriveId, shard: ShardId) -> bool {
+    topology.assignments(node).iter().filter(|it| it.shards.contains(&shard)).any(|it| {
+        it.voter.drive == drive || topology.drive_replicas(it.voter).is_some_and(|all| !all.is_released)
+    })
+}
+
 impl Local {
     /// See [`DriveReport::damage`].
-    pub(super) fn damage_on(&self, bay: &Bay) -> Vec<String> {
+    pub(super) fn damage_on(&self, bay: &Bay, topology: &Topology, node: u32) -> Vec<String> {
         let is_unused = bay.open.as_ref().is_ok_and(|open| !open.has_store());
         let describe = |damage: StoreDamage| {
-            let is_replaced = self.replaced_stores.lock().contains(&damage.reason);
+            let is_left_behind = !is_assigned(topology, node, bay.drive, damage.shard);
+            let is_replaced = is_left_behind || self.replaced_stores.lock().contains(&damage.reason);
             let state = if is_unused || is_replaced || damage.is_deleted { "" } else { DriveReport::IN_USE };
             format!("{}{state}", damage.reason)
         };
