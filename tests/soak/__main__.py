@@ -37,7 +37,14 @@ def parse() -> argparse.Namespace:
     parser.add_argument(
         "--seed", type=int, default=random.randrange(10**6), help="of the first round; the others count on"
     )
-    parser.add_argument("--without", nargs="+", default=[], choices=sorted(FEATURES), metavar="FEATURE")
+    parser.add_argument(
+        "--without",
+        nargs="+",
+        default=[],
+        choices=sorted({*FEATURES, *ACTIONS}),
+        metavar="NAME",
+        help="features and actions to leave out",
+    )
     parser.add_argument("--all-pairs", action="store_true", help="fail unless all pairs meet; may add half the time")
     parser.add_argument(
         "--keep-going", action="store_true", help="go on after a failure; later ones may follow from it"
@@ -63,7 +70,7 @@ def explore(options: argparse.Namespace) -> bool:
         current = Round(
             {"seed": seed, "features": features}, options.output / f"{seed}.jsonl", coverage, options.keep_going
         )
-        current.run(deadline=time.monotonic() + left / max(1, round(left / ROUND_SECONDS)))
+        current.run(deadline=time.monotonic() + left / max(1, round(left / ROUND_SECONDS)), without=options.without)
         print(f"after {time.monotonic() - start:.0f} s: {coverage.summary()}")
         has_failed |= bool(current.failures)
         if has_failed and not options.keep_going:

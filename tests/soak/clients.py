@@ -46,6 +46,7 @@ class Mount:
 
     def __init__(self, endpoint: Endpoint) -> None:
         node = Path(endpoint.address).parent
+        self.unsynced = contextlib.ExitStack()
         self.root = Path(tempfile.mkdtemp(prefix="mount-", dir=node.parents[1]))
         command = [harness.PROGRAMS / "plexus", "--data", endpoint.address, "mount", endpoint.name, self.root]
         command += ["-o", "write_behind"] if endpoint.protocol == "write-behind" else []
@@ -58,6 +59,8 @@ class Mount:
             raise OSError(f"plexus mount has exited with {self.process.wait()}")
 
     def close(self) -> None:
+        with contextlib.suppress(OSError):
+            self.unsynced.close()
         subprocess.run(["umount", "--no-canonicalize", "--lazy", self.root], check=False)
         self.process.communicate()
 
@@ -87,6 +90,12 @@ class Mount:
             file.seek(offset)
             file.write(data)
 
+    def write_unsynced(self, path: str, data: bytes) -> None:
+        """The file stays open until the client is closed."""
+        file = self.unsynced.enter_context(self.synced(path, "r+b"))
+        file.write(data)
+        file.flush()
+
     def truncate(self, path: str, size: int) -> None:
         with self.synced(path, "r+b") as file:
             file.truncate(size)
@@ -114,6 +123,19 @@ class Mount:
     def delete(self, path: str) -> None:
         (self.root / path).unlink()
         self.sync_directory(path)
+
+    def make_private_directory(self, path: str, tag: bytes) -> None:
+        (self.root / path).mkdir(0o700, exist_ok=True)
+        os.setxattr(self.root / path, "user.tag", tag)
+        self.sync_directory(path)
+
+    def remove_directory(self, path: str) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            (self.root / path).rmdir()
+        self.sync_directory(path)
+
+    def attributes(self, path: str) -> list[bytes]:
+        return [os.getxattr(self.root / path, it) for it in os.listxattr(self.root / path) if it.startswith("user.")]
 
 
 class Nfs(nfs_gss.Client):
@@ -175,6 +197,66 @@ class Nfs(nfs_gss.Client):
 
     def delete(self, path: str) -> None:
         self.version_3(self.REMOVE, *self.entry(path))
+
+
+class Session(nfs_gss.Client):
+    """A client of NFS 4.1 that never renews its lease or acknowledges a loss. Actions use it without an agent."""
+
+    LOCK, OPEN, PUTFH, WRITE, EXCHANGE_ID, CREATE_SESSION, SEQUENCE, RECLAIM_COMPLETE = 12, 18, 22, 38, 42, 43, 53, 58
+    COMPLETE_ALREADY, RECLAIM_REFUSALS = 10054, (10033, 10034, 10035)
+    socket: socket.socket
+
+    @classmethod
+    @contextlib.contextmanager
+    def of(cls, port: int, name: str, stays: bool = False) -> Iterator["Session"]:
+        """Turns a failed request into OSError. The same name is the same client, which has not rebooted."""
+        with contextlib.ExitStack() as stack:
+            stack.callback((session := cls(port)).close)
+            try:
+                session.begin(name)
+                yield session
+            except nfs_gss.Failed as error:
+                raise OSError(f"nfs: {error}") from error
+            if stays:
+                stack.pop_all()
+
+    def begin(self, name: str) -> None:
+        client = self.compound(xdr(self.EXCHANGE_ID, 0, 0, name, 0, 0, 0), minor=1).take(12)
+        channel = xdr(0, 1 << 20, 1 << 20, 4096, 16, 1, 0)
+        self.session = self.compound(xdr(self.CREATE_SESSION, client, 0, channel, channel, 0, 0), minor=1).take(16)
+        self.slot_sequence = 0
+
+    def end_reclaims(self) -> None:
+        try:
+            self.in_session(xdr(self.RECLAIM_COMPLETE, 0))
+        except nfs_gss.Failed as error:
+            if error.args[1] != self.COMPLETE_ALREADY:
+                raise
+
+    def lock(self, handle: bytes, reclaims: bool = False) -> None:
+        """Opens the file for reading and writing, without a delegation, and locks its first byte."""
+        file, claim = xdr(self.PUTFH, handle), xdr(1, 0) if reclaims else xdr(4)
+        state = self.in_session(file, xdr(self.OPEN, 0, 0x403, 0, 0, 0, "opener", 0, claim)).take(16)
+        self.in_session(file, xdr(self.LOCK, 2, int(reclaims), 0, 0, 0, 1, 1, 0, state, 0, 0, 0, "locker"))
+
+    def reclaim(self, handle: bytes) -> bool:
+        try:
+            self.lock(handle, reclaims=True)
+        except nfs_gss.Failed as error:
+            if error.args[1] not in self.RECLAIM_REFUSALS:
+                raise
+            return False
+        return True
+
+    def overwrite(self, handle: bytes, data: bytes) -> list[bytearray]:
+        """The operations of a stable write."""
+        return [xdr(self.PUTFH, handle), xdr(self.WRITE, bytearray(16), 0, 0, 2, data)]
+
+    def send(self, *operations: bytearray) -> None:
+        """Does not wait for the reply."""
+        sequence = xdr(self.SEQUENCE, self.session, self.slot_sequence + 1, 0, 0, 0)
+        message = self.message(nfs_gss.NFS, 4, 1, xdr("", 1, len(operations) + 1, sequence, *operations))
+        self.socket.sendall(xdr(1 << 31 | len(message)) + message)
 
 
 class Smb:

@@ -25,7 +25,6 @@ EXCUSED = {
     "it concerns only the way into the console, and no file or client": """
         first_login session_totp_enable session_totp_disable settings_confirm settings_undo
     """,
-    "it needs damaged metadata, which no fault of the soak test leaves": "fsck_repair fsck_repair_plan",
     "it is a restart, which the faults draw with a known beginning and end": "settings_restart",
 }
 

@@ -9,7 +9,9 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from .choices import Choices
@@ -20,6 +22,9 @@ from .world import World
 
 Fault = AbstractContextManager[None]
 DAY = 86400
+LOG_HEADER_BYTES = 69
+# The table lists of the metadata stores on a drive.
+STORES = "map/shards.*/*/v*"
 
 
 def one_node(site: Site, draw: Choices) -> Node:
@@ -38,15 +43,16 @@ def kill(_: World, site: Site, __: Volume, draw: Choices) -> Fault:
     return stopped(site, site.nodes if draw.flag("all", 4) else [one_node(site, draw)], draw.flag("gently", 5))
 
 
-def pause(_: World, site: Site, __: Volume, draw: Choices) -> Fault:
-    @contextmanager
-    def paused(node: Node) -> Iterator[None]:
-        node.is_impaired = True
-        node.process.send_signal(signal.SIGSTOP)
-        yield
-        node.process.send_signal(signal.SIGCONT)
-        node.is_impaired = False
+@contextmanager
+def paused(node: Node) -> Iterator[None]:
+    node.is_impaired = True
+    node.process.send_signal(signal.SIGSTOP)
+    yield
+    node.process.send_signal(signal.SIGCONT)
+    node.is_impaired = False
 
+
+def pause(_: World, site: Site, __: Volume, draw: Choices) -> Fault:
     return paused(one_node(site, draw))
 
 
@@ -148,6 +154,66 @@ def damage_drive(_: World, site: Site, volume: Volume, draw: Choices) -> Fault:
     return damaged(draw.pick("drive", sorted(it["drive"] for it in chunks)))
 
 
+def metadata_drive(site: Site, draw: Choices, pattern: str) -> tuple[Node, Path]:
+    """Draws a drive that has more than a header in a file that matches the pattern."""
+    drives = {}
+    for drive in site.insist("drives")["drives"]:
+        node = site.node_of(drive)
+        directory = (node.data / f"drive-{drive['id'] % 100}").resolve()
+        with suppress(FileNotFoundError):
+            sizes = [it.stat().st_size for it in directory.glob(pattern)]
+            if drive["state"] == "serving" and max(sizes, default=0) > LOG_HEADER_BYTES:
+                drives[drive["id"]] = node, directory
+    return drives[draw.pick("drive", drives)]
+
+
+def flip(path: Path, offset: int) -> bytes:
+    content = bytearray(path.read_bytes())
+    content[offset] ^= 0xFF
+    path.write_bytes(content)
+    return bytes(content)
+
+
+def damage_metadata(world: World, site: Site, _: Volume, draw: Choices) -> Fault:
+    """Damages the end of one copy of the log, or a table of one copy of a store. The other copies must heal it."""
+
+    @contextmanager
+    def damaged_log(cuts: bool, distance: int, gently: bool) -> Iterator[None]:
+        with stopped(site, [node], gently):
+            for newest in sorted(drive.glob("log/*.raftlog"))[-1:]:
+                offset = len(newest.read_bytes().rstrip(b"\0")) - distance
+                if offset >= LOG_HEADER_BYTES:
+                    (os.truncate if cuts else flip)(newest, offset)
+            yield
+
+    @contextmanager
+    def damaged_store(percent: int) -> Iterator[None]:
+        # A table that the stop writes belongs to a store that is in use, and so is scrubbed.
+        older = set(drive.glob(tables))
+        with stopped(site, [node], gently=True):
+            written = sorted(it for it in set(drive.glob(tables)) - older if it.stat().st_size)
+            damaged = {it: flip(it, (it.stat().st_size - 1) * percent // 100) for it in written[:1]}
+        yield
+        for table, content in damaged.items():
+            until(f"the damaged table {table} is out of use", partial(is_out_of_use, table, content))
+
+    def is_out_of_use(table: Path, content: bytes) -> bool:
+        """A voter that moves to another drive leaves its store behind."""
+        with suppress(FileNotFoundError):
+            if table.read_bytes() == content:
+                reasons = [it["reason"] for it in site.insist("status")["drive_faults"]]
+                return any(f"{node.directory}/" in it and "still in use" not in it for it in reasons)
+        return True
+
+    tables = "map/shards.*/*/tables/*"
+    scrubs_soon = world.plan.record["scrub.period"] <= 60
+    how = draw.pick("how", ["flip", "cut", *(["table"] * 3 if scrubs_soon else [])])
+    node, drive = metadata_drive(site, draw, STORES if how == "table" else "log/*.raftlog")
+    if how == "table":
+        return damaged_store(draw.number("percent", 0, 100))
+    return damaged_log(how == "cut", draw.pick("distance", [1, 6, 40, 500, 5000]), draw.flag("gently", 3))
+
+
 FAULTS: dict[str, Callable[[World, Site, Volume, Choices], Fault]] = {
     "kill": kill,
     "pause": pause,
@@ -156,4 +222,5 @@ FAULTS: dict[str, Callable[[World, Site, Volume, Choices], Fault]] = {
     "store-outage": store_outage,
     "lost-drive": lose_drive,
     "damaged-drive": damage_drive,
+    "damaged-metadata": damage_metadata,
 }

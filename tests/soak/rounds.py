@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -48,7 +48,7 @@ def weight(world: World, name: str, volume: Volume) -> float:
     return max(action.weight * urgency, 8 if urgency >= URGENT or name not in coverage.actions_run else 0)
 
 
-def draw_steps(world: World, generator: random.Random, deadline: float) -> Iterator[Record]:
+def draw_steps(world: World, generator: random.Random, deadline: float, without: Container[str]) -> Iterator[Record]:
     """Prefers the filesystem of each site that has met most features, and the features that it has yet to meet."""
     for name in list(world.volumes):
         yield {"action": "use", "volume": name}
@@ -56,6 +56,7 @@ def draw_steps(world: World, generator: random.Random, deadline: float) -> Itera
         # First, so that the round's rebuilds and drains meet aged drives.
         yield {"action": "fill_drives", "volume": generator.choice(list(world.volumes))}
     actions = [name for name, it in ACTIONS.items() if not it.feature or it.feature in world.features]
+    actions = [it for it in actions if it not in without]
     for number in itertools.count():
         if number >= MIN_DRAWS and time.monotonic() >= deadline:
             return
@@ -113,7 +114,7 @@ class Round:
         what = f"{record['action']} on {record['volume']}{faults}"
         print(f"{time.strftime('%T', time.gmtime())} {len(self.steps):4} {what} ({time.monotonic() - start:.1f} s)")
 
-    def run(self, deadline: float = 0, replayed: list[Record] | None = None) -> None:
+    def run(self, deadline: float = 0, replayed: list[Record] | None = None, without: Container[str] = ()) -> None:
         """Draws steps until the deadline, or replays the given ones."""
         seed = self.plan["seed"]
         with tempfile.TemporaryDirectory(prefix="soak-") as scratch:
@@ -124,10 +125,8 @@ class Round:
                     world.start()
                     print(f"round {json.dumps(self.plan)}")
                     phase = "steps"
-                    records = (
-                        draw_steps(world, random.Random(f"{seed} steps"), deadline) if replayed is None else replayed
-                    )
-                    for number, record in enumerate(records):
+                    drawn = draw_steps(world, random.Random(f"{seed} steps"), deadline, without)
+                    for number, record in enumerate(drawn if replayed is None else replayed):
                         self.run_step(world, record, random.Random(f"{seed} {number}") if replayed is None else None)
                         if self.failures and not self.keeps_going:
                             return

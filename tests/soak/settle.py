@@ -67,6 +67,8 @@ def settle(world: World) -> None:
     for volume in world.volumes.values():
         judge.check_everything(world, volume)
     for site in world.sites.values():
+        damaged = [it for it in site.insist("archives")["archives"] if it["damaged"]]
+        check(not damaged, f"archives of {site.name} are damaged: {damaged}")
         hardware.wait_for_moves(site)
         until("all stripes are whole", partial(judge.check_fsck, site), lambda it: "degraded" not in it, SETTLE_SECONDS)
         delete_filesystems(world, site)

@@ -17,8 +17,11 @@ from soak.shorten import shorten
 
 class TwoMinutes(unittest.TestCase):
     def test_a_fixed_seed(self) -> None:
-        """Settling takes the rest of the time. The features that are left out are the slowest."""
+        """Settling takes the rest of the time. What is left out is slow, or restarts the daemons."""
         options = ["--seed", "116", "--time", "100s", "--without", "full-drives", "node-change", "lost-data"]
+        options += ["damaged-metadata", "fill_or_freeze_drive", "interrupt_reencoding", "repair_online"]
+        options += ["fence_stalled_write", "reclaim_revoked_lock", "restore_under_writer"]
+        options += ["recycle_directory", "schedule_verification"]
         subprocess.run([sys.executable, "-uB", "-m", "soak", *options], cwd=REPOSITORY / "tests", check=True)
 
 

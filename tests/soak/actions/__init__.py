@@ -1,6 +1,18 @@
 """The actions that a step can draw. Importing a module registers its actions in `step.ACTIONS`."""
 
-from . import access, disasters, files, hardware, imports, replication, settings, snapshots, space, stores
+from . import (
+    access,
+    disasters,
+    files,
+    hardware,
+    imports,
+    replication,
+    settings,
+    snapshots,
+    space,
+    stale_clients,
+    stores,
+)
 
 __all__ = [
     "access",
@@ -12,5 +24,6 @@ __all__ = [
     "settings",
     "snapshots",
     "space",
+    "stale_clients",
     "stores",
 ]

@@ -1,8 +1,17 @@
 """Changes of drives, nodes, owners and protection."""
 
-from ..sites import DRIVE_BYTES, Site
+import contextlib
+import random
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from .. import faults
+from ..sites import DRIVE_BYTES, Node, Site
 from ..step import Step, action
-from ..verdict import TIMEOUT_SECONDS, require, until
+from ..verdict import TIMEOUT_SECONDS, check, require, until
 
 
 def wait_for_moves(site: Site) -> None:
@@ -34,16 +43,101 @@ def exchange_drive(step: Step) -> None:
     step.acted(site)
 
 
-@action("protection", weight=0.4)
-def change_protection(step: Step) -> None:
+def run(*command: str | Path) -> None:
+    subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+
+
+@contextlib.contextmanager
+def own_file_system(site: Site, node: Node, drive: Path) -> Iterator[None]:
+    """Moves a drive to a file system of its own, and back. Each move restarts the node."""
+    image, aside = node.directory / "image", node.directory / "aside"
+    with contextlib.ExitStack() as stack:
+        with faults.stopped(site, [node]):
+            drive.rename(aside)
+            drive.mkdir()
+            run("mkfs.ext4", "-q", "-m0", image, "400M")
+            run("mount", "-o", "loop,noatime", image, drive)
+            stack.callback(run, "umount", "--lazy", drive)
+            image.unlink()
+            (drive / "lost+found").rmdir()
+            # A hole would lose the space that the drive has reserved.
+            run("cp", "-aT", "--sparse=never", aside, drive)
+            shutil.rmtree(aside)
+        site.wait_until_healthy()
+        yield
+        node.stop()
+        run("cp", "-aT", drive, aside)
+    aside.replace(drive)
+    site.start()
+    site.wait_until_healthy()
+
+
+@action(None, weight=0.5)
+def fill_or_freeze_drive(step: Step) -> None:
+    """A single node must go on while the file system under one copy of its metadata is full or frozen."""
+    site, path, freezes = step.site, f"default/{step.name('probe')}", step.flag("freezes")
+    require(not site.is_cluster)
+    node, drive = faults.metadata_drive(site, step, faults.STORES)
+    with own_file_system(site, node, drive):
+        with contextlib.ExitStack() as stack:
+            if freezes:
+                run("fsfreeze", "--freeze", drive)
+                stack.callback(run, "fsfreeze", "--unfreeze", drive)
+            else:
+                subprocess.run(["dd", "if=/dev/zero", f"of={drive}/other", "bs=1M"], capture_output=True, check=False)
+                stack.callback((drive / "other").unlink)
+            step.launch(requests=16, may_fail=True)
+            # A drive is withdrawn after 5 s.
+            end = time.monotonic() + 8
+            while time.monotonic() < end:
+                site.insist("file_upload", path=path, replace=True, body=b"probe")
+                time.sleep(0.5)
+        step.join()
+    site.remove("file_delete", path=path)
+    step.touched += step.world.volumes_at(site)
+
+
+def pick_protection(step: Step) -> str:
     site = step.site
     domains = len(site.nodes) if site.is_cluster else len(site.insist("drives")["drives"])
     present = site.insist("status")["layout"]["protection"]
     shapes = [(d, p) for d in range(int(present.split("+")[0]), 6) for p in [1, 2] if max(d + p, 2 * p + 1) <= domains]
-    protection = step.pick("protection", [f"{d}+{p}" for d, p in shapes if f"{d}+{p}" != present])
+    return step.pick("protection", [f"{d}+{p}" for d, p in shapes if f"{d}+{p}" != present])
+
+
+@action("protection", weight=0.4)
+def change_protection(step: Step) -> None:
+    site, protection = step.site, pick_protection(step)
     require(step.command("protection_set", step.shows("status", {"protection": protection}), protection=protection))
     wait_for_moves(site)
     step.acted(site)
+
+
+@action(None, weight=0.6)
+def interrupt_reencoding(step: Step) -> None:
+    """A kill or a pause leaves moves of stripes in doubt. Neither place may be freed while a file can refer to it."""
+    require("protection" in step.world.features)
+    site, protection = step.site, pick_protection(step)
+    fault = faults.FAULTS[step.pick("kind", ["kill", "pause"])](step.world, site, step.volume, step)
+    delay_ms, seconds = step.pick("delay_ms", [10, 30, 100, 300]), step.pick("seconds", [1, 4, 12])
+    # The files of the model alone would have moved before the fault.
+    path = f"default/{step.name('large')}"
+    data = random.Random(path).randbytes(8 << 20)
+    site.insist("file_upload", path=path, replace=True, body=data)
+
+    def strike() -> None:
+        time.sleep(delay_ms / 1000)
+        with fault:
+            time.sleep(seconds)
+
+    step.launch(requests=24, may_fail=True)
+    step.in_background(strike)
+    site.call("protection_set", protection=protection)
+    step.join()
+    wait_for_moves(site)
+    check(site.insist("file_download", path=path) == data, f"{path} has changed in an interrupted re-encoding")
+    site.remove("file_delete", path=path)
+    step.touched += step.world.volumes_at(site)
 
 
 @action("shard-groups", weight=0.5)

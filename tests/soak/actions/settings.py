@@ -6,7 +6,7 @@ import key_servers
 
 from .. import judge
 from ..step import Step, action
-from ..verdict import require
+from ..verdict import check, require
 from ..world import STORE
 
 Fields = dict[str, Any]
@@ -125,3 +125,14 @@ def restore_settings(step: Step) -> None:
 def check_online(step: Step) -> None:
     step.launch()
     judge.check_fsck(step.site)
+
+
+@action(None, weight=0.8)
+def repair_online(step: Step) -> None:
+    """Like `fsck --repair --yes`. No record is damaged, so the only possible step frees orphan chunks, and has id 0."""
+    step.launch(requests=24)
+    steps = step.site.insist("fsck_repair_plan")["steps"]
+    if reply := step.command("fsck_repair", accepted=[it["id"] for it in steps]):
+        steps += reply.value["steps"]
+    check(not any(int(it["id"], 16) for it in steps), f"a repair of intact metadata has the steps {steps}")
+    step.touched += step.world.volumes_at(step.site)

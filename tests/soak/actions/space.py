@@ -9,7 +9,7 @@ from .. import judge, work
 from ..faults import DAY
 from ..model import USERS, Doubt, File, Tree
 from ..step import Step, action
-from ..verdict import TIMEOUT_SECONDS, check, require, until
+from ..verdict import TIMEOUT_SECONDS, check, require, retry, until
 
 SCOPES: dict[str, dict[str, Any]] = {
     "filesystem": {},
@@ -73,6 +73,42 @@ def restore_from_bin(step: Step) -> None:
     check(reply.status != 404, f"{volume.name}/{path} is not in the recycle bin")
     if reply:
         judge.check_tags(step.world, volume, Tree({target: file}))
+
+
+@action(None, weight=0.8)
+def recycle_directory(step: Step) -> None:
+    """Opening a private directory does not open what was deleted from it. Its attributes survive its own deletion."""
+    require("recycle-bin" in step.world.features)
+    site, volume, directory, data = step.site, step.volume, step.name("private"), step.content()
+    path, target, tag = f"{directory}/secret", work.new_path(volume, step), directory.encode()
+    root, stranger = (step.world.client(volume, "fuse", it) for it in ["root", "bob"])
+    site.insist("recycle_bin_set", name=volume.name, enabled=True, keep_seconds=2 * DAY)
+    volume.has_bin = True
+    volume.begin(path, Doubt(File(data), atomic=False, in_order=True))
+    retry(f"the creation of {directory}", partial(root, "make_private_directory", directory, tag))
+    retry(f"the creation of {path}", partial(root, "create", path, data))
+    volume.decide([path], True)
+    step.judge()
+    volume.begin(path, Doubt(None))
+    require(work.Request(volume, "fuse", "root", root, "delete", [path], [path], False).run(step.world, may_fail=False))
+    step.judge()
+    volume.begin(target, Doubt(volume.bin.pop(path)))
+    step.launch()
+    site.insist("file_permissions", path=f"{volume.name}/{directory}", mode=0o755)
+    for entry in [f"{directory}/.recycle-bin/{it}" for it in ["secret", "~earlier/secret"]]:
+        with contextlib.suppress(OSError):
+            stranger("read", entry)
+            check(False, f"bob reads {volume.name}/{entry}, which was deleted from a private directory")
+    reply = step.command("recycle_bin_restore", name=volume.name, path=f"/{path}", to=f"/{target}")
+    volume.decide([target], reply.done)
+    check(reply.status != 404, f"{volume.name}/{path} is not in the recycle bin")
+    require(reply)
+    retry(f"the deletion of {directory}", partial(root, "remove_directory", directory))
+    reply = step.command("recycle_bin_restore", name=volume.name, path=f"/{directory}")
+    check(reply.status != 404, f"{volume.name}/{directory} is not in the recycle bin")
+    require(reply)
+    seen = retry(f"the attributes of {directory}", partial(root, "attributes", directory))
+    check(seen == [tag], f"{volume.name}/{directory} has returned from the recycle bin with the attributes {seen}")
 
 
 @action("recycle-bin", weight=0.4, exclusive=True)

@@ -89,6 +89,15 @@ def prune_and_verify_archive(step: Step) -> None:
     )
 
 
+@action(None, weight=0.7)
+def schedule_verification(step: Step) -> None:
+    """The first verification begins within a minute, beside later steps. Settling checks that it has found no damage."""
+    require(archive_of(step).snapshots)
+    effect = step.shows("archives", {"filesystem": step.volume.name, "verify_days": 1})
+    require(not effect())
+    step.command("archive_set", effect, name=step.volume.name, verify_days=1)
+
+
 def encoding_of(site: Site, name: str) -> Any:
     return site.find("filesystems", {"name": name}).get("encoding") or {}
 

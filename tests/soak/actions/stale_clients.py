@@ -1,0 +1,137 @@
+"""Clients that have lost their locks, their export or their unsynced data, and come back too late."""
+
+import contextlib
+import itertools
+import os
+import threading
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+
+from .. import faults
+from ..clients import Session
+from ..model import Doubt
+from ..step import Step, action
+from ..verdict import check, require, retry
+from . import snapshots
+
+CLIENT, NOBODY = "127.0.0.1", "127.0.0.2"
+
+
+def admit(step: Step, export: str, address: str) -> None:
+    step.site.insist(
+        "export_set", path=f"/{export}", filesystem="default", squash="none", ports="any", clients=[address]
+    )
+
+
+@contextlib.contextmanager
+def shared_file(step: Step) -> Iterator[tuple[str, str, str]]:
+    """A file outside the model, and two exports of it. All clients have one address, so an export stands for a machine."""
+    name, exports = step.name("shared"), (step.name("old"), step.name("new"))
+    step.site.insist("file_upload", path=f"default/{name}", replace=True, body=b"one")
+    for export in exports:
+        admit(step, export, CLIENT)
+    yield name, *exports
+    for export in exports:
+        step.site.remove("export_remove", path=f"/{export}")
+    step.site.remove("file_delete", path=f"default/{name}")
+
+
+@action(None, weight=0.6)
+def reclaim_revoked_lock(step: Step) -> None:
+    """A client loses its export, and another takes its lock. After a restart the first tries to reclaim it."""
+    site, attempts = step.site, itertools.count()
+    ports = [site.nodes[step.pick(key, range(len(site.nodes)))].ports["nfs."] for key in ["holder", "rival"]]
+
+    def lock(port: int, path: str) -> tuple[str, bytes]:
+        client = f"{path} {next(attempts)}"
+        with Session.of(port, client) as session:
+            session.end_reclaims()
+            session.lock(handle := session.handle_of(path))
+        return client, handle
+
+    def reclaims(port: int, client: str, handle: bytes) -> bool:
+        with Session.of(port, client) as session:
+            is_granted = session.reclaim(handle)
+            session.end_reclaims()
+        return is_granted
+
+    with shared_file(step) as (name, old, new):
+        step.launch(may_fail=True)
+        holder = retry("a lock", partial(lock, ports[0], f"{old}/{name}"))
+        admit(step, old, NOBODY)
+        rival = retry("the lock of a client without an export", partial(lock, ports[1], f"{new}/{name}"))
+        admit(step, old, CLIENT)
+        site.stop()
+        site.start()
+        # The rival comes last, so the grace period lasts, and its lock is not in the way.
+        check(not retry("a reclaim", partial(reclaims, ports[0], *holder)), "a client has reclaimed a revoked lock")
+        retry("a reclaim", partial(reclaims, ports[1], *rival))
+    step.join()
+    site.wait_until_healthy()
+
+
+@action(None, weight=0.6)
+def fence_stalled_write(step: Step) -> None:
+    """A write waits in a paused node while its client is fenced and admitted again. It must not undo a newer one."""
+    site = step.site
+    require(site.is_cluster)
+    node = site.nodes[step.pick("node", range(len(site.nodes)))]
+    other = next(it for it in site.nodes if it is not node)
+
+    def write(port: int, path: str, data: bytes) -> tuple[Session, bytes]:
+        with Session.of(port, f"{path} {data!r}", stays=True) as session:
+            session.end_reclaims()
+            session.in_session(*session.overwrite(handle := session.handle_of(path), data))
+        return session, handle
+
+    with shared_file(step) as (name, old, new):
+        stalled, handle = retry("a write", partial(write, node.ports["nfs."], f"{old}/{name}", b"two"))
+        step.launch(may_fail=True)
+        with faults.paused(node):
+            os.waitpid(node.process.pid, os.WUNTRACED)
+            with contextlib.suppress(OSError):
+                stalled.send(*stalled.overwrite(handle, b"old"))
+            admit(step, old, NOBODY)
+            site.insist("filesystem_fence", name="default")
+            retry("a write after a fence", partial(write, other.ports["nfs."], f"{new}/{name}", b"new"))[0].close()
+            admit(step, old, CLIENT)
+        with contextlib.closing(stalled), contextlib.suppress(OSError):
+            stalled.receive(4)
+        step.join()
+        site.wait_until_healthy()
+        data = site.insist("file_download", path=f"default/{name}")
+        check(data == b"new", f"a write from before a fence has replaced a newer one: {data!r}")
+
+
+@action(None, weight=0.8, exclusive=True)
+def restore_under_writer(step: Step) -> None:
+    """A mount has unsynced data, and the daemons are killed during or after a forced restore. Those data must stay out."""
+    site, volume, (name, snapshot) = step.site, step.volume, snapshots.pick_snapshot(step)
+    require("restore" in step.world.features and not volume.tree.retained() - snapshot.tree.retained())
+    path, data = step.pick("path", [it for it in volume.tree.documents() if it in snapshot.tree.files]), step.content()
+    mount = step.world.client(volume, step.pick("protocol", ["fuse", "write-behind"]), "root")
+    # None kills at the reply.
+    delay_ms, file = step.pick("delay_ms", [None, None, None, 30, 300, 1000]), volume.tree.files[path]
+    volume.begin(path, Doubt(replace(file, data=data + file.data[len(data) :]), atomic=False))
+    retry(f"an unsynced write to {path}", partial(mount, "write_unsynced", path, data))
+    has_replied = threading.Event()
+
+    def restart() -> None:
+        has_replied.wait(delay_ms and delay_ms / 1000)
+        site.stop()
+        site.start()
+
+    step.launch(may_fail=True)
+    step.in_background(restart)
+    try:
+        reply = site.call("snapshot_restore", name=volume.name, snapshot=name, force=True)
+    finally:
+        has_replied.set()
+    step.join()
+    site.wait_until_healthy()
+    if not reply:
+        site.insist("snapshot_restore", name=volume.name, snapshot=name, force=True)
+    # This syncs and closes the file.
+    step.world.disconnect(volume)
+    volume.become(snapshot.tree)
