@@ -1,6 +1,6 @@
-"""What the soak test leaves out: known defects, and operations of the API."""
+"""What the soak test leaves out: documented limits, and operations of the API."""
 
-# Each name switches off one trigger or check. Delete the name together with its defect.
+# Each name switches off one trigger or check. Delete the name together with its limit.
 SWITCHED_OFF = {
     "open-files-in-interrupted-restore": "after a restart during a forced restore, files that were open give errors",
 }

@@ -39,7 +39,7 @@ class Rules(unittest.TestCase):
         changing = {name for name, it in api.operations().items() if it.verb != "GET"}
         self.assertEqual(changing - literals(), set(" ".join(EXCUSED.values()).split()))
 
-    def test_each_known_defect_switches_something_off(self) -> None:
+    def test_each_exception_switches_something_off(self) -> None:
         self.assertLessEqual(set(SWITCHED_OFF), literals())
 
     def test_a_write_in_doubt_leaves_only_old_and_new_bytes(self) -> None:
