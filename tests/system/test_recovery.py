@@ -281,6 +281,56 @@ class LostEntries(RecoveryCase):
         self.assert_nothing_is_lost()
 
 
+class CopyOfTheOnlyVoter(RecoveryCase):
+    def found(self, *flags):
+        self.nodes = [first := self.daemon("", "node-1", "64M")]
+        mount = self.fuse(first)
+        store(mount / "file")
+        subprocess.run(["umount", mount], check=True)
+        first.plexus("cluster", "create", *flags)
+        return first
+
+    def join(self):
+        self.nodes.append(self.daemon("", f"node-{len(self.nodes) + 1}", "64M"))
+        self.nodes[-1].plexus("cluster", "join", self.nodes[0].plexus("cluster", "token").strip())
+
+    def back_up(self, node):
+        node.kill()
+        copy(node.data, self.scratch / "copy")
+        node.start()
+        wait_for("the owner", lambda: status(node))
+
+    def assert_copy_stops(self, first, *others):
+        first.kill()
+        copy(self.scratch / "copy", first.data)
+        self.assert_exits(first, "from before its cluster grew")
+        for node in others:
+            node.kill()
+        self.assertIn("replace the node", first.refusal())
+
+    def test_a_copy_from_before_the_first_join_stops(self):
+        first = self.found("--nodes", 3)
+        self.back_up(first)
+        self.join()
+        self.assert_copy_stops(*self.nodes)
+        (first.data / "outdated").unlink()
+        first.start()
+        wait_for("the owner", lambda: status(first))
+
+    @long_run("recovery")
+    def test_a_copy_from_before_the_other_voters_stops(self):
+        first = self.found("--nodes", 3, "--protection", "2+1")
+        self.join()
+        self.back_up(first)
+        for number in range(10):
+            self.create_filesystem(first, f"later-{number}")
+        self.join()
+        self.wait_until_healthy()
+        # The nodes poll the voters twice a second.
+        time.sleep(3)
+        self.assert_copy_stops(*self.nodes)
+
+
 @long_run("recovery")
 class DiscardedDrive(RecoveryCase):
     def test_a_new_key_ends_the_connections_of_a_mount_and_not_those_of_its_node(self):

@@ -16,6 +16,7 @@ pub mod join;
 mod key_rotation;
 mod local;
 mod locator;
+mod outdated;
 mod owner_count;
 mod owner_drives;
 mod owner_links;
@@ -179,6 +180,7 @@ impl ClusterNode {
         platform: Arc<dyn Platform>,
     ) -> Result<Arc<Self>, NodeError> {
         let (directory, state) = NodeDirectory::open(path, headrooms::release_for_startup)?;
+        outdated::refuse_start(path, state.node)?;
         let topology = topology_of(&state.snapshot).map_err(NodeError::Failed)?;
         let unknown = || NodeError::Failed(format!("node {} is not in its own topology", state.node));
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();

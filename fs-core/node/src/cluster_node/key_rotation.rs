@@ -5,7 +5,7 @@
 //!
 //! After each revocation the cluster gets a new [`fabric::Anchor`], for the callers that have no current list.
 
-use super::{ClusterNode, NodeError};
+use super::{ClusterNode, NodeError, outdated};
 use control::documents::Documents;
 use control::node_keys::{ANCHORS_DOCUMENT, DOCUMENT, NodeKey, NodeKeys, TrustAnchors};
 use control::snapshot::{self, Snapshot};
@@ -40,7 +40,14 @@ pub(super) fn secret(random: &dyn Random) -> [u8; 32] {
 pub(super) fn guard_connections(node: &Arc<ClusterNode>) {
     load_anchors(node, &node.snapshot.read());
     let weak = Arc::downgrade(node);
-    node.port.check_keys(move |id, key| weak.upgrade().is_some_and(|node| is_listed(&node, id, key)));
+    node.port.check_keys(move |id, key| {
+        let Some(node) = weak.upgrade() else { return false };
+        let is_accepted = is_listed(&node, id, key);
+        if !is_accepted && outdated::has_missed_join(&node, id) {
+            outdated::stop(&node);
+        }
+        is_accepted
+    });
     let weak = Arc::downgrade(node);
     // Without an owner the list may be out of date, and only the reply to a heartbeat brings the current one.
     // A server with a newer list has this node's newest anchor too, which no revoked drive has.

@@ -47,7 +47,7 @@ pub(super) struct Locator {
     /// Once the cluster port is open: this node's address in the topology at that time, and the one that it has bound.
     addresses: OnceLock<(SocketAddr, SocketAddr)>,
     hints: Mutex<BTreeMap<u32, SocketAddr>>,
-    /// The error when another machine runs as this node.
+    /// The error when this node is a copy that must not run.
     displaced: watch::Sender<Option<String>>,
 }
 
@@ -120,7 +120,12 @@ impl Locator {
             .get_or_init(|| (node.topology().node(node.id).map_or(bound, |own| own.address), bound));
     }
 
-    /// Waits until another machine turns out to run as this node. Cancel-safe.
+    /// Completes [`Locator::displaced`] with this error.
+    pub(super) fn displace(&self, why: String) {
+        self.displaced.send_replace(Some(why));
+    }
+
+    /// Waits until this node turns out to be a copy that must not run. Cancel-safe.
     pub(super) async fn displaced(&self) -> NodeError {
         let why = self.displaced.subscribe().wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
         NodeError::Refused(why.unwrap_or_default())
@@ -265,7 +270,7 @@ async fn record_own_address(node: &ClusterNode) {
             .await
             .is_ok_and(|run| run != node.run)
         {
-            node.locator.displaced.send_replace(Some(is_a_copy(node.id, recorded)));
+            node.locator.displace(is_a_copy(node.id, recorded));
             return;
         }
         let record = node.update_topology(|now| {

@@ -155,7 +155,7 @@ impl ClusterNode {
         ClusterClock { own: SystemClock::new(), correction_us: self.peers.correction_us.clone() }
     }
 
-    /// Waits until a member reports that this node was removed, or that another machine runs as this node.
+    /// Waits until a member reports that this node was removed, or that it is a copy that must not run.
     /// Both are final. Cancel-safe.
     pub async fn removed(&self) -> NodeError {
         tokio::select! {

@@ -6,7 +6,7 @@
 
 mod v1;
 
-use super::{ClusterNode, groups, wire};
+use super::{ClusterNode, groups, outdated, wire};
 use bytes::Bytes;
 use control::record_file;
 use control::topology::node_of_voter;
@@ -106,7 +106,7 @@ pub(super) async fn ask(node: &ClusterNode, other: u32) -> Result<Testimony, Fab
     } else {
         links.v1.call(v1::Seen::of(&seen), Bytes::new(), Some(CALL_TIMEOUT)).await?.0.by_shard()
     };
-    check_own_voters(node, other, &testimony.of_caller).await;
+    check_own_voters(node, other, &testimony.of_caller, Some(&testimony.replicas)).await;
     for (shard, (voter, now)) in &testimony.replicas {
         // A restarted voter applies its entries again. One whose log is shorter has recorded that by now.
         let earlier = seen.0.get(shard).filter(|(id, _)| id == voter).map_or(0, |(_, applied)| *applied);
@@ -136,14 +136,30 @@ pub(super) async fn catches_up_with(node: &ClusterNode, voters: &[u64]) -> bool 
     tokio::time::timeout(CALL_TIMEOUT, caught_up).await.is_ok()
 }
 
-/// Compares this node's voters with what `other` has `seen` of them.
-async fn check_own_voters(node: &ClusterNode, other: u32, seen: &Seen) -> Replicas {
+/// Compares this node's voters with what `other` has `seen` of them. Only a reply has `theirs`, its replicas.
+async fn check_own_voters(
+    node: &ClusterNode,
+    other: u32,
+    seen: &Seen,
+    theirs: Option<&Replicas>,
+) -> Replicas {
     let (sets, mut checked) = (node.replicas.borrow().clone(), Replicas::new());
     for set in sets {
         let (voter, shards) = (set.replicas.voter(), &set.assignment.shards);
         let is_shorter = shards.iter().zip(set.replicas.progress()).any(|(shard, now)| {
             seen.0.get(shard).is_some_and(|(id, applied)| *id == voter && now.last < *applied)
         });
+        // The gap of an only voter closes at once. That is right only if no other voter has gone on without it.
+        if is_shorter && set.replicas.is_only_voter() {
+            // The caller keeps its reminder until this node has asked for its replicas.
+            if theirs.is_none() && !node.witness.consulted.lock().contains(&(set.serial, other)) {
+                continue;
+            }
+            if theirs.is_some_and(|theirs| outdated::has_other_voter(node, theirs, shards, voter)) {
+                outdated::stop(node);
+                continue;
+            }
+        }
         if is_shorter {
             tracing::warn!(
                 "node {other} has seen log entries on this voter that are gone; was it restored from a copy?"
@@ -203,7 +219,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; 2] {
 
 async fn testify(node: &ClusterNode, peer: &fabric::Peer, seen: Seen) -> Testimony {
     let caller = if let Who::Node(id) = peer.who { id } else { 0 };
-    let replicas = check_own_voters(node, caller, &seen).await;
+    let replicas = check_own_voters(node, caller, &seen, None).await;
     let up = node.topology().members().map(|member| member.id).filter(|id| node.is_up(*id)).collect();
     Testimony { of_caller: node.witness.of(caller), replicas, up }
 }
