@@ -395,8 +395,10 @@ impl Removals<'_> {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn has_retained(&self, fs: FsId) -> Result<bool, FsError> {
-        let root =
-            self.core.query_stale(|map| namespace::queries::inode::inode(map, types::FileId::root(fs)));
+        // A clone stores no root until that changes.
+        let root = self.core.query_stale(|map| {
+            namespace::queries::inode::inode(&CloneView::new(map), types::FileId::root(fs))
+        });
         Ok(root.await?.guard().stands(self.core.clock.earliest()))
     }
 

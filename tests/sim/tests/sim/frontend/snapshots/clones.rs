@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-use types::{FileId, FsError, FsId, Mode, SetAttr};
+use types::{FileId, FsError, FsId, Guard, Mode, SetAttr};
 use vfs::*;
 
 const STRIPE: usize = 8192;
@@ -303,4 +303,16 @@ async fn clones_nest_up_to_their_limit_and_inherit_split_directories() {
     assert_eq!((names.len(), names.iter().filter(|it| it.starts_with('g')).count()), (40, 16));
     assert_eq!(attr(&real, FileId::root(fs)).await.unwrap().size, 40);
     rig.audit().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clone_with_an_unchanged_root_says_whether_it_has_retained_objects() {
+    let mut rig = Rig::new(STRIPE);
+    let (real, top) = rig.start().await;
+    let free = clone(&real, top.fs, "before", "free").await;
+    let guard = Some(Guard { until: Guard::ALWAYS, itself: false });
+    real.set_guard(&root(), SetGuard { dir: top, guard }).await.unwrap();
+    let locked = clone(&real, top.fs, "after", "locked").await;
+    assert_eq!(real.removals().has_retained(free).await, Ok(false));
+    assert_eq!(real.removals().has_retained(locked).await, Ok(true));
 }
