@@ -63,6 +63,7 @@ fn list(tokens: &MountTokens) -> String {
 pub(crate) async fn access(hosts: &[String], file: &Path) -> Result<Arc<TokenAccess>, Failure> {
     let token: MountToken =
         read_token(file)?.parse().map_err(|error| Failure::Mount(format!("{}: {error}", file.display())))?;
+    let trust = token.trust().map_err(|error| Failure::Mount(error.to_string()))?;
     let seeds = Seeds::resolve(hosts, config::CLUSTER_PORT).await.map_err(Failure::Mount)?;
-    Ok(TokenAccess::discover_from(seeds, token.fingerprint, token.secret, token.trust()).await?)
+    Ok(TokenAccess::discover_from(seeds, token.fingerprint, token.secret, trust).await?)
 }

@@ -1,6 +1,7 @@
 //! Small files in a node's data directory that hold one record and its checksum (docs/formats/cluster.md).
 
 use crate::snapshot;
+use env::{Random, SystemRandom};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::File;
@@ -36,6 +37,18 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 /// Replaces the file atomically and durably.
 pub fn replace(path: &Path, value: &impl Serialize) -> io::Result<()> {
     env::durable::replace(path, &encode(value)).map_err(|error| naming(path, error))
+}
+
+/// Like [`replace`], for writers that cannot exclude each other. Each has its own temporary file.
+pub(crate) fn replace_shared(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let staged = path.with_extension(format!("{:016x}.new", SystemRandom.next()));
+    let mut file = File::create_new(&staged).map_err(|error| naming(path, error))?;
+    let written = file.write_all(&encode(value)).and_then(|()| file.sync_all());
+    let renamed = written.and_then(|()| std::fs::rename(&staged, path));
+    if renamed.is_err() {
+        let _ = std::fs::remove_file(&staged);
+    }
+    renamed.and_then(|()| env::durable::sync_parent(path)).map_err(|error| naming(path, error))
 }
 
 /// Like [`replace`], but without a sync while the length stays. A power loss may then leave an earlier record.

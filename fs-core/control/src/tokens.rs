@@ -104,23 +104,33 @@ pub struct MountToken {
 
 impl MountToken {
     /// The trust of a client with this token, which keeps its newest anchor in the user's state directory.
-    #[must_use]
-    pub fn trust(&self) -> Trust {
+    ///
+    /// # Errors
+    /// When the file with that anchor exists, but is damaged or unreadable.
+    pub fn trust(&self) -> io::Result<Trust> {
         let xdg_state_home = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
         let is_root = rustix::process::geteuid().is_root();
         self.trust_kept_in(&state_directory(xdg_state_home, is_root, std::env::home_dir()))
     }
 
     /// Each token has its own file, so that a new token overrules an anchor that a recovery has lost.
-    fn trust_kept_in(&self, directory: &Path) -> Trust {
+    fn trust_kept_in(&self, directory: &Path) -> io::Result<Trust> {
         let warn = |error: io::Error| {
             tracing::warn!(%error, "cannot keep the cluster's newest trust anchor; a new start begins with the token's");
         };
         let path = directory.join(format!("{}.anchor", hex::encode(hash(&self.secret))));
-        let kept = record_file::read::<Anchor>(&path).map_err(warn).ok().flatten();
+        let kept = match record_file::read::<Anchor>(&path) {
+            Err(error) if path.exists() => {
+                return Err(io::Error::other(format!(
+                    "cannot read the trust anchor in {error}; deleting this file falls back to the token's anchor"
+                )));
+            }
+            // A client without a usable state directory has only its token.
+            read => read.map_err(warn).ok().flatten(),
+        };
         let directory = directory.to_owned();
-        Trust::new(kept.or(self.anchor))
-            .saving(move |anchor| keep_anchor(&directory, &path, anchor).unwrap_or_else(warn))
+        Ok(Trust::new(kept.or(self.anchor))
+            .saving(move |anchor| keep_anchor(&directory, &path, anchor).unwrap_or_else(warn)))
     }
 }
 
@@ -138,7 +148,8 @@ fn keep_anchor(directory: &Path, path: &Path, anchor: Anchor) -> io::Result<()> 
     lock.lock()?;
     match record_file::read::<Anchor>(path) {
         Ok(Some(kept)) if kept.generation >= anchor.generation => Ok(()),
-        _ => record_file::replace(path, &anchor),
+        // In a home directory on NFS, the lock does not exclude the clients of other machines.
+        _ => record_file::replace_shared(path, &anchor),
     }
 }
 
@@ -306,7 +317,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path().join("state/plexus-client");
         let path = directory.join(format!("{}.anchor", hex::encode(hash(&token.secret))));
-        let anchor = |token: &MountToken| token.trust_kept_in(&directory).anchor();
+        let anchor = |token: &MountToken| token.trust_kept_in(&directory).unwrap().anchor();
         assert_eq!(anchor(&token), Some(old));
         assert!(!directory.exists());
         for learned in [new, old] {
@@ -314,8 +325,20 @@ mod tests {
             assert_eq!(anchor(&token), Some(new));
         }
         assert_eq!(anchor(&MountToken { secret: [4; 32], ..token.clone() }), Some(old));
-        std::fs::write(&path, "damaged").unwrap();
+
+        let whole = std::fs::read(&path).unwrap();
+        for damaged in [&whole[..0], &whole[..20], b"damaged".as_slice()] {
+            std::fs::write(&path, damaged).unwrap();
+            let message = token.trust_kept_in(&directory).unwrap_err().to_string();
+            assert!(message.contains(path.to_str().unwrap()) && message.contains("deleting"), "{message}");
+        }
+        // A state directory that cannot exist is no reason to refuse.
+        assert_eq!(token.trust_kept_in(&path).unwrap().anchor(), Some(old));
+        std::fs::remove_file(&path).unwrap();
         assert_eq!(anchor(&token), Some(old));
+
+        // Writers share no temporary name.
+        std::fs::create_dir(path.with_extension("anchor.new")).unwrap();
         keep_anchor(&directory, &path, new).unwrap();
         assert_eq!(anchor(&token), Some(new));
     }

@@ -54,7 +54,7 @@ impl Client {
     /// all later calls fail once a step of theirs has waited for `timeout`.
     ///
     /// # Errors
-    /// The token is malformed or refused, or the cluster is out of reach.
+    /// The token is malformed or refused, its stored trust anchor is damaged, or the cluster is out of reach.
     pub fn connect(cluster: &str, token: &str, timeout: Duration) -> io::Result<Client> {
         let token = token
             .parse::<MountToken>()
@@ -62,9 +62,10 @@ impl Client {
         let MountToken { fingerprint, secret, .. } = token;
         let hosts: Vec<String> = cluster.split(',').map(|host| host.trim().to_owned()).collect();
         let access = process::block_on(async {
+            let trust = token.trust()?;
             let seeds = within(timeout, client::Seeds::resolve(&hosts, config::CLUSTER_PORT)).await?;
             let seeds = seeds.map_err(|reason| io::Error::new(io::ErrorKind::HostUnreachable, reason))?;
-            within(timeout, TokenAccess::discover_from(seeds, fingerprint, secret, token.trust()))
+            within(timeout, TokenAccess::discover_from(seeds, fingerprint, secret, trust))
                 .await?
                 .map_err(errors::of_connect)
         })?;
