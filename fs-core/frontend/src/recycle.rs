@@ -191,13 +191,14 @@ impl RecycleBins<'_> {
     }
 
     /// The index and the disposal for a removal from `dir`; `None` if the recycle bin has no part in it.
+    /// `subdirectory` is what is removed, if that is a directory.
     ///
     /// Heads delete their own files by name, and those of users with [`RemoveIf`], which `is_conditional`.
     pub(crate) async fn disposal(
         self,
         ctx: &Ctx,
         dir: FileId,
-        is_directory: bool,
+        subdirectory: Option<FileId>,
         is_conditional: bool,
     ) -> Result<Option<(InodeId, Disposal)>, FsError> {
         let Some((index, settings)) = self.in_use(dir.fs).await? else { return Ok(None) };
@@ -205,15 +206,29 @@ impl RecycleBins<'_> {
         let is_kept = settings.enabled
             && self.core.stripes.metadata_room() == Room::Ample
             && (is_of_file_protocol(ctx) || (is_conditional && !is_for_good));
-        if !(is_kept || is_directory) || self.is_in_bin(index.ino, dir).await? {
+        if !(is_kept || subdirectory.is_some()) || self.is_in_bin(index.ino, dir).await? {
             return Ok(None);
         }
         self.state.futile_until.store(0, Ordering::Relaxed);
         let bin = if is_kept { self.bin_of(dir).await?.map(|bin| bin.ino) } else { None };
-        let disposal = match (is_kept, self.core.supports(Feature::SealedBins)) {
-            (true, true) => Disposal::KeepSealing { bin },
+        let seals = self.core.supports(Feature::SealedBins);
+        let (mut above, mut own) = (Vec::new(), Vec::new());
+        let mut is_entry = is_kept;
+        // If it gets a bin after this, the command finds all barriers of that bin fallen, which is safe.
+        if seals
+            && let Some(removed) = subdirectory
+            && self.bin_of(removed).await?.is_some()
+        {
+            own = self.barriers_above(removed).await?;
+            is_entry = true;
+        }
+        if seals && is_entry {
+            above = self.barriers_above(dir).await?;
+        }
+        let disposal = match (is_kept, seals) {
+            (true, true) => Disposal::KeepSealing { bin, above, own },
             (true, false) => Disposal::Keep { bin },
-            (false, true) => Disposal::PruneSealing,
+            (false, true) => Disposal::PruneSealing { above, own },
             (false, false) => Disposal::Prune,
         };
         Ok(Some((index.ino, disposal)))

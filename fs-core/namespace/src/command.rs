@@ -502,6 +502,8 @@ pub enum Action {
         index: InodeId,
         /// The directory.
         dir: InodeId,
+        /// The barriers above it.
+        above: Vec<crate::recycle::barriers::Barrier>,
     },
     /// Gives a directory's bin, if it has one, the directory's permissions and project.
     RefreshBin {

@@ -125,7 +125,7 @@ impl Command {
             Action::Recycle(Recycle {
                 directory: false,
                 seen,
-                disposal: Disposal::Keep { bin: Some(bin) } | Disposal::KeepSealing { bin: Some(bin) },
+                disposal: Disposal::Keep { bin: Some(bin) } | Disposal::KeepSealing { bin: Some(bin), .. },
                 ..
             }) => away(*seen) || away(*bin),
             Action::Recycle(Recycle { seen, disposal: Disposal::Purge { .. }, .. }) => away(*seen),
@@ -455,8 +455,10 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
             remove::remove(work, places[0], dir, &name, directory, seen, keep)
         }
         Action::Recycle(args) => recycle::run(work, places[0], &args),
-        Action::RefreshBin { index, dir } => recycle::refresh(work, index, dir, false),
-        Action::RefreshOrSealBin { index, dir } => recycle::refresh(work, index, dir, true),
+        Action::RefreshBin { index, dir } => recycle::refresh(work, index, dir, None),
+        Action::RefreshOrSealBin { index, dir, above } => {
+            recycle::refresh(work, index, dir, Some(above.as_slice()))
+        }
         Action::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep } => rename::rename(
             work,
             places,

@@ -7,8 +7,10 @@
 //!
 //! A bin with entries never admits more users. When its directory does, the bin is *sealed*: it keeps its permissions,
 //! and becomes a subdirectory of a new bin. The ordinary lookup then needs both the old and the new permissions.
+//! The module [`barriers`] does the same for the directories above.
 
 pub(crate) mod attributes;
+pub mod barriers;
 
 use crate::commands::remove::remove;
 use crate::inodes::{Reader, Step, Work};
@@ -17,11 +19,12 @@ use crate::outcome::Reply;
 use crate::queries::{Answer, directory, reader, system};
 use crate::records::{Body, Directory, Entry, Inode, Renames, SystemValue};
 use crate::split::Place;
+use barriers::Barrier;
 use bytes::Bytes;
 use map::OrderedMap;
 use serde::{Deserialize, Serialize};
 use types::limits::NAME_BYTES_MAX;
-use types::{FileId, FileKind, Flags, FsError, FsId, InodeId, Name, Time};
+use types::{FileId, FileKind, Flags, FsError, FsId, InodeId, Mode, Name, Time};
 
 /// The name of the index in the system directory.
 pub const INDEX: &str = "recycle-bin";
@@ -109,7 +112,7 @@ pub struct Recycle {
 }
 
 /// What a [`Recycle`] does with the inode.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Disposal {
     /// Moves it to the directory's bin, unless it is a special file or has another name.
     Keep {
@@ -128,16 +131,25 @@ pub enum Disposal {
     KeepSealing {
         /// The bin, if the proposer saw one.
         bin: Option<InodeId>,
+        /// The barriers above the directory.
+        above: Vec<Barrier>,
+        /// The barriers above the inode, if it is a directory.
+        own: Vec<Barrier>,
     },
     /// As [`Disposal::Prune`], with the same additions.
-    PruneSealing,
+    PruneSealing {
+        /// The barriers above the directory.
+        above: Vec<Barrier>,
+        /// The barriers above the inode.
+        own: Vec<Barrier>,
+    },
 }
 
 impl Disposal {
     /// Whether it needs `Feature::SealedBins`.
     #[must_use]
-    pub fn seals(self) -> bool {
-        matches!(self, Disposal::KeepSealing { .. } | Disposal::PruneSealing)
+    pub fn seals(&self) -> bool {
+        matches!(self, Disposal::KeepSealing { .. } | Disposal::PruneSealing { .. })
     }
 }
 
@@ -249,14 +261,20 @@ fn is_below(read: &Reader<'_>, index: InodeId, mut dir: InodeId) -> Step<bool> {
 
 /// See [`crate::Action::Recycle`]. A command that fails writes nothing, so the removal's checks cover all steps.
 pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Reply> {
-    let &Recycle { dir, ref name, directory, seen, keep, index, disposal } = args;
+    let &Recycle { dir, ref name, directory, seen, keep, index, ref disposal } = args;
     let unlink = |work: &mut Work<'_>| remove(work, place, dir, name, directory, seen, keep);
     let Some(mut inode) = work.read().record::<Inode>(&keys::inode(work.file(seen)))? else {
         return unlink(work);
     };
-    let hint = match disposal {
-        Disposal::Keep { bin } | Disposal::KeepSealing { bin } => bin,
-        Disposal::Prune | Disposal::PruneSealing => match find(&work.read(), index, seen)? {
+    let (above, above_seen) = match disposal {
+        Disposal::KeepSealing { above, own, .. } | Disposal::PruneSealing { above, own } => {
+            (Some(above.as_slice()), Some(own.as_slice()))
+        }
+        _ => (None, None),
+    };
+    let hint = match *disposal {
+        Disposal::Keep { bin } | Disposal::KeepSealing { bin, .. } => bin,
+        Disposal::Prune | Disposal::PruneSealing { .. } => match find(&work.read(), index, seen)? {
             Some(own) if work.read().inode(own)?.size > 0 => None,
             _ => return unlink(work),
         },
@@ -270,7 +288,7 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
         FileKind::Directory => {
             // As an orphan, it keeps its attributes until they are handed over.
             let reply = remove(work, place, dir, name, directory, seen, keep || hands_over)?;
-            let (ino, own) = detach(work, index, seen, &inode, disposal.seals())?;
+            let (ino, own) = detach(work, index, seen, &inode, above_seen)?;
             (reply, ino, own)
         }
         FileKind::File | FileKind::Symlink if inode.links == 1 => {
@@ -282,7 +300,7 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
         }
         _ => return unlink(work),
     };
-    let (bin_ino, mut bin) = open(work, index, dir, hint, disposal.seals())?;
+    let (bin_ino, mut bin) = open(work, index, dir, hint, above)?;
     displace(work, bin_ino, &mut bin, name)?;
     work.add_entry(bin_ino, &mut bin, Entry { name: name.clone(), ino, kind: kept.kind })?;
     match &mut kept.body {
@@ -300,9 +318,23 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
 }
 
 /// See [`crate::Action::RefreshBin`] and [`crate::Action::RefreshOrSealBin`].
-pub(crate) fn refresh(work: &mut Work<'_>, index: InodeId, dir: InodeId, seals: bool) -> Step<Reply> {
+pub(crate) fn refresh(
+    work: &mut Work<'_>,
+    index: InodeId,
+    dir: InodeId,
+    above: Option<&[Barrier]>,
+) -> Step<Reply> {
     if let Some(ino) = find(&work.read(), index, dir)? {
-        let (ino, mut bin) = open(work, index, dir, Some(ino), seals)?;
+        // Only a deletion adds barriers, so changes without a deletion in between add no levels for new ones.
+        let standing = match above {
+            Some(above) => {
+                let mut recorded = barriers::recorded(&work.read(), ino)?;
+                recorded.retain(|it| it.stands(above));
+                Some(recorded)
+            }
+            None => None,
+        };
+        let (ino, mut bin) = open(work, index, dir, Some(ino), standing.as_deref())?;
         bin.touch(work.now);
         work.put_inode(ino, &bin);
     }
@@ -310,12 +342,13 @@ pub(crate) fn refresh(work: &mut Work<'_>, index: InodeId, dir: InodeId, seals: 
 }
 
 /// Finds or creates the bin of `dir`, with the directory's current permissions. The caller writes it.
+/// Only a command with sealing has the barriers `above` the directory.
 fn open(
     work: &mut Work<'_>,
     index: InodeId,
     dir: InodeId,
     hint: Option<InodeId>,
-    seals: bool,
+    above: Option<&[Barrier]>,
 ) -> Step<(InodeId, Inode)> {
     let model = work.read().directory(dir)?;
     let found = match hint {
@@ -325,14 +358,27 @@ fn open(
     let mut older = None;
     if let Some(ino) = found {
         let mut bin = work.read().directory(ino)?;
-        if !(seals && needs_seal(&work.read(), ino, &bin, dir, &model)?) {
+        let fallen = match above {
+            Some(above) => barriers::fallen(&work.read(), ino, &bin, above)?,
+            None => Vec::new(),
+        };
+        if fallen.is_empty() && !(above.is_some() && needs_seal(&work.read(), ino, &bin, dir, &model)?) {
             mirror(work, ino, &mut bin, &model)?;
+            if let Some(above) = above {
+                barriers::record(work, ino, &mut bin, above)?;
+            }
             return Ok((ino, bin));
         }
-        older = take(work, index, dir)?;
+        if let Some((ino, mut bin)) = take(work, index, dir)? {
+            barriers::record(work, ino, &mut bin, &[])?;
+            older = Some(enclose(work, index, dir, &model, (ino, bin), &fallen)?);
+        }
     }
     let (ino, mut bin) = create(work, index, dir, &model)?;
     work.set_system(ino, &mut bin, &name(LABEL)?, Some(Label { dir, deleted: 0 }.encode()))?;
+    if let Some(above) = above {
+        barriers::record(work, ino, &mut bin, above)?;
+    }
     let mut all = work.read().directory(index)?;
     work.add_entry(index, &mut all, Entry { name: name_in_index(dir)?, ino, kind: bin.kind })?;
     work.put_inode(index, &all);
@@ -349,10 +395,16 @@ fn detach(
     index: InodeId,
     dir: InodeId,
     model: &Inode,
-    seals: bool,
+    above: Option<&[Barrier]>,
 ) -> Step<(InodeId, Inode)> {
-    let own = take(work, index, dir)?;
+    let (mut own, mut fallen, seals) = (take(work, index, dir)?, Vec::new(), above.is_some());
+    if let (Some((ino, bin)), Some(above)) = (&mut own, above) {
+        fallen = barriers::fallen(&work.read(), *ino, bin, above)?;
+        // The bin of the parent takes over the barriers that stand.
+        barriers::record(work, *ino, bin, &[])?;
+    }
     let is_sealed = match &own {
+        Some(_) if !fallen.is_empty() => true,
         // Attributes that a client has given the bin, beside its label, could collide with the directory's.
         Some((_, bin)) if seals && bin.xattrs > 1 && model.xattrs > 0 => true,
         Some((ino, bin)) => seals && needs_seal(&work.read(), *ino, bin, dir, model)?,
@@ -364,6 +416,7 @@ fn detach(
     };
     mirror(work, ino, &mut bin, model)?;
     if let Some(older) = older {
+        let older = enclose(work, index, dir, model, older, &fallen)?;
         seal(work, older, ino, &mut bin)?;
     }
     (bin.btime, bin.extension.flags) = (model.btime, model.extension.flags.without(Flags::PROTECTING));
@@ -400,6 +453,29 @@ fn needs_seal(read: &Reader<'_>, ino: InodeId, bin: &Inode, dir: InodeId, model:
         Some((_, only)) if bin.size == 1 => Ok(label(read, only.ino)?.is_none_or(|label| label.dir != dir)),
         _ => Ok(true),
     }
+}
+
+/// Seals the bin `older` of `dir` in a further bin for each fallen barrier, with that barrier's permissions.
+/// Returns the outermost bin, which the caller seals.
+fn enclose(
+    work: &mut Work<'_>,
+    index: InodeId,
+    dir: InodeId,
+    model: &Inode,
+    mut older: (InodeId, Inode),
+    fallen: &[Barrier],
+) -> Step<(InodeId, Inode)> {
+    for barrier in fallen {
+        let mut model = model.clone();
+        (model.uid, model.gid, model.mode) = (barrier.uid, barrier.gid, Mode(barrier.mode));
+        model.extension.acl.clone_from(&barrier.acl);
+        let (ino, mut bin) = create(work, index, dir, &model)?;
+        work.set_system(ino, &mut bin, &name(LABEL)?, Some(Label { dir, deleted: 0 }.encode()))?;
+        mirror(work, ino, &mut bin, &model)?;
+        seal(work, older, ino, &mut bin)?;
+        older = (ino, bin);
+    }
+    Ok(older)
 }
 
 /// Makes the `older` bin the first entry of the new `bin`, which the caller writes.

@@ -14,6 +14,7 @@ pub(crate) use permissions::{decode_acl, encode_acl};
 use crate::command::{Action, Append, Command};
 use crate::outcome::Outcome;
 use crate::quotas::Note;
+use crate::recycle::barriers::Barrier;
 use crate::split::Place;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ const EXTENDED_OUTCOME_VERSION: u8 = 2;
 const WINDOWS_COMMAND_VERSION: u8 = 7;
 /// Version 7 with [`Command::earliest`] before all other fields.
 const DOUBTED_COMMAND_VERSION: u8 = 13;
+const BARRIERS_VERSION: u8 = 1;
 
 /// A value, or why the bytes are not one.
 type Decoded<T> = Result<T, String>;
@@ -145,6 +147,16 @@ pub(crate) fn decode_outcome(bytes: &[u8]) -> Decoded<(Outcome, Vec<Slot>, Vec<N
         let accounts = if input.is_empty() { Vec::new() } else { Stored::read(input)? };
         Ok((outcome, accounts, if input.is_empty() { Vec::new() } else { Stored::read(input)? }))
     })
+}
+
+pub(crate) fn encode_barriers(barriers: &[Barrier]) -> Bytes {
+    let mut out = vec![BARRIERS_VERSION];
+    write_list(barriers, &mut out);
+    out.into()
+}
+
+pub(crate) fn decode_barriers(bytes: &[u8]) -> Decoded<Vec<Barrier>> {
+    versioned("list of barriers", BARRIERS_VERSION, bytes, <Vec<Barrier> as Stored>::read)
 }
 
 /// Checks the version byte, and that `read` uses all bytes after it.

@@ -78,10 +78,15 @@ async fn remove(
         };
         let is_conditional = matches!(expected, Expected::Inode(_));
         let recycling = if purge.is_none() && seen.is_some() && fe.recycle_bins().apply_to(dir.fs) {
-            Box::pin(fe.recycle_bins().disposal(ctx, dir, directory, is_conditional)).await?
+            let subdirectory = seen.as_ref().filter(|_| directory).map(|attr| attr.file);
+            Box::pin(fe.recycle_bins().disposal(ctx, dir, subdirectory, is_conditional)).await?
         } else {
-            purge
+            purge.clone()
         };
+        let may_make_bin = matches!(
+            recycling,
+            Some((_, Disposal::Keep { bin: None } | Disposal::KeepSealing { bin: None, .. }))
+        );
         let victim = Victim::hold(fe, (dir, &name), seen.as_ref()).await?;
         let (ino, keep) = (seen.as_ref().map_or(NO_INODE, |attr| attr.file.ino), victim.keeps(fe));
         let action = match recycling {
@@ -107,10 +112,7 @@ async fn remove(
         match checked.result(under(victim.claims(), fe.outcome(&checked.ctx, dir.fs, action)).await)? {
             Ok(Reply::Removed { mut dir, removed }) => {
                 // `.recycle-bin` may have appeared, so an NFS client must drop its negative entries.
-                dir.with_others |= matches!(
-                    recycling,
-                    Some((_, Disposal::Keep { bin: None } | Disposal::KeepSealing { bin: None }))
-                );
+                dir.with_others |= may_make_bin;
                 victim.gone(fe, &removed).await;
                 return Ok(RemoveReply { dir: change(dir), gone: gone_directory(seen, &removed) });
             }

@@ -2,10 +2,13 @@
 //! ordinary directory, except that nothing but a deletion adds to it.
 
 use super::{RecycleBins, is_of_file_protocol};
-use namespace::queries::directory;
+use namespace::queries::{directory, inode};
+use namespace::recycle::barriers::{self, Ascent, Barrier};
 use namespace::{Action, Exists, recycle};
-use types::{Attr, Cred, Feature, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
+use types::{AccessMask, Attr, Cred, Feature, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
 use vfs::{Ctx, Open, OpenTarget};
+
+const DEPTH_MAX: usize = 65_536;
 
 impl RecycleBins<'_> {
     /// The bin of `dir`, if it has one.
@@ -29,20 +32,76 @@ impl RecycleBins<'_> {
         older.map(|(ino, _)| recycle::displaced_name(name, ino.0)).transpose()
     }
 
-    /// Gives `bin` the permissions and the project that its directory has now. Returns whether it had others.
-    /// The directory may then have a new bin, with `bin` sealed in it.
+    /// The barriers above `dir`. They are not cached, since a deletion may follow a `chmod` at another owner at once.
+    pub(super) async fn barriers_above(self, dir: FileId) -> Result<Vec<Barrier>, FsError> {
+        let (mut ascent, mut next) = (Ascent::default(), dir.ino);
+        for _ in 0..DEPTH_MAX {
+            let at = FileId { ino: next, ..dir };
+            let found = self.core.unlocked(|| self.core.query(|map| barriers::ancestor(map, at))).await?;
+            let Some(found) = found else { break };
+            if at != dir {
+                ascent.pass(at.ino, &found);
+            }
+            if at.ino == InodeId::ROOT {
+                return Ok(ascent.finish(true));
+            }
+            let Some(parent) = found.parent() else { break };
+            next = parent;
+        }
+        Ok(ascent.finish(false))
+    }
+
+    /// False for a directory in a bin, or a bin that must be sealed, if the caller may not search the bins around it.
+    /// An NFS client shares its lookups among its users, so an access check is all that it asks for the second user.
+    pub(crate) async fn is_reachable(self, ctx: &Ctx, dir: FileId) -> Result<bool, FsError> {
+        let Some((index, _)) = self.in_use(dir.fs).await? else { return Ok(true) };
+        if !self.is_in_bin(index.ino, dir).await? {
+            return Ok(true);
+        }
+        let (mut next, mut is_refreshed) = (dir.ino, false);
+        for _ in 0..DEPTH_MAX {
+            let at = FileId { ino: next, ..dir };
+            let found = self.core.inode(at).await?;
+            let is_open = inode::access(&ctx.cred, &found, AccessMask::EXECUTE) == AccessMask::EXECUTE
+                || access::may_bypass_traverse(&ctx.cred, &found.object());
+            if at != dir && !is_open {
+                return Ok(false);
+            }
+            // A user may have restored it meanwhile.
+            let Some(parent) = found.parent().filter(|_| at.ino != InodeId::ROOT) else { return Ok(true) };
+            if parent != index.ino {
+                next = parent;
+                continue;
+            }
+            let origin = self.core.unlocked(|| self.core.query(|map| recycle::directory_of(map, at))).await?;
+            if is_refreshed || !self.refresh(origin.ok_or(FsError::Stale)?, at).await? {
+                return Ok(true);
+            }
+            is_refreshed = true;
+        }
+        Ok(false)
+    }
+
+    /// Gives `bin` the permissions and the project that its directory has now. Returns whether it had others, or
+    /// a barrier that has fallen. The directory may then have a new bin, with `bin` sealed in it.
     ///
     /// # Errors
     /// [`FsError::Stale`] if either has been removed, and any error of the shards.
     #[env::boxed]
     pub async fn refresh(&self, dir: FileId, bin: FileId) -> Result<bool, FsError> {
         let (copy, model) = (self.core.inode(bin).await?, self.core.inode(dir).await?);
-        if recycle::is_current(&copy, &model) {
+        let is_current = recycle::is_current(&copy, &model);
+        let recorded = self.core.unlocked(|| self.core.query(|map| barriers::of_bin(map, bin))).await?;
+        if is_current && recorded.is_empty() {
+            return Ok(false);
+        }
+        let above = self.barriers_above(dir).await?;
+        if is_current && recorded.iter().all(|it| it.stands(&above)) {
             return Ok(false);
         }
         let (index, _) = self.in_use(dir.fs).await?.ok_or(FsError::Stale)?;
         let action = match self.core.supports(Feature::SealedBins) {
-            true => Action::RefreshOrSealBin { index: index.ino, dir: dir.ino },
+            true => Action::RefreshOrSealBin { index: index.ino, dir: dir.ino, above },
             false => Action::RefreshBin { index: index.ino, dir: dir.ino },
         };
         self.core.propose_as(Cred::root(), dir.fs, action).await.map(|_| true)
@@ -66,7 +125,7 @@ impl RecycleBins<'_> {
             return Ok(None);
         }
         let Some(bin) = self.bin_of(dir).await? else { return Ok(None) };
-        // A crash may have come between a change of the directory's permissions and that of the bin's.
+        // A barrier may have fallen, or a crash have come between a change of the directory's permissions and the bin's.
         let current = match self.refresh(dir, bin).await {
             Ok(true) => self.bin_of(dir).await?,
             Ok(false) => Some(bin),

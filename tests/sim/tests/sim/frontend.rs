@@ -29,6 +29,7 @@ mod quotas;
 mod random;
 mod reads;
 mod reclaims;
+mod recycle;
 mod remote_reads;
 mod removal;
 mod replays;

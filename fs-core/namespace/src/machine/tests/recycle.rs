@@ -4,6 +4,7 @@ use super::*;
 use crate::recycle::{Disposal, Recycle, bin_of};
 
 const KEEP: Disposal = Disposal::Keep { bin: None };
+const SEALING: Disposal = Disposal::KeepSealing { bin: None, above: Vec::new(), own: Vec::new() };
 
 fn removal(index: InodeId, dir: InodeId, text: &str, seen: InodeId, disposal: Disposal) -> Action {
     let directory = text == "tree";
@@ -54,7 +55,6 @@ fn walk(map: &MemoryMap, uid: u32, from: InodeId, path: &str) -> Option<InodeId>
 
 #[test]
 fn an_entry_needs_the_permissions_of_its_deletion_and_the_present_ones() {
-    const SEALING: Disposal = Disposal::KeepSealing { bin: None };
     // A refresh, a further deletion or the deletion of the directory may be the first to see the change.
     for first in ["refresh", "deletion", "rmdir"] {
         let (mut map, root) = (filesystem(), InodeId::ROOT);
@@ -66,8 +66,9 @@ fn an_entry_needs_the_permissions_of_its_deletion_and_the_present_ones() {
             apply(map, removal(index, tree, text, file, SEALING)).unwrap();
             file
         };
-        let refresh =
-            |map: &mut MemoryMap| apply(map, Action::RefreshOrSealBin { index, dir: tree }).unwrap();
+        let refresh = |map: &mut MemoryMap| {
+            apply(map, Action::RefreshOrSealBin { index, dir: tree, above: Vec::new() }).unwrap()
+        };
         chmod(&mut map, tree, 0o700);
         let secret = delete(&mut map, "secret");
         chmod(&mut map, tree, 0o755);
@@ -118,7 +119,7 @@ fn a_deleted_directory_keeps_its_attributes_and_streams() {
         };
         let before = describe(&map, ino);
         assert_eq!((before.0.len(), before.2.len()), (count, count));
-        apply(&mut map, removal(index, root, "tree", ino, Disposal::KeepSealing { bin: None })).unwrap();
+        apply(&mut map, removal(index, root, "tree", ino, SEALING)).unwrap();
         let heir = walk(&map, 0, bin(&map, index, root), "tree").unwrap();
         assert_eq!(describe(&map, heir) == before, count == 1);
         while apply(&mut map, Action::Drain { ino }).unwrap() == (Reply::Drained { more: true }) {}

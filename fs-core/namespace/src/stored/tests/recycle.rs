@@ -2,6 +2,7 @@
 
 use super::frozen;
 use crate::Action;
+use crate::recycle::barriers::Barrier;
 use crate::recycle::{BinSettings, Disposal, Label, Recycle, displaced_name, name};
 use types::{InodeId, Time};
 
@@ -11,15 +12,21 @@ fn the_recycle_bin_is_frozen() {
     let recycle =
         Recycle { dir, name: name("a").unwrap(), directory: true, seen, keep: false, index, disposal };
     assert_eq!(Action::Recycle(recycle.clone()).required_version(), 7);
-    let sealing = Action::Recycle(Recycle { disposal: Disposal::PruneSealing, ..recycle.clone() });
+    let above = vec![Barrier { path: 1, uid: 2, gid: 3, mode: 0o100, acl: None }];
+    let prune = Disposal::PruneSealing { above: Vec::new(), own: above.clone() };
+    let sealing = Action::Recycle(Recycle { disposal: prune.clone(), ..recycle.clone() });
     frozen(Action::Recycle(recycle), "d8010701610108000901");
     frozen(Action::RefreshBin { index, dir }, "d9010907");
     frozen(Disposal::Keep { bin: Some(seen) }, "000108");
     frozen(Disposal::Purge { unchanged_since: Time { seconds: 1, nanoseconds: 3 } }, "020203");
-    frozen(Disposal::KeepSealing { bin: Some(seen) }, "030108");
-    frozen(Disposal::PruneSealing, "04");
-    frozen(Action::RefreshOrSealBin { index, dir }, "da010907");
-    for action in [sealing, Action::RefreshOrSealBin { index, dir }] {
+    frozen(
+        Disposal::KeepSealing { bin: Some(seen), above: above.clone(), own: Vec::new() },
+        "03010801010203400000",
+    );
+    frozen(prune, "0400010102034000");
+    assert_eq!(crate::stored::encode_barriers(&above), b"\x01\x01\x01\x02\x03\x40\0"[..]);
+    frozen(Action::RefreshOrSealBin { index, dir, above: Vec::new() }, "da01090700");
+    for action in [sealing, Action::RefreshOrSealBin { index, dir, above }] {
         assert_eq!(action.required_version(), 13);
     }
     let settings = BinSettings { enabled: true, keep_seconds: 5 };

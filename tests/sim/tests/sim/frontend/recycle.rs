@@ -1,0 +1,103 @@
+//! Who reaches the entries of a recycle bin after a change above its directory.
+
+use super::rig::{Real, Rig, file, name, root};
+use frontend::BinSettings;
+use types::{AccessMask, Cred, FileId, Mode, SetAttr};
+use vfs::audit::{Origin, Protocol};
+use vfs::{Access, Ctx, Lookup, Mkdir, Rename, RenameHow, Rmdir, SetAttrOf, Unlink, Vfs};
+
+const TEAM: u32 = 50;
+
+fn user(uid: u32, gid: u32) -> Ctx {
+    let origin = Some(Origin { protocol: Protocol::Console, address: None, user: None });
+    Ctx { origin, ..Ctx::new(Cred::user(uid, gid)) }
+}
+
+async fn chmod(real: &Real, file: FileId, mode: u16) {
+    let set = SetAttr { mode: Some(Mode(mode)), gid: Some(TEAM), ..SetAttr::default() };
+    real.setattr(&root(), SetAttrOf { file, open: None, set, if_ctime: None }).await.unwrap();
+}
+
+async fn mkdir(real: &Real, dir: FileId, text: &str, mode: u16) -> FileId {
+    let request = Mkdir { dir, name: name(text), mode: Mode(mode), set: SetAttr::default() };
+    let made = real.mkdir(&root(), request).await.unwrap().attr.file;
+    chmod(real, made, mode).await;
+    made
+}
+
+async fn delete(real: &Real, dir: FileId, text: &str) -> Option<FileId> {
+    let deleted = file(real, dir, text).await;
+    real.unlink(&user(1, TEAM), Unlink { dir, name: name(text) }).await.unwrap();
+    Some(deleted)
+}
+
+async fn rename(real: &Real, ctx: &Ctx, from_dir: FileId, to_dir: FileId, text: &str) {
+    let (from_name, to_name, how) = (name(text), name(text), RenameHow::NoReplace);
+    real.rename(ctx, Rename { from_dir, from_name, to_dir, to_name, how }).await.unwrap();
+}
+
+async fn walk(real: &Real, ctx: &Ctx, mut dir: FileId, path: &str) -> Option<FileId> {
+    for part in path.split('/') {
+        dir = real.lookup(ctx, Lookup { dir, name: name(part) }).await.ok()?.attr.file;
+    }
+    Some(dir)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_needs_the_permissions_that_were_above_it() {
+    let mut rig = Rig::new(4096);
+    let (real, top) = rig.start().await;
+    chmod(&real, top, 0o755).await;
+    real.recycle_bins().set(top.fs, BinSettings { enabled: true, keep_seconds: 86_400 }).await.unwrap();
+    let (member, stranger) = (user(2, TEAM), user(3, 3));
+    for change in ["move", "chmod"] {
+        // A lookup, an access check, a further deletion or the deletion of the directory may be the first to see it.
+        for first in ["lookup", "access", "deletion", "rmdir"] {
+            let open = mkdir(&real, top, &format!("{change}-{first}"), 0o777).await;
+            let closed = mkdir(&real, open, "closed", 0o770).await;
+            let project = mkdir(&real, closed, "project", 0o777).await;
+            let sub = mkdir(&real, project, "sub", 0o777).await;
+            let (upper, lower) = (delete(&real, project, "pw").await, delete(&real, sub, "pw").await);
+
+            // While nothing has changed, members restore each other's deletions. A share may begin below `closed`.
+            let mistake = delete(&real, sub, "mistake").await;
+            let bin = walk(&real, &member, open, "closed/project/sub/.recycle-bin").await.unwrap();
+            rename(&real, &member, bin, project, "mistake").await;
+            assert_eq!(walk(&real, &member, project, "mistake").await, mistake);
+            assert_eq!(walk(&real, &stranger, sub, ".recycle-bin/pw").await, lower);
+
+            match change {
+                "move" => rename(&real, &root(), closed, open, "project").await,
+                _ => chmod(&real, closed, 0o777).await,
+            }
+            let mut place = "sub/.recycle-bin";
+            match first {
+                "access" => {
+                    let mask = AccessMask::EXECUTE;
+                    for (ctx, granted) in [(&stranger, AccessMask(0)), (&member, mask)] {
+                        assert_eq!(
+                            real.access(ctx, Access { file: bin, mask }).await.unwrap().granted,
+                            granted
+                        );
+                    }
+                }
+                "deletion" => {
+                    let later = delete(&real, sub, "later").await;
+                    assert_eq!(walk(&real, &stranger, sub, ".recycle-bin/later").await, later);
+                }
+                "rmdir" => {
+                    real.rmdir(&member, Rmdir { dir: project, name: name("sub") }).await.unwrap();
+                    place = ".recycle-bin/sub";
+                }
+                _ => {}
+            }
+            for (place, secret) in [(place, lower), (".recycle-bin", upper)] {
+                let (plain, sealed) = (format!("{place}/pw"), format!("{place}/~earlier/~earlier/pw"));
+                assert_eq!(walk(&real, &stranger, project, &plain).await, None, "{change} {first}");
+                assert_eq!(walk(&real, &stranger, project, &sealed).await, None, "{change} {first}");
+                assert_eq!(walk(&real, &member, project, &sealed).await, secret, "{change} {first}");
+            }
+        }
+    }
+    rig.audit().await;
+}
