@@ -212,19 +212,17 @@ impl RecycleBins<'_> {
         self.state.futile_until.store(0, Ordering::Relaxed);
         let bin = if is_kept { self.bin_of(dir).await?.map(|bin| bin.ino) } else { None };
         let seals = self.core.supports(Feature::SealedBins);
-        let (mut above, mut own) = (Vec::new(), Vec::new());
-        let mut is_entry = is_kept;
         // If it gets a bin after this, the command finds all barriers of that bin fallen, which is safe.
-        if seals
-            && let Some(removed) = subdirectory
-            && self.bin_of(removed).await?.is_some()
-        {
-            own = self.barriers_above(removed).await?;
-            is_entry = true;
-        }
-        if seals && is_entry {
-            above = self.barriers_above(dir).await?;
-        }
+        let has_own_bin = match subdirectory {
+            Some(removed) if seals => self.bin_of(removed).await?.is_some(),
+            _ => false,
+        };
+        let (above, own) = if seals && (is_kept || has_own_bin) {
+            let (above, own) = self.barriers_above(dir).await?;
+            (above, if has_own_bin { own } else { Vec::new() })
+        } else {
+            (Vec::new(), Vec::new())
+        };
         let disposal = match (is_kept, seals) {
             (true, true) => Disposal::KeepSealing { bin, above, own },
             (true, false) => Disposal::Keep { bin },

@@ -502,6 +502,13 @@ pub enum Action {
         index: InodeId,
         /// The directory.
         dir: InodeId,
+    },
+    /// As [`Action::RefreshOrSealBin`], which names no barriers.
+    RefreshBinBelow {
+        /// The index of the recycle bin.
+        index: InodeId,
+        /// The directory.
+        dir: InodeId,
         /// The barriers above it.
         above: Vec<crate::recycle::barriers::Barrier>,
     },

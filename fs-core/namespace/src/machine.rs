@@ -55,7 +55,7 @@ impl Command {
             | Action::Rename { from_dir: dir, .. }
             | Action::Put(Put { dir, .. }) => self.places[0].of(*dir).slot(),
             Action::Encoding(_) => Slot(0),
-            Action::RefreshOrSealBin { dir, .. } => dir.slot(),
+            Action::RefreshOrSealBin { dir, .. } | Action::RefreshBinBelow { dir, .. } => dir.slot(),
             Action::SplitDirectory { dir } | Action::RefreshBin { dir, .. } => dir.slot(),
             Action::ReserveInodes { root, .. }
             | Action::ReserveInExisting { root }
@@ -129,7 +129,10 @@ impl Command {
                 ..
             }) => away(*seen) || away(*bin),
             Action::Recycle(Recycle { seen, disposal: Disposal::Purge { .. }, .. }) => away(*seen),
-            Action::Recycle(_) | Action::RefreshBin { .. } | Action::RefreshOrSealBin { .. } => true,
+            Action::Recycle(_)
+            | Action::RefreshBin { .. }
+            | Action::RefreshOrSealBin { .. }
+            | Action::RefreshBinBelow { .. } => true,
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
             Action::Clone(action) => matches!(action, CloneAction::Create { .. }),
             Action::Snapshot(action) => action.crosses(),
@@ -456,7 +459,8 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         }
         Action::Recycle(args) => recycle::run(work, places[0], &args),
         Action::RefreshBin { index, dir } => recycle::refresh(work, index, dir, None),
-        Action::RefreshOrSealBin { index, dir, above } => {
+        Action::RefreshOrSealBin { index, dir } => recycle::refresh(work, index, dir, Some(&[])),
+        Action::RefreshBinBelow { index, dir, above } => {
             recycle::refresh(work, index, dir, Some(above.as_slice()))
         }
         Action::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep } => rename::rename(

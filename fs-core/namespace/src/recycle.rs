@@ -317,7 +317,7 @@ pub(crate) fn run(work: &mut Work<'_>, place: Place, args: &Recycle) -> Step<Rep
     Ok(reply)
 }
 
-/// See [`crate::Action::RefreshBin`] and [`crate::Action::RefreshOrSealBin`].
+/// See [`crate::Action::RefreshBin`] and [`crate::Action::RefreshBinBelow`].
 pub(crate) fn refresh(
     work: &mut Work<'_>,
     index: InodeId,

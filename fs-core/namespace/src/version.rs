@@ -27,7 +27,7 @@ impl Action {
             Action::Quota(QuotaAction::SkipProjects) => Feature::SkippedProjects,
             Action::Quota(_) => Feature::Quotas,
             Action::Recycle(recycle) if recycle.disposal.seals() => Feature::SealedBins,
-            Action::RefreshOrSealBin { .. } => Feature::SealedBins,
+            Action::RefreshOrSealBin { .. } | Action::RefreshBinBelow { .. } => Feature::SealedBins,
             Action::Recycle(_) | Action::RefreshBin { .. } => Feature::RecycleBin,
             Action::PutClients { .. } | Action::EndClientsIn { .. } | Action::DropClientsIn { .. } => {
                 Feature::ShardGroups

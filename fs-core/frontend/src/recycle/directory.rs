@@ -32,23 +32,25 @@ impl RecycleBins<'_> {
         older.map(|(ino, _)| recycle::displaced_name(name, ino.0)).transpose()
     }
 
-    /// The barriers above `dir`. They are not cached, since a deletion may follow a `chmod` at another owner at once.
-    pub(super) async fn barriers_above(self, dir: FileId) -> Result<Vec<Barrier>, FsError> {
-        let (mut ascent, mut next) = (Ascent::default(), dir.ino);
+    /// The barriers above `dir`, and those above its subdirectories. They are not cached, since a deletion may follow
+    /// a `chmod` at another owner at once.
+    pub(super) async fn barriers_above(self, dir: FileId) -> Result<(Vec<Barrier>, Vec<Barrier>), FsError> {
+        let (mut ascent, mut from_below, mut next) = (Ascent::default(), Ascent::default(), dir.ino);
         for _ in 0..DEPTH_MAX {
             let at = FileId { ino: next, ..dir };
             let found = self.core.unlocked(|| self.core.query(|map| barriers::ancestor(map, at))).await?;
             let Some(found) = found else { break };
+            from_below.pass(at.ino, &found);
             if at != dir {
                 ascent.pass(at.ino, &found);
             }
             if at.ino == InodeId::ROOT {
-                return Ok(ascent.finish(true));
+                return Ok((ascent.finish(true), from_below.finish(true)));
             }
             let Some(parent) = found.parent() else { break };
             next = parent;
         }
-        Ok(ascent.finish(false))
+        Ok((ascent.finish(false), from_below.finish(false)))
     }
 
     /// False for a directory in a bin, or a bin that must be sealed, if the caller may not search the bins around it.
@@ -95,13 +97,13 @@ impl RecycleBins<'_> {
         if is_current && recorded.is_empty() {
             return Ok(false);
         }
-        let above = self.barriers_above(dir).await?;
+        let (above, _) = self.barriers_above(dir).await?;
         if is_current && recorded.iter().all(|it| it.stands(&above)) {
             return Ok(false);
         }
         let (index, _) = self.in_use(dir.fs).await?.ok_or(FsError::Stale)?;
         let action = match self.core.supports(Feature::SealedBins) {
-            true => Action::RefreshOrSealBin { index: index.ino, dir: dir.ino, above },
+            true => Action::RefreshBinBelow { index: index.ino, dir: dir.ino, above },
             false => Action::RefreshBin { index: index.ino, dir: dir.ino },
         };
         self.core.propose_as(Cred::root(), dir.fs, action).await.map(|_| true)

@@ -188,7 +188,8 @@ enums! {
         5 => Link { ino: InodeId, dir: InodeId, name: Name },
         6 => Remove { dir: InodeId, name: Name, directory: bool, seen: InodeId, keep: bool },
         216 => Recycle(value: crate::recycle::Recycle),
-        218 => RefreshOrSealBin { index: InodeId, dir: InodeId, above: Vec<crate::recycle::barriers::Barrier> },
+        218 => RefreshOrSealBin { index: InodeId, dir: InodeId },
+        219 => RefreshBinBelow { index: InodeId, dir: InodeId, above: Vec<crate::recycle::barriers::Barrier> },
         217 => RefreshBin { index: InodeId, dir: InodeId },
         7 => Rename {
             from_dir: InodeId,

@@ -66,9 +66,8 @@ fn an_entry_needs_the_permissions_of_its_deletion_and_the_present_ones() {
             apply(map, removal(index, tree, text, file, SEALING)).unwrap();
             file
         };
-        let refresh = |map: &mut MemoryMap| {
-            apply(map, Action::RefreshOrSealBin { index, dir: tree, above: Vec::new() }).unwrap()
-        };
+        let refresh =
+            |map: &mut MemoryMap| apply(map, Action::RefreshOrSealBin { index, dir: tree }).unwrap();
         chmod(&mut map, tree, 0o700);
         let secret = delete(&mut map, "secret");
         chmod(&mut map, tree, 0o755);

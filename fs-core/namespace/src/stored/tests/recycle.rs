@@ -21,12 +21,17 @@ fn the_recycle_bin_is_frozen() {
     frozen(Disposal::Purge { unchanged_since: Time { seconds: 1, nanoseconds: 3 } }, "020203");
     frozen(
         Disposal::KeepSealing { bin: Some(seen), above: above.clone(), own: Vec::new() },
-        "03010801010203400000",
+        "05010801010203400000",
     );
-    frozen(prune, "0400010102034000");
+    frozen(prune, "0600010102034000");
+    frozen(Disposal::KeepSealing { bin: Some(seen), above: Vec::new(), own: Vec::new() }, "030108");
+    frozen(Disposal::PruneSealing { above: Vec::new(), own: Vec::new() }, "04");
     assert_eq!(crate::stored::encode_barriers(&above), b"\x01\x01\x01\x02\x03\x40\0"[..]);
-    frozen(Action::RefreshOrSealBin { index, dir, above: Vec::new() }, "da01090700");
-    for action in [sealing, Action::RefreshOrSealBin { index, dir, above }] {
+    frozen(Action::RefreshOrSealBin { index, dir }, "da010907");
+    frozen(Action::RefreshBinBelow { index, dir, above: Vec::new() }, "db01090700");
+    for action in
+        [sealing, Action::RefreshOrSealBin { index, dir }, Action::RefreshBinBelow { index, dir, above }]
+    {
         assert_eq!(action.required_version(), 13);
     }
     let settings = BinSettings { enabled: true, keep_seconds: 5 };
