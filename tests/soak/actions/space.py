@@ -80,12 +80,16 @@ def recycle_directory(step: Step) -> None:
     """Opening a private directory does not open what was deleted from it. Its attributes survive its own deletion."""
     require("recycle-bin" in step.world.features)
     site, volume, directory, data = step.site, step.volume, step.name("private"), step.content()
-    path, target, tag = f"{directory}/secret", work.new_path(volume, step), directory.encode()
+    holder = f"{directory}/open" if step.flag("below") else directory
+    path, target, tag = f"{holder}/secret", work.new_path(volume, step), directory.encode()
     root, stranger = (step.world.client(volume, "fuse", it) for it in ["root", "bob"])
     site.insist("recycle_bin_set", name=volume.name, enabled=True, keep_seconds=2 * DAY)
     volume.has_bin = True
     volume.begin(path, Doubt(File(data), atomic=False, in_order=True))
     retry(f"the creation of {directory}", partial(root, "make_private_directory", directory, tag))
+    if holder != directory:
+        retry(f"the creation of {holder}", partial(root, "make_private_directory", holder, tag))
+        site.insist("file_permissions", path=f"{volume.name}/{holder}", mode=0o755)
     retry(f"the creation of {path}", partial(root, "create", path, data))
     volume.decide([path], True)
     step.judge()
@@ -95,7 +99,7 @@ def recycle_directory(step: Step) -> None:
     volume.begin(target, Doubt(volume.bin.pop(path)))
     step.launch()
     site.insist("file_permissions", path=f"{volume.name}/{directory}", mode=0o755)
-    for entry in [f"{directory}/.recycle-bin/{it}" for it in ["secret", "~earlier/secret"]]:
+    for entry in [f"{holder}/.recycle-bin/{'~earlier/' * levels}secret" for levels in range(3)]:
         with contextlib.suppress(OSError):
             stranger("read", entry)
             check(False, f"bob reads {volume.name}/{entry}, which was deleted from a private directory")
@@ -103,6 +107,7 @@ def recycle_directory(step: Step) -> None:
     volume.decide([target], reply.done)
     check(reply.status != 404, f"{volume.name}/{path} is not in the recycle bin")
     require(reply)
+    retry(f"the deletion of {holder}", partial(root, "remove_directory", holder))
     retry(f"the deletion of {directory}", partial(root, "remove_directory", directory))
     reply = step.command("recycle_bin_restore", name=volume.name, path=f"/{directory}")
     check(reply.status != 404, f"{volume.name}/{directory} is not in the recycle bin")
