@@ -13,7 +13,7 @@ use map::OrderedMap;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher24;
 use std::sync::Arc;
-use types::{Acl, FileId, FsError, InodeId};
+use types::{Ace, Acl, FileId, FsError, InodeId};
 
 /// The system attribute of a bin that holds its barriers, if it has any.
 const BARRIERS: &str = "recycle.barriers";
@@ -33,7 +33,7 @@ pub struct Barrier {
     pub gid: u32,
     /// Its mode.
     pub mode: u16,
-    /// Its ACL.
+    /// The part of its ACL that decides access to it.
     pub acl: Option<Arc<Acl>>,
 }
 
@@ -62,15 +62,26 @@ fn chain(hash: u64, bytes: &[u8]) -> u64 {
     SipHasher24::new_with_keys(hash, 0).hash(bytes)
 }
 
+/// The part of an ACL that decides access, if the mode alone does not. A change of a default ACL then seals no bin.
+fn deciding(acl: &Acl) -> Option<Arc<Acl>> {
+    let plain = |ace: &Ace| Ace { flags: ace.flags & Ace::OF_MODE, ..ace.clone() };
+    let (entries, masked): (Vec<Ace>, bool) = (acl.effective().map(plain).collect(), acl.masked);
+    if masked && entries.is_empty() {
+        return None;
+    }
+    Some(Arc::new(Acl { entries, masked, ..Acl::default() }))
+}
+
 impl Ascent {
     /// Takes the next ancestor.
     pub fn pass(&mut self, ino: InodeId, inode: &Inode) {
         self.path = chain(self.path, &ino.0.to_be_bytes());
-        let (uid, gid, mode, acl) = (inode.uid, inode.gid, inode.mode.0, &inode.extension.acl);
+        let (uid, gid, mode) = (inode.uid, inode.gid, inode.mode.0);
+        let acl = inode.extension.acl.as_deref().and_then(deciding);
         let is_open = acl.is_none() && mode & SEARCH_BITS == SEARCH_BITS;
         // Whoever comes through this ancestor also comes through a nearer one with the same permissions.
         if is_open
-            || self.found.iter().any(|it| (it.uid, it.gid, it.mode) == (uid, gid, mode) && it.acl == *acl)
+            || self.found.iter().any(|it| (it.uid, it.gid, it.mode) == (uid, gid, mode) && it.acl == acl)
         {
             return;
         }
