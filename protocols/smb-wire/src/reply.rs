@@ -95,7 +95,13 @@ pub fn close(info: Option<&FileInfo>) -> Vec<u8> {
 }
 
 pub fn read(data: &[u8]) -> Vec<u8> {
-    with_buffer(Writer::new().u16(17).size16(HEADER_BYTES + 16).size32(data.len()).zeros(8), data)
+    Writer(before_read_data(data.len())).bytes(data).0
+}
+
+/// The part of a READ reply that precedes its `length` bytes of data.
+pub fn before_read_data(length: usize) -> Vec<u8> {
+    let fixed = Writer::new().u16(17).size16(HEADER_BYTES + 16).size32(length).zeros(8);
+    if length == 0 { with_buffer(fixed, &[]) } else { fixed.0 }
 }
 
 pub fn write(count: usize) -> Vec<u8> {

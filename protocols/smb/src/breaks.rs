@@ -214,7 +214,7 @@ async fn notify(
     head.encode(&mut message);
     message.extend(body);
     match encrypted_by.map(|session| session.keys.encrypt(session.id, &mut message)).transpose() {
-        Ok(transform) => connection.send(&transform.unwrap_or_default(), &message).await,
+        Ok(transform) => connection.send(&transform.unwrap_or_default(), &message, &[]).await,
         Err(_) => connection.disconnect("a break could not be encrypted"),
     }
     Some(connection)

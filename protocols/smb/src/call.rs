@@ -6,6 +6,7 @@ use crate::related::Related;
 use crate::server::Server;
 use crate::session::Session;
 use crate::tree::Tree;
+use bytes::Bytes;
 use smb_wire::request::HandleId;
 use smb_wire::{Header, SmbResult, Status};
 use std::future::Future;
@@ -36,6 +37,8 @@ pub(crate) struct Call<'a> {
 pub(crate) struct Reply {
     pub(crate) status: Status,
     pub(crate) body: Vec<u8>,
+    /// The data of a READ, which follow the body.
+    pub(crate) data: Bytes,
     /// What the request created, for the header and for related requests.
     pub(crate) created: Option<Created>,
     /// Holds back the breaks of a lease until the reply is sent.
@@ -55,7 +58,7 @@ impl Reply {
     }
 
     pub(crate) fn with_status(status: Status, body: Vec<u8>) -> Reply {
-        Reply { status, body, created: None, order: None }
+        Reply { status, body, data: Bytes::new(), created: None, order: None }
     }
 
     pub(crate) fn creating(self, created: Created) -> Reply {

@@ -53,8 +53,16 @@ struct Inherited {
 pub(crate) struct Outgoing {
     header: Header,
     body: Vec<u8>,
+    /// The data of a READ, which follow the body.
+    data: Bytes,
     signer: Option<Arc<Keys>>,
     order: Option<OwnedRwLockReadGuard<()>>,
+}
+
+impl Outgoing {
+    fn bytes(&self) -> usize {
+        self.body.len() + self.data.len()
+    }
 }
 
 /// Runs a slow request to its end. Drops the connection meanwhile if the request closes opens and takes too long.
@@ -121,7 +129,8 @@ impl Compound {
                         out.flags |= header::ASYNC;
                         out.async_id = head.message_id;
                         let interim = Header { status: Status::PENDING.0, ..out };
-                        let interim = Outgoing { header: interim, body: reply::error(), signer: None, order: None };
+                        let (body, data) = (reply::error(), Bytes::new());
+                        let interim = Outgoing { header: interim, body, data, signer: None, order: None };
                         let completed = std::mem::take(&mut replies);
                         // Linux drops all replies of an encrypted frame that has an interim one, and then waits
                         // for them for ever.
@@ -159,8 +168,14 @@ impl Compound {
             before = Some(Inherited { session_id: out.session_id, tree_id: out.tree_id, handle });
             out.status = reply.status.0;
             let signer = signer.filter(|it| !it.is_nameless).map(|session| connection.signer(&session));
-            replies.push(Outgoing { header: out, body: reply.body, signer, order: reply.order });
-            if replies.iter().map(|reply| reply.body.len()).sum::<usize>() > FRAME_BYTES_MAX {
+            replies.push(Outgoing {
+                header: out,
+                body: reply.body,
+                data: reply.data,
+                signer,
+                order: reply.order,
+            });
+            if replies.iter().map(Outgoing::bytes).sum::<usize>() > FRAME_BYTES_MAX {
                 self.send(connection, std::mem::take(&mut replies)).await;
             }
         }
@@ -246,24 +261,33 @@ impl Compound {
             return;
         }
         let _order: Vec<_> = replies.iter_mut().filter_map(|reply| reply.order.take()).collect();
-        match self.encode(connection, replies) {
-            Ok((transform, messages)) => connection.send(&transform, &messages).await,
+        // The data of a single READ go to the socket from the core's buffer. Encryption needs a copy to work on.
+        let tail = match &mut replies[..] {
+            [only] if self.encrypted_by.is_none() => std::mem::take(&mut only.data),
+            _ => Bytes::new(),
+        };
+        match self.encode(connection, replies, &tail) {
+            Ok((transform, messages)) => connection.send(&transform, &messages, &tail).await,
             Err(Unspecified) => connection.disconnect("a reply could not be signed or encrypted"),
         }
     }
 
-    /// Grants credits, and returns the transform header, if any, and the messages.
+    /// Grants credits, and returns the transform header, if any, and the messages. `tail` is empty, or follows the only
+    /// reply on the wire.
     fn encode(
         &self,
         connection: &Connection,
         replies: Vec<Outgoing>,
+        tail: &[u8],
     ) -> Result<(Vec<u8>, Vec<u8>), Unspecified> {
         let mut frame =
-            Vec::with_capacity(replies.iter().map(|reply| HEADER_BYTES + reply.body.len() + 8).sum());
+            Vec::with_capacity(replies.iter().map(|reply| HEADER_BYTES + reply.bytes() + 8).sum());
         let count = replies.len();
-        for (index, Outgoing { header: mut head, body, signer, .. }) in replies.into_iter().enumerate() {
+        for (index, Outgoing { header: mut head, body, data, signer, .. }) in replies.into_iter().enumerate()
+        {
             let signer = signer.filter(|_| self.encrypted_by.is_none());
-            let length = (HEADER_BYTES + body.len()).next_multiple_of(if count > 1 { 8 } else { 1 });
+            let length =
+                (HEADER_BYTES + body.len() + data.len()).next_multiple_of(if count > 1 { 8 } else { 1 });
             head.next_command = if index + 1 < count { length as u32 } else { 0 };
             // The interim reply has granted the credits of an asynchronous request.
             let granted_before = head.has(header::ASYNC) && head.status != Status::PENDING.0;
@@ -274,9 +298,10 @@ impl Compound {
             let start = frame.len();
             head.encode(&mut frame);
             frame.extend_from_slice(&body);
+            frame.extend_from_slice(&data);
             frame.resize(start + length, 0);
             if let Some(keys) = signer {
-                keys.sign(&head, &mut frame[start..])?;
+                keys.sign(&head, &mut frame[start..], tail)?;
             }
             add_to_preauth_hash(connection, &head, &frame[start..]);
         }

@@ -119,13 +119,13 @@ impl Connection {
         self.close.fire();
     }
 
-    pub(crate) async fn send(&self, transform: &[u8], messages: &[u8]) {
+    pub(crate) async fn send(&self, transform: &[u8], messages: &[u8], data: &[u8]) {
         let mut closed = self.closed.clone();
         let mut writer = self.writer.lock().await;
         tokio::select! {
             biased;
             () = closed.fired() => {}
-            sent = transport::write_frame(&mut *writer, transform, messages) => {
+            sent = transport::write_frame(&mut *writer, transform, messages, data) => {
                 sent.unwrap_or_else(|error| self.disconnect(error));
             }
         }
@@ -284,7 +284,7 @@ async fn answer_smb1(server: &Server, connection: &Connection, frame: &[u8]) -> 
     let mut message = Vec::new();
     Header { credits, flags: header::REPLY, ..Header::default() }.encode(&mut message);
     message.extend(ops::negotiate::smb1_reply(server, connection, is_newer));
-    connection.send(&[], &message).await;
+    connection.send(&[], &message, &[]).await;
     Ok(())
 }
 

@@ -101,9 +101,9 @@ impl Keys {
         Keys { ciphers: self.ciphers.map(|(requests, replies)| (replies, requests)), ..self }
     }
 
-    /// The signature of `message`, which starts with `head`.
-    fn signature(&self, head: &Header, message: &[u8]) -> Result<[u8; 16], Unspecified> {
-        let parts = [&message[..SIGNATURE.start], &[0; 16], &message[SIGNATURE.end..]];
+    /// The signature of `message`, which starts with `head` and continues in `data`.
+    fn signature(&self, head: &Header, message: &[u8], data: &[u8]) -> Result<[u8; 16], Unspecified> {
+        let parts: [&[u8]; 4] = [&message[..SIGNATURE.start], &[0; 16], &message[SIGNATURE.end..], data];
         let first = |tag: &[u8]| tag.first_chunk().copied().ok_or(Unspecified);
         match &self.signer {
             Signer::Hmac(key) => {
@@ -127,14 +127,14 @@ impl Keys {
     }
 
     /// At most one reply per message id may be signed: GMAC takes the id as its nonce.
-    pub(crate) fn sign(&self, head: &Header, message: &mut [u8]) -> Result<(), Unspecified> {
-        let signature = self.signature(head, message)?;
+    pub(crate) fn sign(&self, head: &Header, message: &mut [u8], data: &[u8]) -> Result<(), Unspecified> {
+        let signature = self.signature(head, message, data)?;
         message[SIGNATURE].copy_from_slice(&signature);
         Ok(())
     }
 
     pub(crate) fn verify(&self, head: &Header, message: &[u8]) -> bool {
-        self.signature(head, message)
+        self.signature(head, message, &[])
             .and_then(|own| verify_slices_are_equal(&own, &message[SIGNATURE]))
             .is_ok()
     }
@@ -158,7 +158,7 @@ impl Keys {
     }
 
     /// Decrypts in place what follows the transform header of `frame`.
-    pub(crate) fn decrypt(&self, transform: &Transform, frame: &mut Vec<u8>) -> Result<(), Unspecified> {
+    pub(crate) fn decrypt(&self, transform: &Transform, frame: &mut [u8]) -> Result<(), Unspecified> {
         let associated = frame[Transform::AUTHENTICATED].to_vec();
         match &self.ciphers.as_ref().ok_or(Unspecified)?.0 {
             Aead::Ccm(key) => {
@@ -167,11 +167,8 @@ impl Keys {
             }
             Aead::Gcm(key) => {
                 let nonce = Nonce::try_assume_unique_for_key(&transform.nonce[..aead::NONCE_LEN])?;
-                frame.reserve_exact(transform.tag.len());
-                frame.extend(transform.tag);
-                key.open_in_place(nonce, Aad::from(associated), &mut frame[Transform::BYTES..])?;
-                frame.truncate(frame.len() - transform.tag.len());
-                Ok(())
+                let sealed = &mut frame[Transform::BYTES..];
+                key.open_in_place_separate_tag(nonce, Aad::from(associated), &transform.tag, sealed).map(drop)
             }
         }
     }
@@ -184,4 +181,24 @@ fn kdf(key: &[u8], label: &str, context: &[u8], bits: u32) -> [u8; 32] {
     let mut derived = [0; 32];
     derived.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &input).as_ref());
     derived
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_covers_data_that_are_sent_from_their_own_buffer() {
+        for signing in [SigningAlgorithm::HmacSha256, SigningAlgorithm::AesCmac, SigningAlgorithm::AesGmac] {
+            let suite = Suite { dialect: Dialect::Smb311, signing, cipher: None };
+            let keys = Keys::derive(suite, &[7; 16], &PreauthHash::START).unwrap();
+            let (head, mut message, data) = (Header::default(), Vec::new(), vec![9_u8; 5000]);
+            head.encode(&mut message);
+            keys.sign(&head, &mut message, &data).unwrap();
+            message.extend(data);
+            assert!(keys.verify(&head, &message), "{signing:?}");
+            message[5000] ^= 1;
+            assert!(!keys.verify(&head, &message), "{signing:?}");
+        }
+    }
 }

@@ -201,9 +201,9 @@ impl Outbound {
             Some(keys) if self.encrypts => {
                 transform = keys.encrypt(head.session_id, &mut message).map_err(broken)?
             }
-            Some(keys) => keys.sign(&head, &mut message).map_err(broken)?,
+            Some(keys) => keys.sign(&head, &mut message, &[]).map_err(broken)?,
         }
-        write_frame(&mut self.stream, &transform, &message).await.map_err(broken)?;
+        write_frame(&mut self.stream, &transform, &message, &[]).await.map_err(broken)?;
         self.receive(head.message_id).await
     }
 

@@ -31,14 +31,15 @@ pub(crate) async fn read_frame(
     Ok(frame)
 }
 
-/// `transform` is empty unless `messages` are encrypted.
+/// `transform` is empty unless `messages` are encrypted. `data` are the end of the last message.
 pub(crate) async fn write_frame(
     stream: &mut (impl AsyncWrite + Unpin),
     transform: &[u8],
     messages: &[u8],
+    data: &[u8],
 ) -> io::Result<()> {
-    let length = ((transform.len() + messages.len()) as u32).to_be_bytes();
+    let length = ((transform.len() + messages.len() + data.len()) as u32).to_be_bytes();
     debug_assert_eq!(length[0], 0, "replies are split before they outgrow a frame");
-    let mut frame = Buf::chain(Buf::chain(&length[..], transform), messages);
+    let mut frame = Buf::chain(Buf::chain(Buf::chain(&length[..], transform), messages), data);
     timeout(FRAME_TIMEOUT, stream.write_all_buf(&mut frame)).await?
 }

@@ -20,5 +20,6 @@ pub(super) async fn read(call: &Call<'_>, open: &Open, request: &Read) -> SmbRes
     open.state.lock().position = offset + data.len() as u64;
     times::note_accessed(call, open, times::Io::Read).await;
     telemetry::SMB.read(data.len());
-    Ok(Reply::ok(reply::read(&data)))
+    let body = reply::before_read_data(data.len());
+    Ok(Reply { data, ..Reply::ok(body) })
 }
