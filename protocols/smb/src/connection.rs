@@ -13,8 +13,7 @@ use crate::server::Server;
 use crate::session::{PendingLogon, Session};
 use crate::tree::Handle;
 use crate::{ops, transport};
-use bytes::Bytes;
-use env::SpawnIn;
+use env::{AlignedBuf, SpawnIn};
 use parking_lot::Mutex;
 use serve::Shutdown;
 use smb_wire::flags::{command, header};
@@ -289,7 +288,7 @@ async fn answer_smb1(server: &Server, connection: &Connection, frame: &[u8]) -> 
 }
 
 /// Decrypts and splits a frame and uses up its credits. A CANCEL takes effect here, and yields no compound.
-fn admit(connection: &Connection, mut frame: Vec<u8>) -> io::Result<Option<Compound>> {
+fn admit(connection: &Connection, mut frame: AlignedBuf) -> io::Result<Option<Compound>> {
     let malformed = |_| io::Error::other("malformed message header");
     let (mut encrypted_by, mut start) = (None, 0);
     if frame.starts_with(&Transform::MAGIC) {
@@ -300,7 +299,7 @@ fn admit(connection: &Connection, mut frame: Vec<u8>) -> io::Result<Option<Compo
         (encrypted_by, start) = (Some(session), Transform::BYTES);
     }
     let size_weight = frame.len() / CREDIT_BYTES;
-    let messages = split_compound(Bytes::from(frame).slice(start..)).map_err(malformed)?;
+    let messages = split_compound(frame.freeze().slice(start..)).map_err(malformed)?;
     let alone = messages.len() == 1;
     let (mut members, mut charge) = (Vec::new(), 0);
     for (head, message) in messages {

@@ -223,7 +223,7 @@ impl Outbound {
                 keys.decrypt(&transform, &mut frame).map_err(|_| broken(FORGED))?;
             }
             let start = if is_encrypted { Transform::BYTES } else { 0 };
-            let message = Bytes::from(frame).slice(start..);
+            let message = frame.freeze().slice(start..);
             let head = Header::decode(&message)?;
             self.credits += usize::from(head.credits);
             if !head.has(header::REPLY) || head.message_id != message_id {

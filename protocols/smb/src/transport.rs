@@ -2,6 +2,7 @@
 
 use crate::config::FRAME_TIMEOUT;
 use bytes::Buf;
+use env::AlignedBuf;
 use rustix::net::sockopt;
 use std::io;
 use std::time::Duration;
@@ -21,13 +22,14 @@ pub(crate) fn keep_alive(stream: &TcpStream) -> io::Result<()> {
 pub(crate) async fn read_frame(
     stream: &mut (impl AsyncRead + Unpin),
     bytes_max: usize,
-) -> io::Result<Vec<u8>> {
+) -> io::Result<AlignedBuf> {
     let length = stream.read_u32().await? as usize;
     if length > bytes_max {
         return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit of {bytes_max}")));
     }
-    let mut frame = vec![0; length];
-    timeout(FRAME_TIMEOUT, stream.read_exact(&mut frame)).await??;
+    // The buffer has old contents, so it is returned only when it is full.
+    let mut frame = AlignedBuf::used(length);
+    timeout(FRAME_TIMEOUT, stream.read_exact(&mut frame[..])).await??;
     Ok(frame)
 }
 

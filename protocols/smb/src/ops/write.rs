@@ -2,6 +2,7 @@
 
 use crate::attrs::getattr;
 use crate::call::{Call, Reply};
+use crate::config::CREDIT_BYTES;
 use crate::open::{Open, check_range};
 use crate::status::io_status;
 use crate::times;
@@ -10,6 +11,19 @@ use smb_wire::flags::{access, option};
 use smb_wire::request::Write;
 use smb_wire::{SmbResult, Status, reply};
 use vfs::{Durability, WriteOffset};
+
+/// From this size on, the pool's rounding of a frame is small beside its data.
+const SHARED_BYTES_MIN: usize = 4 * env::aligned::REUSED_FROM;
+
+/// The data for the core, which counts dirty data by length. A slice keeps its whole frame in memory, so only data
+/// that nearly fill their frame are not copied. `weight` is at least the frame's size in whole credits.
+fn to_buffer(data: &Bytes, weight: usize) -> Bytes {
+    if data.len() >= SHARED_BYTES_MIN && weight <= data.len().div_ceil(CREDIT_BYTES) {
+        data.clone()
+    } else {
+        Bytes::copy_from_slice(data)
+    }
+}
 
 pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbResult<Reply> {
     let (offset, length) = (request.offset, request.data.len());
@@ -25,8 +39,7 @@ pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbR
         file: open.file,
         open: Some(core),
         offset: WriteOffset::At(offset),
-        // A copy: the core counts dirty data by length, and a slice would keep the whole frame in memory.
-        data: Bytes::copy_from_slice(&request.data),
+        data: to_buffer(&request.data, call.weight),
         durability: if write_through { Durability::File } else { Durability::Unstable },
     };
     let written = call.vfs.write(call.ctx, write).await.map_err(io_status)?;
@@ -45,4 +58,17 @@ pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbR
     }
     telemetry::SMB.wrote(request.data.len());
     Ok(Reply::ok(reply::write(length)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_data_that_fill_a_large_frame_are_not_copied() {
+        for (bytes, weight, is_shared) in [(1 << 20, 16, true), (1 << 20, 17, false), (4096, 1, false)] {
+            let data = Bytes::from(vec![1_u8; bytes]);
+            assert_eq!(to_buffer(&data, weight).as_ptr() == data.as_ptr(), is_shared, "{bytes} in {weight}");
+        }
+    }
 }
