@@ -11,6 +11,7 @@ mod document;
 mod form;
 mod multipart;
 mod normalize;
+mod payload;
 mod query;
 mod sts;
 mod supported;

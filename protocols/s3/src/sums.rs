@@ -1,8 +1,9 @@
 //! Checksums of objects: those that S3 knows, computed on the way.
 
+use aws_lc_rs::digest;
 use crypto::md5::Md5;
 use s3s::checksum::ChecksumHasher;
-use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
+use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1};
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
@@ -151,35 +152,42 @@ impl Claimed {
 }
 
 /// Computes those that are wanted.
-pub(crate) struct Summing(ChecksumHasher);
+pub(crate) struct Summing {
+    others: ChecksumHasher,
+    /// The SHA-256 of `s3s` is slow on processors without SHA extensions.
+    sha256: Option<digest::Context>,
+}
 
 impl Summing {
     pub(crate) fn new(wanted: impl IntoIterator<Item = Algorithm>) -> Summing {
-        let mut others = ChecksumHasher::default();
+        let (mut others, mut sha256) = (ChecksumHasher::default(), None);
         for algorithm in wanted {
             match algorithm {
                 Algorithm::Crc32 => others.crc32 = Some(Crc32::new()),
                 Algorithm::Crc32c => others.crc32c = Some(Crc32c::new()),
                 Algorithm::Crc64Nvme => others.crc64nvme = Some(Crc64Nvme::new()),
                 Algorithm::Sha1 => others.sha1 = Some(Sha1::new()),
-                Algorithm::Sha256 => others.sha256 = Some(Sha256::new()),
+                Algorithm::Sha256 => sha256 = Some(digest::Context::new(&digest::SHA256)),
             }
         }
-        Summing(others)
+        Summing { others, sha256 }
     }
 
     pub(crate) fn update(&mut self, data: &[u8]) {
-        self.0.update(data);
+        self.others.update(data);
+        if let Some(sha256) = &mut self.sha256 {
+            sha256.update(data);
+        }
     }
 
     pub(crate) fn finish(self) -> Vec<Sum> {
-        let all = self.0.finalize();
+        let all = self.others.finalize();
         let values = [
             all.checksum_crc32,
             all.checksum_crc32c,
             all.checksum_crc64nvme,
             all.checksum_sha1,
-            all.checksum_sha256,
+            self.sha256.map(|sha256| encode(sha256.finish().as_ref())),
         ];
         let sums = Algorithm::ALL
             .into_iter()

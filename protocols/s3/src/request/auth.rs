@@ -1,7 +1,7 @@
 //! Authentication. `s3s` verifies signatures; this module adds the checks that it omits, above all that a signature
 //! covers everything that changes what the request does.
 
-use super::{Domains, Query, Refusal, Target, Verified, normalize, supported};
+use super::{Domains, Query, Refusal, Target, Verified, normalize, payload, supported};
 use crate::account::Accounts;
 use crate::dates;
 use crate::head::Head;
@@ -95,8 +95,10 @@ impl Authenticator {
             }
             None => {}
         }
+        let is_v4 = signature.is_some_and(|signature| signature.is_v4);
+        let body = if is_v4 { payload::take_checked(&mut request) } else { None };
         let checked = call(&self.requests, request).await?;
-        let mut request = Request::new(checked.input);
+        let mut request = Request::new(body.unwrap_or(checked.input));
         *request.method_mut() = checked.method;
         *request.uri_mut() = checked.uri;
         *request.headers_mut() = checked.headers;
