@@ -13,6 +13,7 @@ use crate::place::Conditions;
 use crate::records::{ObjectRecord, Versioning, encode, name, of_bucket, of_object};
 use crate::versions::Old;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::{FsError, Mode, Retention};
@@ -20,6 +21,8 @@ use vfs::{Put, PutIf, PutSource};
 
 /// Objects of one request.
 const OBJECTS_MAX: usize = 1000;
+/// Objects of one request that are removed concurrently, so that their commands share flushes of the log.
+const CONCURRENT_MAX: usize = 32;
 
 /// What a removal has left.
 #[derive(Default)]
@@ -102,36 +105,36 @@ pub(crate) async fn delete_objects(
     let quiet = input.delete.quiet.unwrap_or(false);
     let bypass = input.bypass_governance_retention.unwrap_or(false);
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let width = concurrency(bucket.record.versioning, &input.delete.objects);
     let mut queue: std::collections::VecDeque<_> =
         input.delete.objects.into_iter().map(|object| (object, true)).collect();
-    while let Some((object, is_first_try)) = queue.pop_front() {
-        let only = Only {
-            conditions: Conditions {
-                if_match: object.e_tag.clone().map(ETagCondition::ETag),
-                if_none_match: None,
-            },
-            size: object.size,
-            modified: object.last_modified_time.clone(),
-        };
-        let at = (object.key.as_str(), object.version_id.as_deref());
-        match remove(head, &parts, &caller, &bucket, at, &only, bypass).await {
-            Ok(removed) if !quiet => deleted.push(DeletedObject {
-                delete_marker: removed.marker.then_some(true),
-                delete_marker_version_id: removed.version.filter(|_| removed.marker),
-                key: Some(object.key),
-                version_id: object.version_id,
-            }),
-            Ok(_) => {}
-            // The key that is in the way may come later in the request.
-            Err(error) if is_first_try && error.code() == crate::error::name_conflict().code() => {
-                queue.push_back((object, false));
+    while !queue.is_empty() {
+        let batch: Vec<(ObjectIdentifier, bool)> = queue.drain(..width.min(queue.len())).collect();
+        let mut removals = Vec::new();
+        for (object, _) in &batch {
+            removals.push(remove_listed(head, &parts, &caller, &bucket, object, bypass));
+        }
+        let results = join_all(removals).await;
+        for ((object, is_first_try), result) in batch.into_iter().zip(results) {
+            match result {
+                Ok(removed) if !quiet => deleted.push(DeletedObject {
+                    delete_marker: removed.marker.then_some(true),
+                    delete_marker_version_id: removed.version.filter(|_| removed.marker),
+                    key: Some(object.key),
+                    version_id: object.version_id,
+                }),
+                Ok(_) => {}
+                // The key that is in the way may come later in the request.
+                Err(error) if is_first_try && error.code() == crate::error::name_conflict().code() => {
+                    queue.push_back((object, false));
+                }
+                Err(error) => errors.push(Error {
+                    code: Some(error.code().as_str().to_owned()),
+                    key: Some(object.key),
+                    message: Some(error.message().unwrap_or(error.code().as_str()).to_owned()),
+                    version_id: object.version_id,
+                }),
             }
-            Err(error) => errors.push(Error {
-                code: Some(error.code().as_str().to_owned()),
-                key: Some(object.key),
-                message: Some(error.message().unwrap_or(error.code().as_str()).to_owned()),
-                version_id: object.version_id,
-            }),
         }
     }
     crate::ops::reply(DeleteObjectsOutput {
@@ -139,6 +142,35 @@ pub(crate) async fn delete_objects(
         errors: Some(errors),
         ..DeleteObjectsOutput::default()
     })
+}
+
+/// How many of `objects` may be removed at once. The order matters for versions, for a key that is named twice, and for
+/// a directory's key and the keys below it.
+fn concurrency(versioning: Versioning, objects: &[ObjectIdentifier]) -> usize {
+    let mut keys = std::collections::HashSet::new();
+    let are_independent = objects.iter().all(|it| !it.key.ends_with('/') && keys.insert(it.key.as_str()));
+    if versioning == Versioning::Never && are_independent { CONCURRENT_MAX } else { 1 }
+}
+
+/// Removes one object of a DeleteObjects request.
+async fn remove_listed(
+    head: &Head,
+    parts: &Parts,
+    caller: &Caller,
+    bucket: &Bucket,
+    object: &ObjectIdentifier,
+    bypass: bool,
+) -> S3Result<Removed> {
+    let only = Only {
+        conditions: Conditions {
+            if_match: object.e_tag.clone().map(ETagCondition::ETag),
+            if_none_match: None,
+        },
+        size: object.size,
+        modified: object.last_modified_time.clone(),
+    };
+    remove(head, parts, caller, bucket, (object.key.as_str(), object.version_id.as_deref()), &only, bypass)
+        .await
 }
 
 /// Removes an object or a version if the caller may, and queues the event.
@@ -398,4 +430,20 @@ async fn remove_version(
         head.bring_back(bucket, path).await?;
     }
     Ok(gone(true, object.is_marker()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CONCURRENT_MAX, ObjectIdentifier, Versioning, concurrency};
+
+    #[test]
+    fn objects_are_removed_concurrently_unless_their_order_matters() {
+        let objects = |keys: [&str; 2]| {
+            keys.map(|key| ObjectIdentifier { key: key.to_owned(), ..ObjectIdentifier::default() })
+        };
+        assert_eq!(concurrency(Versioning::Never, &objects(["a/1", "a/2"])), CONCURRENT_MAX);
+        assert_eq!(concurrency(Versioning::Never, &objects(["a/1", "a/1"])), 1);
+        assert_eq!(concurrency(Versioning::Never, &objects(["a/1", "a/"])), 1);
+        assert_eq!(concurrency(Versioning::Suspended, &objects(["a/1", "a/2"])), 1);
+    }
 }
