@@ -1,7 +1,7 @@
 //! Flushes buffered writes, and requests and returns write-behind delegations.
 
 use crate::links::{Connected, Member, Scope, To};
-use crate::session::{Saying, Shared, closes};
+use crate::session::{Saying, Shared, WriteRun, closes};
 use crate::write_behind::FLUSH_AGE;
 use bytes::Bytes;
 use env::SpawnIn;
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio::time::timeout;
 use types::{DelegationId, FileId, FsError};
-use vfs::{CommitReply, Durability, HeadCallback, OpenId, Write, WriteOffset};
+use vfs::{CommitReply, Durability, HeadCallback, OpenId};
 
 /// The kernel may be waiting for a client that waits for this mount. The daemon revokes a delegation after 10 s.
 const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,17 +93,22 @@ impl Shared {
                 self.behind.sent(file, run.number, Ok(()));
                 continue;
             }
-            let (open, offset) = (Some(run.open), WriteOffset::At(run.offset));
-            let write = Write { file, open, offset, data: run.data, durability: Durability::Unstable };
+            let (open, offset) = (Some(run.open), run.offset);
+            let mut write = WriteRun { file, open, offset, data: run.data, durability: Durability::Unstable };
             // A long run is durable by itself if it goes straight to the drives.
             let direct = self.goes_direct(&write).then(|| self.behind.commits(file));
-            if commits && run.number == last && direct.is_none() {
-                let _committing = self.behind.commits(file);
-                committed = Box::pin(self.write_and_commit(&run.ctx, write.clone())).await;
-            }
-            let outcome = match &committed {
-                Some(_) => Ok(()),
-                None => Box::pin(self.write_any_way(&run.ctx, write, true)).await.map(drop),
+            let outcome = if direct.is_some() {
+                Box::pin(self.write_run(&run.ctx, write, true)).await.map(drop)
+            } else {
+                let write = write.take_request();
+                if commits && run.number == last {
+                    let _committing = self.behind.commits(file);
+                    committed = Box::pin(self.write_and_commit(&run.ctx, write.clone())).await;
+                }
+                match &committed {
+                    Some(_) => Ok(()),
+                    None => Box::pin(self.write_any_way(&run.ctx, write, true)).await.map(drop),
+                }
             };
             if let Err(error) = &outcome {
                 tracing::error!(%error, %file, "flush failed: buffered writes are lost");

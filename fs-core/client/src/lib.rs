@@ -44,6 +44,7 @@ mod reconnect;
 mod recover;
 mod resend;
 mod retained;
+mod run_buffer;
 mod session;
 mod suspension;
 mod token_access;

@@ -14,6 +14,7 @@ mod small_files;
 mod uploads;
 mod writes;
 
+pub(crate) use direct_io::WriteRun;
 pub(crate) use requests::{exchange, once};
 pub(crate) use writes::again;
 

@@ -8,6 +8,7 @@ mod error;
 pub mod fuzz;
 mod health;
 mod near;
+mod parts;
 mod peer;
 mod place;
 mod store;
@@ -16,6 +17,7 @@ pub use codec::{Cauchy, Codec};
 pub use drive::Purpose;
 pub use error::DataError;
 pub use near::NearRead;
+pub use parts::Parts;
 pub use peer::{ChunkPeer, PeerFuture, RemoteDrive, register_drive};
 pub use place::StripePlace;
 pub use store::{

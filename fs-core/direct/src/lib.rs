@@ -15,6 +15,7 @@ mod service;
 pub mod wire;
 
 pub use client::{DirectClient, DirectError, Nodes};
+pub use data::Parts;
 pub use grant::{GrantKey, Permission, Target, Terms};
 pub use service::{Host, serve};
 

@@ -3,8 +3,7 @@
 
 use super::{Saying, Shared};
 use crate::connection::Address;
-use bytes::Bytes;
-use direct::{DirectClient, DirectError, READ_BYTES_MIN, WRITE_BYTES_MIN};
+use direct::{DirectClient, DirectError, Parts, READ_BYTES_MIN, WRITE_BYTES_MIN};
 use parking_lot::Mutex;
 use rpc::ClusterEndpoint;
 use std::collections::HashMap;
@@ -25,6 +24,24 @@ const REFUSED_FOR: Duration = Duration::from_secs(1);
 /// A mount gathers runs that take about this long to write. After a recall it must send two of them within the
 /// delegation's term.
 const RUN_TIME: Duration = Duration::from_millis(500);
+
+/// A write of up to [`direct::WRITE_BYTES_MAX`], whose data may lie in several buffers.
+pub(crate) struct WriteRun {
+    pub(crate) file: FileId,
+    pub(crate) open: Option<OpenId>,
+    pub(crate) offset: u64,
+    pub(crate) data: Parts,
+    pub(crate) durability: Durability,
+}
+
+impl WriteRun {
+    /// Takes as many of the first bytes as one request carries.
+    pub(crate) fn take_request(&mut self) -> Write {
+        let (offset, data) = (WriteOffset::At(self.offset), self.data.take_front(IO_BYTES_MAX).joined());
+        self.offset = self.offset.saturating_add(data.len() as u64);
+        Write { file: self.file, open: self.open, offset, data, durability: self.durability }
+    }
+}
 
 /// A session's state of direct I/O.
 pub(crate) struct DirectIo {
@@ -152,35 +169,29 @@ impl Shared {
         Ok(read.ok().map(|data| ReadReply { data, end: layout.end }))
     }
 
-    /// Whether a buffered write needs [`Shared::write_any_way`].
-    pub(crate) fn goes_direct(&self, write: &Write) -> bool {
+    /// Whether a buffered write needs [`Shared::write_run`].
+    pub(crate) fn goes_direct(&self, write: &WriteRun) -> bool {
         let bytes = write.data.len();
         bytes > IO_BYTES_MAX || bytes >= WRITE_BYTES_MIN && self.direct.may_write(write.file)
     }
 
     /// Writes straight to the drives if possible, and otherwise like [`Shared::write_now`]. `late`: the mount has
-    /// already acknowledged the write, which may then be longer than a request allows.
+    /// already acknowledged the write.
     pub(crate) async fn write_any_way(&self, ctx: &Ctx, request: Write, late: bool) -> FsResult<WriteReply> {
         let WriteOffset::At(offset) = request.offset else { return self.write_now(ctx, request, late).await };
-        let is_valid = late || request.data.len() <= IO_BYTES_MAX;
-        if request.data.len() < WRITE_BYTES_MIN || ctx.again || !is_valid {
+        if !(WRITE_BYTES_MIN..=IO_BYTES_MAX).contains(&request.data.len()) || ctx.again {
             return self.write_now(ctx, request, late).await;
         }
-        self.write_run(ctx, request, offset, late).await
+        let Write { file, open, data, durability, .. } = request;
+        self.write_run(ctx, WriteRun { file, open, offset, data: data.into(), durability }, late).await
     }
 
-    /// Writes up to [`direct::WRITE_BYTES_MAX`] at `offset`.
-    pub(super) async fn write_run(
-        &self,
-        ctx: &Ctx,
-        request: Write,
-        offset: u64,
-        late: bool,
-    ) -> FsResult<WriteReply> {
+    /// Writes straight to the drives if possible, and otherwise in parts through the owner.
+    pub(crate) async fn write_run(&self, ctx: &Ctx, request: WriteRun, late: bool) -> FsResult<WriteReply> {
         // Waiting for a drive would use up the term of a recalled delegation. Waiting for the owner does not.
         let is_recalled = late && self.behind.is_stopped(request.file);
         if request.data.len() >= WRITE_BYTES_MIN && !is_recalled && self.direct.may_write(request.file) {
-            match Box::pin(self.write_direct(ctx, &request, offset, late)).await {
+            match Box::pin(self.write_direct(ctx, &request, late)).await {
                 Ok(reply) => return Ok(reply),
                 // The commit may still take effect, after whatever is written next.
                 Err(FsError::Uncertain) => return Err(FsError::Uncertain),
@@ -188,36 +199,22 @@ impl Shared {
             }
         }
         self.behind.limit_stream(request.file, 0);
-        Box::pin(self.write_in_parts(ctx, request, offset, late)).await
+        Box::pin(self.write_in_parts(ctx, request, late)).await
     }
 
-    async fn write_in_parts(
-        &self,
-        ctx: &Ctx,
-        request: Write,
-        offset: u64,
-        late: bool,
-    ) -> FsResult<WriteReply> {
-        let (mut rest, mut at): (Bytes, u64) = (request.data.clone(), offset);
+    async fn write_in_parts(&self, ctx: &Ctx, mut run: WriteRun, late: bool) -> FsResult<WriteReply> {
+        let offset = run.offset;
         loop {
-            let data = rest.split_to(rest.len().min(IO_BYTES_MAX));
-            let part = Write { offset: WriteOffset::At(at), data, ..request.clone() };
+            let part = run.take_request();
             let reply = self.write_now(ctx, part, late).await?;
-            if rest.is_empty() {
+            if run.data.is_empty() {
                 return Ok(WriteReply { offset, ..reply });
             }
-            at += IO_BYTES_MAX as u64;
         }
     }
 
-    async fn write_direct(
-        &self,
-        ctx: &Ctx,
-        request: &Write,
-        offset: u64,
-        late: bool,
-    ) -> FsResult<WriteReply> {
-        let (file, open) = (request.file, request.open);
+    async fn write_direct(&self, ctx: &Ctx, request: &WriteRun, late: bool) -> FsResult<WriteReply> {
+        let (file, open, offset) = (request.file, request.open, request.offset);
         let range = ByteRange::new(offset, request.data.len() as u64);
         if range.len() != request.data.len() as u64 {
             return Err(FsError::FileTooLarge);
@@ -228,7 +225,7 @@ impl Shared {
         let granted = self.send(&asking, &GrantWrite { file, open, range }.into(), saying).await?.0;
         let Reply::GrantWrite(GrantWriteReply { id, stripes }) = granted else { return Err(FsError::Io) };
         let begun = Instant::now();
-        let written = self.direct.drives.write(&stripes, &request.data).await;
+        let written = self.direct.drives.write(&stripes, request.data.clone()).await;
         let bytes_in_time =
             u128::from(range.len()) * RUN_TIME.as_micros() / begun.elapsed().as_micros().max(1);
         self.behind.limit_stream(file, usize::try_from(bytes_in_time).unwrap_or(usize::MAX));

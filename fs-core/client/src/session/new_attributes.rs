@@ -84,7 +84,7 @@ async fn with_flush(
         shared.opens.translate(&mut flush).or(Err(APART))?;
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
         let steps = vec![(run.ctx.clone(), flush, Some(note)), (ctx, request.clone().into(), None)];
-        let mut outcomes = match sequence::send(&owner, steps, Vec::new(), data).await {
+        let mut outcomes = match sequence::send(&owner, steps, Vec::new(), data.clone()).await {
             Ok(outcomes) => outcomes.into_iter(),
             Err(error) => {
                 channel.advance();
@@ -97,7 +97,7 @@ async fn with_flush(
         };
         let Some((Ok(flushed), piggyback)) = outcomes.next() else { return Err(APART) };
         if let (Reply::Write(reply), Some(Piggyback::Written(turn))) = (flushed, piggyback) {
-            shared.record_write(file, run.data.clone(), &reply, turn);
+            shared.record_write(file, data, &reply, turn);
         }
         behind.sent(file, run.number, Ok(()));
         let outcome = outcomes.next().ok_or(APART)?.0;

@@ -3,9 +3,9 @@
 //! No other client can name a staged file, so its writes need no delegation to stay here for a while. They are
 //! sent before any other request on the file, and a file that has lost one is neither committed nor put.
 
-use super::Shared;
+use super::{Shared, WriteRun};
+use crate::run_buffer::RunBuffer;
 use crate::write_behind::STREAM_RUN_BYTES;
-use bytes::BytesMut;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ struct Run {
     ctx: Ctx,
     open: Option<OpenId>,
     offset: u64,
-    data: BytesMut,
+    data: RunBuffer,
     memory: OwnedSemaphorePermit,
 }
 
@@ -96,12 +96,12 @@ impl Shared {
             return Box::pin(self.send_rest(file, &mut upload)).await.map(|()| false);
         };
         if let Some(run) = upload.run.as_mut().filter(|run| run.is_continued_by(write)) {
-            run.data.extend_from_slice(&write.data);
+            run.data.append(&write.data);
             run.memory.merge(memory);
             return Ok(true);
         }
         upload.sent().await?;
-        let (ctx, data) = (Ctx { request: None, ..ctx.clone() }, BytesMut::from(&write.data[..]));
+        let (ctx, data) = (Ctx { request: None, ..ctx.clone() }, RunBuffer::of(&write.data));
         if let Some(full) = upload.run.replace(Run { ctx, open: write.open, offset, data, memory }) {
             let this = self.clone();
             upload.sending = Some(env::spawn(async move { this.send_run(file, full).await }));
@@ -129,8 +129,7 @@ impl Shared {
         let Run { ctx, open, offset, data, memory: _memory } = run;
         // A deferral would lose the run, so it is waited out.
         let ctx = Ctx { client: self.client_at_owner(ctx.client), impatient: false, ..ctx };
-        let (at, data) = (WriteOffset::At(offset), data.freeze());
-        let write = Write { file, open, offset: at, data, durability: Durability::Unstable };
-        self.write_run(&ctx, write, offset, false).await.map(drop)
+        let run = WriteRun { file, open, offset, data: data.freeze(), durability: Durability::Unstable };
+        self.write_run(&ctx, run, false).await.map(drop)
     }
 }

@@ -3,7 +3,9 @@
 use super::FLUSH_AGE;
 use super::locks::FileLocks;
 use crate::attr_cache::Asked;
-use bytes::{Bytes, BytesMut};
+use crate::run_buffer::RunBuffer;
+use bytes::Bytes;
+use direct::Parts;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{Attr, Cred, DelegationId, FsError, SetAttr};
 use vfs::{Ctx, Durability, OpenId, Verifier, Write, WriteOffset, WriteReply};
 
-/// Larger writes go directly to the daemon: merging them saves less than copying them costs.
+/// Larger writes go directly to the daemon, unless they continue a stream: merging them saves little.
 const SMALL: usize = 128 << 10;
 /// The number of small writes and locks on a file after which the mount requests a delegation. Most files see
 /// fewer.
@@ -55,7 +57,7 @@ pub(crate) struct Run {
     pub(crate) ctx: Ctx,
     pub(crate) open: OpenId,
     pub(crate) offset: u64,
-    pub(crate) data: Bytes,
+    pub(crate) data: Parts,
 }
 
 impl Run {
@@ -66,14 +68,14 @@ impl Run {
             return vfs::SetAttrOf { file, open: None, set, if_ctime: None }.into();
         }
         let (open, offset) = (Some(self.open), WriteOffset::At(self.offset));
-        Write { file, open, offset, data: self.data.clone(), durability: Durability::Unstable }.into()
+        Write { file, open, offset, data: self.data.joined(), durability: Durability::Unstable }.into()
     }
 }
 
 /// A run that still accepts writes.
 struct Growing {
     run: Run,
-    data: BytesMut,
+    data: RunBuffer,
     since: Instant,
 }
 
@@ -179,19 +181,18 @@ impl Growing {
     }
 
     /// Merges a write into this run, if it fits. Returns by how many bytes the run grew.
-    fn add(&mut self, ctx: &Ctx, open: OpenId, offset: u64, data: &[u8], max: usize) -> Option<usize> {
+    fn add(&mut self, ctx: &Ctx, open: OpenId, offset: u64, data: &Bytes, max: usize) -> Option<usize> {
         if self.run.open != open || self.run.ctx.cred != ctx.cred {
             return None;
         }
         let end = offset + data.len() as u64;
         if offset == self.end() && self.data.len() + data.len() <= max {
-            self.data.extend_from_slice(data);
+            self.data.append(data);
             return Some(data.len());
         }
         let is_within = offset >= self.run.offset && end <= self.end();
         if is_within {
-            let from = (offset - self.run.offset) as usize;
-            self.data[from..from + data.len()].copy_from_slice(data);
+            self.data.overwrite((offset - self.run.offset) as usize, data);
         }
         is_within.then_some(0)
     }
@@ -279,9 +280,8 @@ impl FileBuffer {
             }
             self.close();
             self.next += 1;
-            let run = Run { number: self.next, ctx: ctx.clone(), open, offset, data: Bytes::new() };
-            self.growing =
-                Some(Growing { run, data: BytesMut::from(&write.data[..]), since: Instant::now() });
+            let run = Run { number: self.next, ctx: ctx.clone(), open, offset, data: Parts::default() };
+            self.growing = Some(Growing { run, data: RunBuffer::of(&write.data), since: Instant::now() });
             self.add_user(open);
         }
         self.bytes += joined.unwrap_or(write.data.len());
@@ -312,8 +312,8 @@ impl FileBuffer {
             return false;
         };
         self.next += 1;
-        let run = Run { number: self.next, ctx: ctx.clone(), open, offset: 0, data: Bytes::new() };
-        self.growing = Some(Growing { run, data: BytesMut::new(), since: Instant::now() });
+        let run = Run { number: self.next, ctx: ctx.clone(), open, offset: 0, data: Parts::default() };
+        self.growing = Some(Growing { run, data: RunBuffer::default(), since: Instant::now() });
         true
     }
 

@@ -1,7 +1,7 @@
 //! Places the stripes that clients write themselves, and finds the drives of those that they read.
 
 use super::{StripeStore, write};
-use crate::{Codec, DataError, StripePlace};
+use crate::{Codec, DataError, Parts, StripePlace};
 use bytes::Bytes;
 use drive::Writer;
 use placement::CellState;
@@ -25,7 +25,7 @@ impl StripePlace {
     ///
     /// # Errors
     /// `Invalid`.
-    pub fn encode(&self, codec: &dyn Codec, data: &Bytes) -> Result<Vec<(Bytes, Vec<u32>)>, DataError> {
+    pub fn encode(&self, codec: &dyn Codec, data: Parts) -> Result<Vec<(Bytes, Vec<u32>)>, DataError> {
         write::encode(codec, self, data)
     }
 }

@@ -4,12 +4,12 @@ use super::capacity::longest_stripe;
 use super::sweep::drive_error;
 use super::{DEADLINE, Inner, View, WRITE_DEADLINE, count};
 use crate::place::{chunk_length, data_chunks};
-use crate::{Codec, DataError, StripePlace};
+use crate::{Codec, DataError, Parts, StripePlace};
 use bytes::Bytes;
 use drive::chunk::block_crcs;
 use drive::service::FREE_MAX;
 use drive::{ChunkKey, DriveRequest, Purpose, WriteChunk};
-use env::{AlignedBuf, SpawnIn};
+use env::SpawnIn;
 use placement::{Cell, CellState, Scheme};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -267,7 +267,7 @@ async fn attempt(
         drives().all(|id| drives().filter(|it| *it == id).count() == 1),
         "one chunk for each drive"
     );
-    let chunks = encode(&*inner.codec, &place, data)?;
+    let chunks = encode(&*inner.codec, &place, data.clone().into())?;
     // Where there is no elsewhere, patience is all there is.
     let deadline = if view.map.table().groups == 1 { DEADLINE } else { WRITE_DEADLINE };
     // The next attempt at a re-encoding replaces its chunks.
@@ -359,17 +359,12 @@ pub(super) fn note_abandoned(inner: &Inner, place: StripePlace) {
 pub(super) fn encode(
     codec: &dyn Codec,
     place: &StripePlace,
-    data: &Bytes,
+    mut data: Parts,
 ) -> Result<Vec<(Bytes, Vec<u32>)>, DataError> {
     let length = place.chunk_length() as usize;
     let mut chunks: Vec<(Bytes, Vec<u32>)> = Vec::with_capacity(place.scheme.width());
     for index in 0..place.scheme.data() {
-        let part = data.slice((index * length).min(data.len())..((index + 1) * length).min(data.len()));
-        let chunk = if part.len() == length {
-            part
-        } else {
-            AlignedBuf::copied(0, &part, length - part.len()).freeze()
-        };
+        let chunk = data.take_front(length).padded(length);
         let crcs = block_crcs(place.key(index).chunk, 0, &chunk);
         chunks.push((chunk, crcs));
     }

@@ -4,6 +4,7 @@ use super::{DEADLINE, DirectClient, DirectError};
 use crate::Terms;
 use crate::wire::{ChunkCall, ChunkReply};
 use bytes::Bytes;
+use data::Parts;
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 use vfs::{ChunkReceipt, StripeGrant};
@@ -17,13 +18,13 @@ impl DirectClient {
     pub async fn write(
         &self,
         stripes: &[StripeGrant],
-        data: &Bytes,
+        data: Parts,
     ) -> Result<Vec<ChunkReceipt>, DirectError> {
-        let (mut writes, mut rest) = (Vec::new(), data.clone());
+        let (mut writes, mut rest) = (Vec::new(), data);
         for grant in stripes {
             let terms = Terms::of(grant).filter(|terms| terms.place.length as usize <= rest.len());
             let terms = terms.ok_or(DirectError::Malformed)?;
-            let part = rest.split_to(terms.place.length as usize);
+            let part = rest.take_front(terms.place.length as usize);
             writes.push(self.write_stripe(grant, terms, part));
         }
         if !rest.is_empty() {
@@ -38,9 +39,9 @@ impl DirectClient {
         &self,
         grant: &StripeGrant,
         terms: Terms,
-        data: Bytes,
+        data: Parts,
     ) -> Result<Vec<ChunkReceipt>, DirectError> {
-        let chunks = terms.place.encode(&self.codec, &data).map_err(|_| DirectError::Malformed)?;
+        let chunks = terms.place.encode(&self.codec, data).map_err(|_| DirectError::Malformed)?;
         let terms = &terms;
         let write = |(index, (chunk, crcs)): (usize, (Bytes, Vec<u32>))| async move {
             let target = terms.target(index).ok_or(DirectError::Malformed)?;

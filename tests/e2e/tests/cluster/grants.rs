@@ -81,7 +81,7 @@ impl Mount {
     async fn store(&self, file: FileId, data: &Bytes) -> (StripeGrant, WriteDirect) {
         until("a stored stripe", async || {
             let GrantWriteReply { id, stripes } = self.grant(file, RANGE).await.ok()?;
-            let receipts = self.drives.write(&stripes, data).await.ok()?;
+            let receipts = self.drives.write(&stripes, data.clone().into()).await.ok()?;
             Some((stripes[0].clone(), WriteDirect { file, open: None, range: RANGE, id, receipts }))
         })
         .await
@@ -244,7 +244,7 @@ async fn expiry(mount: &Mount, file: FileId) {
     until("the end of a layout", async || mount.drives.read(&layout).await.err().filter(is_expired)).await;
     let stripes = [grant];
     until("the end of a grant", async || {
-        mount.drives.write(&stripes, &content(4)).await.err().filter(is_expired)
+        mount.drives.write(&stripes, content(4).into()).await.err().filter(is_expired)
     })
     .await;
     // Without receipts, the request shows whether the owner still has the grant, and commits nothing.
