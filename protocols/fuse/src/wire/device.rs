@@ -1,7 +1,8 @@
 //! The connection through /dev/fuse: requests, replies and notifications.
 
 use super::reply::{Message, Reply, Sink};
-use super::request::{Args, HEADER_BYTES, Handler, NodeId, Request};
+use super::request::{Args, HEADER_BYTES, Handler, NodeId, Request, opcode};
+use env::AlignedBuf;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::ffi::OsStr;
@@ -16,6 +17,13 @@ use types::limits::IO_BYTES_MAX;
 const OUT_HEADER_BYTES: usize = 16;
 /// Holds the largest write with its headers. The kernel refuses to read into less.
 pub(crate) const BUFFER_BYTES: usize = IO_BYTES_MAX + 4096;
+/// The size of `struct fuse_write_in`.
+const WRITE_IN_BYTES: usize = 40;
+/// A request is placed in its buffer so that the data of a write start at a page.
+const DATA_AT: usize = 4096;
+const REQUEST_AT: usize = DATA_AT - WRITE_IN_BYTES - HEADER_BYTES;
+/// A write of this length takes the buffer. A shorter one is copied, since budgets count only its data.
+const TAKES_BUFFER_FROM: usize = IO_BYTES_MAX / 8 * 7;
 
 // `enum fuse_notify_code`.
 const INVAL_INODE: i32 = 2;
@@ -34,6 +42,34 @@ pub(crate) fn out_header(unique: u64, error: i32, body_bytes: usize) -> [u8; OUT
     header
 }
 
+fn request_buffer() -> AlignedBuf {
+    AlignedBuf::used(REQUEST_AT + BUFFER_BYTES)
+}
+
+fn decode(message: &[u8]) -> io::Result<(Request, Args<'_>)> {
+    let parts = message.split_at_checked(HEADER_BYTES);
+    let request = parts.and_then(|(header, args)| Some((Request::decode(header)?, Args::contiguous(args))));
+    request.ok_or_else(|| io::Error::other("the kernel sent a truncated request"))
+}
+
+/// Passes the request in `buffer` to `handle`. A large write keeps the buffer, which is then replaced.
+fn hand_over(
+    buffer: &mut AlignedBuf,
+    length: usize,
+    handle: impl FnOnce(&Request, Args<'_>),
+) -> io::Result<()> {
+    let end = REQUEST_AT + length;
+    let (request, args) = decode(&buffer[REQUEST_AT..end])?;
+    if request.opcode != opcode::WRITE || end < DATA_AT + TAKES_BUFFER_FROM {
+        handle(&request, args);
+        return Ok(());
+    }
+    let taken = std::mem::replace(buffer, request_buffer()).freeze();
+    let fixed = &taken[REQUEST_AT + HEADER_BYTES..DATA_AT];
+    handle(&request, Args::split(fixed, &[], Some(taken.slice(DATA_AT..end))));
+    Ok(())
+}
+
 /// The open /dev/fuse of a mount. Closing it aborts the connection.
 pub(crate) struct Device(pub(crate) OwnedFd);
 
@@ -47,28 +83,32 @@ impl Device {
         poll(&mut device, Some(&Timespec::default())).is_ok() && device[0].revents().contains(PollFlags::ERR)
     }
 
-    /// Waits for a request. `None` once the connection has ended.
-    pub(crate) fn receive<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<(Request, Args<'a>)>> {
-        let length = loop {
+    /// Waits for a request, and returns its length. `None` once the connection has ended.
+    fn read(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        loop {
             match rustix::io::read(&self.0, &mut *buffer) {
-                Ok(length) => break length,
+                Ok(length) => return Ok(Some(length)),
                 // ENOENT: the request was withdrawn.
                 Err(Errno::INTR | Errno::AGAIN | Errno::NOENT) => {}
                 Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
-        };
-        let parts = buffer[..length].split_at_checked(HEADER_BYTES);
-        let request =
-            parts.and_then(|(header, args)| Some((Request::decode(header)?, Args::contiguous(args))));
-        request.map(Some).ok_or_else(|| io::Error::other("the kernel sent a truncated request"))
+        }
+    }
+
+    /// Waits for a request. `None` once the connection has ended.
+    pub(crate) fn receive<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<(Request, Args<'a>)>> {
+        let Some(length) = self.read(buffer)? else { return Ok(None) };
+        decode(&buffer[..length]).map(Some)
     }
 
     /// Serves requests until the connection ends. Several threads may do so.
     pub(crate) fn serve(self: &Arc<Self>, handler: &dyn Handler) -> io::Result<()> {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        while let Some((request, args)) = self.receive(&mut buffer)? {
-            handler.handle(&request, args, Reply::new(request.unique, Sink::Device(self.clone())));
+        let mut buffer = request_buffer();
+        while let Some(length) = self.read(&mut buffer[REQUEST_AT..])? {
+            hand_over(&mut buffer, length, |request, args| {
+                handler.handle(request, args, Reply::new(request.unique, Sink::Device(self.clone())));
+            })?;
         }
         Ok(())
     }
@@ -129,5 +169,30 @@ impl Device {
     /// `file`. That must be a regular file that the kernel knows.
     pub(crate) fn provoke_request(&self, unique: u64, file: NodeId) -> io::Result<()> {
         Ok(self.send(0, RETRIEVE, &Message::new().u64s([unique, file.0, 0]).u32s([0; 2]).0)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_write_takes_the_buffer() {
+        for (length, takes) in [(IO_BYTES_MAX, true), (IO_BYTES_MAX / 2, false)] {
+            let mut buffer = request_buffer();
+            buffer.fill(7);
+            buffer[REQUEST_AT + 4..REQUEST_AT + 8].copy_from_slice(&opcode::WRITE.to_ne_bytes());
+            let (received_at, mut data) = (buffer[DATA_AT..].as_ptr(), None);
+            hand_over(&mut buffer, DATA_AT - REQUEST_AT + length, |_, mut args| {
+                args.skip(WRITE_IN_BYTES).unwrap();
+                data = args.into_data(length as u32);
+            })
+            .unwrap();
+            // The next request must not change the data.
+            buffer.fill(0);
+            let data = data.unwrap();
+            assert_eq!(data.as_ptr() == received_at, takes);
+            assert!(data == vec![7_u8; length]);
+        }
     }
 }

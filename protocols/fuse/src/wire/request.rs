@@ -99,7 +99,7 @@ pub(crate) struct Args<'a> {
     /// The fixed structure, if it has a buffer of its own, as with io_uring.
     fixed: Option<&'a [u8]>,
     rest: &'a [u8],
-    /// The data of a write, if the transport has already copied them.
+    /// The data of a write, if they already have a buffer of their own.
     data: Option<Bytes>,
 }
 
