@@ -403,6 +403,7 @@ class Cluster(LibraryCase):
             print(f"{calls} calls for {len(names)} files")
             self.assertTrue(0 < calls <= 0.1 * len(names), calls)
 
+        self.check_long_write()
         self.check_scattered_writes(fs)
         large = os.urandom(9 * MIB + 123)
         files |= store(fs, {"/large": large})
@@ -411,6 +412,20 @@ class Cluster(LibraryCase):
         self.nodes[0].kill()
         self.assertTrue(fs.cat(list(files)) == files)
         self.run_forked(lambda: self.assert_same(fs.cat("large"), large))
+
+    def check_long_write(self) -> None:
+        """It takes a grant and a commit for each run, not for each MiB."""
+        fs = connect(token=mount_token(self.nodes[0], "direct", "--no-root-squash", "--direct-writes"))
+        data = os.urandom(16 * MIB + 5)
+
+        def takes_few_calls() -> bool:
+            with fs.open("long", "wb") as file:
+                before = self.calls()
+                file.write(data)
+            return self.calls() - before < 16
+
+        wait_for("a write in runs", takes_few_calls)
+        self.assert_same(fs.cat("long"), data)
 
     def check_scattered_writes(self, fs: Any) -> None:
         """They share a stripe, which is granted only while the file has all of it."""

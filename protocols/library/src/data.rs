@@ -2,7 +2,7 @@
 
 use crate::session::Session;
 use crate::{FileId, Range, errors};
-use bytes::Bytes;
+use env::aligned::copy_of;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesOrdered};
 use rpc::reads::ReadRequest;
@@ -18,6 +18,9 @@ const WINDOW_REQUESTS: usize = 2048;
 const WINDOW_BYTES: usize = 16 << 20;
 const WINDOWS_IN_FLIGHT: usize = 2;
 const WRITES_IN_FLIGHT: usize = 16;
+/// What goes straight to the drives with one grant and one commit.
+const RUN_BYTES: usize = 8 << 20;
+const RUNS_IN_FLIGHT: usize = 2;
 /// The most space that a write reserves ahead of its data.
 const RESERVATION_BYTES: usize = 64 << 20;
 
@@ -96,17 +99,20 @@ fn next_window(parts: &mut impl Iterator<Item = (Part, ReadRequest)>) -> (Vec<Pa
 pub(crate) async fn write(session: &Session, file: FileId, offset: u64, data: &[u8]) -> io::Result<()> {
     let file = checked(session, file, offset, data.len())?;
     if data.len() <= IO_BYTES_MAX {
-        return write_parts(session, file, offset, data, 1).await;
+        return write_in_order(session, file, offset, data).await;
     }
     // A reservation does not cover overwrites, so those must succeed before the file grows.
     let size = session.reply(session.vfs.getattr(&session.ctx, GetAttr { file })).await?.attr.size;
     let (overwrite, extension) = data.split_at(size.saturating_sub(offset).min(data.len() as u64) as usize);
-    write_parts(session, file, offset, overwrite, WRITES_IN_FLIGHT).await?;
+    write_parallel(session, file, offset, overwrite).await?;
     let mut offset = offset + overwrite.len() as u64;
     for window in extension.chunks(RESERVATION_BYTES) {
         let range = ByteRange::new(offset, window.len() as u64);
-        let is_parallel = window.len() > IO_BYTES_MAX && reserve(session, file, range).await?;
-        write_parts(session, file, offset, window, if is_parallel { WRITES_IN_FLIGHT } else { 1 }).await?;
+        if window.len() > IO_BYTES_MAX && reserve(session, file, range).await? {
+            write_parallel(session, file, offset, window).await?;
+        } else {
+            write_in_order(session, file, offset, window).await?;
+        }
         offset = range.end;
     }
     Ok(())
@@ -134,18 +140,47 @@ async fn reserve(session: &Session, file: types::FileId, range: ByteRange) -> io
     }
 }
 
+/// Cuts `data` into parts of at most `length`, each with its offset.
+fn split(offset: u64, data: &[u8], length: usize) -> impl Iterator<Item = (u64, &[u8])> {
+    data.chunks(length).zip((offset..).step_by(length)).map(|(part, offset)| (offset, part))
+}
+
+/// Writes runs straight to the drives until one is refused, and then all that is left in ordinary requests.
+async fn write_parallel(session: &Session, file: types::FileId, offset: u64, data: &[u8]) -> io::Result<()> {
+    let (mut runs, mut running) = (split(offset, data, RUN_BYTES), FuturesOrdered::new());
+    let (mut left, mut outcome) = (Vec::new(), io::Result::Ok(()));
+    loop {
+        while running.len() < RUNS_IN_FLIGHT && left.is_empty() && outcome.is_ok() {
+            let Some((at, run)) = runs.next() else { break };
+            running.push_back(async move { (at, run, session.try_write_run(file, at, run).await) });
+        }
+        let Some((at, run, is_written)) = running.next().await else { break };
+        if matches!(is_written, Ok(false)) {
+            left.push((at, run));
+        }
+        outcome = outcome.and(is_written.map(drop));
+    }
+    outcome?;
+    let mut parts = Vec::new();
+    for (at, run) in left.into_iter().chain(runs) {
+        parts.extend(split(at, run, IO_BYTES_MAX));
+    }
+    write_parts(session, file, parts, WRITES_IN_FLIGHT).await
+}
+
+async fn write_in_order(session: &Session, file: types::FileId, offset: u64, data: &[u8]) -> io::Result<()> {
+    write_parts(session, file, split(offset, data, IO_BYTES_MAX).collect(), 1).await
+}
+
 async fn write_parts(
     session: &Session,
     file: types::FileId,
-    offset: u64,
-    data: &[u8],
+    parts: Vec<(u64, &[u8])>,
     in_flight: usize,
 ) -> io::Result<()> {
     let has_failed = Cell::new(false);
-    let writes =
-        data.chunks(IO_BYTES_MAX).enumerate().take_while(|_| !has_failed.get()).map(|(index, part)| {
-            write_part(session, file, WriteOffset::At(offset + (index * IO_BYTES_MAX) as u64), part)
-        });
+    let parts = parts.into_iter().take_while(|_| !has_failed.get());
+    let writes = parts.map(|(at, part)| write_part(session, file, WriteOffset::At(at), part));
     let (mut replies, mut outcome) = (stream::iter(writes).buffer_unordered(in_flight), io::Result::Ok(()));
     // The requests in flight are awaited after an error too, so that none overtakes the caller's next write.
     while let Some(reply) = replies.next().await {
@@ -163,7 +198,7 @@ async fn write_part(
     offset: WriteOffset,
     part: &[u8],
 ) -> io::Result<u64> {
-    let data = Bytes::copy_from_slice(part);
+    let data = copy_of(&[part]);
     let request = Write { file, open: None, offset, data, durability: Durability::File };
     Ok(session.reply(session.vfs.write(&session.ctx, request)).await?.offset)
 }

@@ -75,6 +75,18 @@ impl Session {
         within(self.timeout, self.vfs.read_many(&self.ctx, requests)).await
     }
 
+    /// Returns `false` if the run cannot go straight to the drives.
+    pub(crate) async fn try_write_run(
+        &self,
+        file: types::FileId,
+        offset: u64,
+        data: &[u8],
+    ) -> io::Result<bool> {
+        Ok(within(self.timeout, self.vfs.try_write_run(&self.ctx, file, offset, data))
+            .await?
+            .map_err(errors::errno)?)
+    }
+
     pub(crate) async fn list(
         &self,
         dir: FileId,

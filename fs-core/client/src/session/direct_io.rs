@@ -1,7 +1,7 @@
 //! Sends large reads and writes straight to the drives of a cluster. Whatever fails here is repeated as an
 //! ordinary request, which also yields the error that the caller is to see.
 
-use super::{Saying, Shared};
+use super::{Saying, Shared, VfsClient};
 use crate::connection::Address;
 use direct::{DirectClient, DirectError, Parts, READ_BYTES_MIN, WRITE_BYTES_MIN};
 use parking_lot::Mutex;
@@ -137,6 +137,36 @@ impl DirectIo {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.refused.retain(|_, until| *until > now);
         state.refused.insert(file, now + REFUSED_FOR);
+    }
+}
+
+impl VfsClient {
+    /// Writes up to [`direct::WRITE_BYTES_MAX`] straight to the drives, durably and with one commit. Returns `false` if
+    /// the caller must send ordinary writes instead. Only for a session that buffers nothing, like [`Self::read_many`].
+    ///
+    /// # Errors
+    /// [`FsError::Uncertain`].
+    #[env::boxed]
+    pub async fn try_write_run(&self, ctx: &Ctx, file: FileId, offset: u64, data: &[u8]) -> FsResult<bool> {
+        let shared = &*self.shared;
+        if data.len() < WRITE_BYTES_MIN || !shared.direct.may_write(file) {
+            return Ok(false);
+        }
+        // The pool has no buffer for a whole run.
+        let mut buffers = Vec::new();
+        for part in data.chunks(IO_BYTES_MAX) {
+            buffers.push(env::aligned::copy_of(&[part]));
+        }
+        let data = Parts::from_iter(buffers);
+        let run = WriteRun { file, open: None, offset, data, durability: Durability::File };
+        match shared.write_direct(ctx, &run, false).await {
+            Ok(_) => Ok(true),
+            Err(FsError::Uncertain) => Err(FsError::Uncertain),
+            Err(_) => {
+                shared.direct.note_refusal(file);
+                Ok(false)
+            }
+        }
     }
 }
 
