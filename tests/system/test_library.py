@@ -426,6 +426,11 @@ class Cluster(LibraryCase):
 
         wait_for("a write in runs", takes_few_calls)
         self.assert_same(fs.cat("long"), data)
+        with fs.open("long", "wb", block_size=MIB) as file, mock.patch.object(file, "_send", wraps=file._send) as send:
+            parts = [data[:MIB], bytearray(data[:MIB]), memoryview(data)[:MIB]]
+            self.assertEqual([file.write(part) for part in parts], [MIB] * 3)
+            self.assertIs(send.call_args_list[0].args[0], parts[0])
+        self.assert_same(fs.cat("long"), data[:MIB] * 3)
 
     def check_scattered_writes(self, fs: Any) -> None:
         """They share a stripe, which is granted only while the file has all of it."""

@@ -1,5 +1,6 @@
 """A file object. It holds nothing at the cluster, and follows its file through renames."""
 
+import ctypes
 import errno
 import io
 import os
@@ -9,6 +10,15 @@ from typing import Any
 from fsspec.spec import AbstractBufferedFile
 
 ATOMIC_APPEND_BYTES = 1 << 20
+
+
+def in_place(view: memoryview) -> Any:
+    """The memory of `view` as ctypes passes it to C, or None if that needs a copy."""
+    if not view.c_contiguous:
+        return None
+    if not view.readonly:
+        return (ctypes.c_char * view.nbytes).from_buffer(view)
+    return view.obj if isinstance(view.obj, bytes) and len(view.obj) == view.nbytes else None
 
 
 class PlexusFile(AbstractBufferedFile):
@@ -44,6 +54,13 @@ class PlexusFile(AbstractBufferedFile):
         # The buffer holds whole writes and fits one request, so that no other client appends inside a write.
         if self.mode == "ab" and self.buffer.tell() + memoryview(data).nbytes > ATOMIC_APPEND_BYTES:
             self.flush()
+        # A write that would fill the empty buffer by itself is sent from the caller's memory.
+        if self.mode != "ab" and self.writable() and not self.buffer.tell():
+            view = memoryview(data)
+            if view.nbytes >= max(self.blocksize, 1) and (whole := in_place(view)) is not None:
+                self.loc += view.nbytes
+                self._send_or_fail(whole)
+                return view.nbytes
         return int(super().write(data))
 
     def flush(self, force: bool = False) -> None:
@@ -53,9 +70,11 @@ class PlexusFile(AbstractBufferedFile):
         self._raise_if_failed()
         if self.mode == "rb" or not self.buffer.tell():
             return
+        self._send_or_fail(self.buffer.getvalue())
+
+    def _send_or_fail(self, data: bytes) -> None:
         # This remains after an exception such as KeyboardInterrupt.
         self._failure = errno.ECANCELED
-        data = self.buffer.getvalue()
         self.buffer = io.BytesIO()
         try:
             self._send(data)
