@@ -4,6 +4,7 @@ import errno
 import gc
 import gzip
 import json
+import mmap
 import multiprocessing
 import os
 import pickle
@@ -431,6 +432,11 @@ class Cluster(LibraryCase):
             self.assertEqual([file.write(part) for part in parts], [MIB] * 3)
             self.assertIs(send.call_args_list[0].args[0], parts[0])
         self.assert_same(fs.cat("long"), data[:MIB] * 3)
+        # The map can be closed while the error is on its way.
+        file = fs.open("long", "wb", block_size=MIB)
+        failing = mock.patch.object(file, "_send", side_effect=OSError(errno.ENOSPC, "full"))
+        with self.assertRaises(OSError), file, failing, mmap.mmap(-1, MIB) as mapped:
+            file.write(mapped)
 
     def check_scattered_writes(self, fs: Any) -> None:
         """They share a stripe, which is granted only while the file has all of it."""

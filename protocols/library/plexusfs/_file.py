@@ -13,11 +13,12 @@ ATOMIC_APPEND_BYTES = 1 << 20
 
 
 def in_place(view: memoryview) -> Any:
-    """The memory of `view` as ctypes passes it to C, or None if that needs a copy."""
+    """The memory of `view` as ctypes passes it to C, or None if that needs a copy. Valid while `view` is."""
     if not view.c_contiguous:
         return None
     if not view.readonly:
-        return (ctypes.c_char * view.nbytes).from_buffer(view)
+        # An array from `from_buffer` would keep the caller's buffer locked for as long as a traceback refers to it.
+        return (ctypes.c_char * view.nbytes).from_address(ctypes.addressof(ctypes.c_char.from_buffer(view)))
     return view.obj if isinstance(view.obj, bytes) and len(view.obj) == view.nbytes else None
 
 
@@ -56,11 +57,11 @@ class PlexusFile(AbstractBufferedFile):
             self.flush()
         # A write that would fill the empty buffer by itself is sent from the caller's memory.
         if self.mode != "ab" and self.writable() and not self.buffer.tell():
-            view = memoryview(data)
-            if view.nbytes >= max(self.blocksize, 1) and (whole := in_place(view)) is not None:
-                self.loc += view.nbytes
-                self._send_or_fail(whole)
-                return view.nbytes
+            with memoryview(data) as view:
+                if view.nbytes >= max(self.blocksize, 1) and (whole := in_place(view)) is not None:
+                    self.loc += view.nbytes
+                    self._send_or_fail(whole)
+                    return view.nbytes
         return int(super().write(data))
 
     def flush(self, force: bool = False) -> None:
