@@ -11,6 +11,7 @@ mod real;
 mod uring;
 
 use crate::AlignedBuf;
+use bytes::Bytes;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -81,6 +82,12 @@ pub trait BlockFile: Send + Sync + 'static {
         self.write_at(offset, data)
     }
 
+    /// Like [`BlockFile::write_at`] of `header` followed by `data`, which the real engines do not copy. Both are whole
+    /// blocks, and `data` must start on a 4 KiB boundary in memory.
+    fn write_with_header(&self, offset: u64, header: AlignedBuf, data: Bytes) -> IoFuture<()> {
+        self.write_at(offset, concatenated(&header, &data))
+    }
+
     /// Makes all writes that have ended durable.
     fn sync(&self) -> IoFuture<()>;
 
@@ -105,6 +112,17 @@ pub enum Engine {
 
 /// A shared block file.
 pub type SharedBlockFile = Arc<dyn BlockFile>;
+
+fn concatenated(header: &[u8], data: &[u8]) -> AlignedBuf {
+    let mut whole = AlignedBuf::copied(header.len(), data, 0);
+    whole[..header.len()].copy_from_slice(header);
+    whole
+}
+
+/// What is left of a header and its data once `done` bytes of the two are written.
+fn unwritten<'a>(header: &'a [u8], data: &'a [u8], done: usize) -> [&'a [u8]; 2] {
+    [&header[done.min(header.len())..], &data[done.saturating_sub(header.len())..]]
+}
 
 /// Refuses ranges that are not whole blocks within `len`.
 pub(crate) fn check_range(len: u64, offset: u64, length: u64) -> Result<(), BlockError> {

@@ -1,5 +1,6 @@
 //! The chunk store on a simulated device: plain use, faults, and power cuts everywhere.
 
+mod copies;
 mod crash;
 mod mark;
 mod points;

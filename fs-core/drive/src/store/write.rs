@@ -52,6 +52,14 @@ fn writes_of(file: &SharedBlockFile, header: &ChunkHeader, write: &WriteChunk) -
         let header_bytes = if writes.is_empty() { BLOCK_BYTES } else { 0 };
         let (data, later) = rest.split_at(run.bytes() - header_bytes);
         rest = later;
+        // Direct I/O takes the data where they are only if they start on a block boundary.
+        let is_aligned = data.as_ptr().addr().is_multiple_of(BLOCK_BYTES);
+        if header_bytes > 0 && !data.is_empty() && is_aligned && matches!(write.purpose, Purpose::Promised) {
+            let mut block = AlignedBuf::zeroed(BLOCK_BYTES);
+            header.encode(&mut block);
+            writes.push(file.write_with_header(run.offset(), block, write.data.slice(..data.len())));
+            continue;
+        }
         let mut buffer = AlignedBuf::copied(header_bytes, data, 0);
         if header_bytes > 0 {
             header.encode(&mut buffer);

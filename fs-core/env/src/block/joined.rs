@@ -1,7 +1,8 @@
 //! Several block files as one. Each keeps its own engine, and a sync goes to those that have been written.
 
-use super::{BlockError, BlockFile, IoFuture, SharedBlockFile, check_range, check_transfer};
+use super::{BlockError, BlockFile, IoFuture, SharedBlockFile, check_range, check_transfer, concatenated};
 use crate::AlignedBuf;
+use bytes::Bytes;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,6 +25,18 @@ struct Writes {
     ended: AtomicU64,
     /// The value of `ended` when a successful sync began.
     durable: AtomicU64,
+}
+
+impl Part {
+    /// Counts a write to this part when it ends.
+    fn counted(&self, written: IoFuture<()>) -> IoFuture<()> {
+        let writes = self.writes.clone();
+        Box::pin(async move {
+            let result = written.await;
+            writes.ended.fetch_add(1, Ordering::SeqCst);
+            result
+        })
+    }
 }
 
 impl JoinedFile {
@@ -60,14 +73,7 @@ impl JoinedFile {
         if let Err(error) = check_transfer(self.length, offset, data.len()) {
             return Box::pin(std::future::ready(Err(error)));
         }
-        let counted = |part: &Part, at: u64, data: AlignedBuf| -> IoFuture<()> {
-            let (written, writes) = (write(&part.file, at, data), part.writes.clone());
-            Box::pin(async move {
-                let result = written.await;
-                writes.ended.fetch_add(1, Ordering::SeqCst);
-                result
-            })
-        };
+        let counted = |part: &Part, at: u64, data: AlignedBuf| part.counted(write(&part.file, at, data));
         let pieces = self.split(offset, data.len() as u64);
         if let [(part, range)] = &pieces[..] {
             return counted(part, range.start, data);
@@ -146,6 +152,16 @@ impl BlockFile for JoinedFile {
 
     fn write_aside(&self, offset: u64, data: AlignedBuf) -> IoFuture<()> {
         self.write(offset, data, |file, at, data| file.write_aside(at, data))
+    }
+
+    fn write_with_header(&self, offset: u64, header: AlignedBuf, data: Bytes) -> IoFuture<()> {
+        let length = header.len() + data.len();
+        if check_transfer(self.length, offset, length).is_ok()
+            && let [(part, range)] = &self.split(offset, length as u64)[..]
+        {
+            return part.counted(part.file.write_with_header(range.start, header, data));
+        }
+        self.write_at(offset, concatenated(&header, &data))
     }
 
     fn sync(&self) -> IoFuture<()> {

@@ -1,9 +1,11 @@
 //! The fall-back engine: blocking calls on tokio's blocking threads, bounded.
 
-use super::{BlockError, BlockFile, IoFuture, check_range, check_transfer};
+use super::{BlockError, BlockFile, IoFuture, check_range, check_transfer, unwritten};
 use crate::AlignedBuf;
+use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 use std::fs::File;
+use std::io::IoSlice;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -58,6 +60,23 @@ impl BlockFile for PoolFile {
     fn write_at(&self, offset: u64, data: AlignedBuf) -> IoFuture<()> {
         self.run(check_transfer(self.length, offset, data.len()), move |file| {
             file.write_all_at(&data, offset).map_err(|e| BlockError::io("write", &e))
+        })
+    }
+
+    fn write_with_header(&self, offset: u64, header: AlignedBuf, data: Bytes) -> IoFuture<()> {
+        let length = header.len() + data.len();
+        self.run(check_transfer(self.length, offset, length), move |file| {
+            let mut done = 0;
+            while done < length {
+                let vectors = unwritten(&header, &data, done).map(IoSlice::new);
+                match rustix::io::pwritev(file, &vectors, offset + done as u64) {
+                    Ok(0) => return Err(BlockError::io("write", &std::io::ErrorKind::WriteZero.into())),
+                    Ok(written) => done += written,
+                    Err(rustix::io::Errno::INTR) => {}
+                    Err(error) => return Err(BlockError::io("write", &error.into())),
+                }
+            }
+            Ok(())
         })
     }
 

@@ -61,6 +61,24 @@ proptest! {
 }
 
 #[test]
+fn a_header_and_its_data_are_written_as_one() {
+    let dir = tempfile::tempdir().unwrap();
+    runtime().block_on(async {
+        for (name, file) in engines(dir.path()) {
+            // The second write spans two of several files.
+            for block in [1_u64, 18] {
+                file.write_with_header(block * 4096, filled(1, 1), filled(2, 3).freeze()).await.unwrap();
+                let read = file.read_at(block * 4096, 5 * 4096).await.unwrap();
+                let expected = concatenated(&concatenated(&filled(1, 1), &filled(2, 3)), &filled(0, 1));
+                assert!(read[..] == expected[..], "{name}");
+            }
+            let beyond = file.write_with_header(file.len() - 4096, filled(1, 1), filled(2, 1).freeze());
+            assert!(matches!(beyond.await, Err(BlockError::BadRange { .. })), "{name}");
+        }
+    });
+}
+
+#[test]
 fn what_is_not_whole_blocks_within_the_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     runtime().block_on(async {

@@ -1,7 +1,8 @@
 //! The main engine: one OS thread per file owns an io_uring; requests come over a bounded queue.
 
-use super::{BlockError, BlockFile, IoFuture, QUEUE_DEPTH, check_range, check_transfer};
+use super::{BlockError, BlockFile, IoFuture, QUEUE_DEPTH, check_range, check_transfer, unwritten};
 use crate::AlignedBuf;
+use bytes::Bytes;
 use io_uring::{IoUring, opcode, squeue, types};
 use parking_lot::Mutex;
 use rustix::event::EventfdFlags;
@@ -31,6 +32,13 @@ enum Work {
         data: AlignedBuf,
         /// Bytes that the device is given at once.
         piece: usize,
+    },
+    WriteWithHeader {
+        offset: u64,
+        header: AlignedBuf,
+        data: Bytes,
+        /// Two `struct iovec`, which the kernel reads after the request has moved.
+        vectors: Box<[usize; 4]>,
     },
     /// A write, and then a sync in its place.
     WriteSynced {
@@ -169,6 +177,13 @@ impl BlockFile for UringFile {
         self.write(offset, data, PIECE)
     }
 
+    fn write_with_header(&self, offset: u64, header: AlignedBuf, data: Bytes) -> IoFuture<()> {
+        let check = check_transfer(self.length, offset, header.len() + data.len());
+        let vectors = Box::new([0; 4]);
+        let write = self.submit(check, move || Work::WriteWithHeader { offset, header, data, vectors });
+        Box::pin(async move { write.await.map(|_| ()) })
+    }
+
     fn sync(&self) -> IoFuture<()> {
         let sync = self.submit(Ok(()), || Work::Sync);
         Box::pin(async move { sync.await.map(|_| ()) })
@@ -275,6 +290,13 @@ impl EngineThread {
                 let next = &data[done..done.saturating_add(*piece).min(data.len())];
                 opcode::Write::new(fd, next.as_ptr(), next.len() as u32).offset(*offset + done as u64).build()
             }
+            Work::WriteWithHeader { offset, header, data, vectors } => {
+                let [first, second] = unwritten(&header[..], &data[..], done);
+                let (first_at, second_at) = (first.as_ptr(), second.as_ptr());
+                **vectors =
+                    [first_at.expose_provenance(), first.len(), second_at.expose_provenance(), second.len()];
+                opcode::Writev::new(fd, vectors.as_ptr().cast(), 2).offset(*offset + done as u64).build()
+            }
             Work::WriteSynced { offset, data } => {
                 let rest = &data[done..];
                 opcode::Write::new(fd, rest.as_ptr(), rest.len() as u32).offset(*offset + done as u64).build()
@@ -305,6 +327,7 @@ impl EngineThread {
         let (operation, length) = match &request.work {
             Work::Read { data, .. } => ("read", data.len()),
             Work::Write { data, .. } | Work::WriteSynced { data, .. } => ("write", data.len()),
+            Work::WriteWithHeader { header, data, .. } => ("write", header.len() + data.len()),
             Work::Sync => ("fdatasync", 0),
             Work::Discard { .. } => ("discard", 0),
         };
