@@ -4,7 +4,7 @@
 //! `log` is Raft's storage, on the log replicas. `machine` applies committed entries to the stores. A Raft
 //! snapshot is just the synced store (`persist`); data are copied only for a follower that is behind the
 //! purged log (`snapshot`). In a cluster, `replica` is one shard's voter, and reaches the others through
-//! `peers` and `wire`.
+//! `peers` and `wire`. `pacing` decides when an append is sent.
 
 mod encode;
 mod execute;
@@ -15,6 +15,7 @@ mod lost;
 mod machine;
 mod mark;
 mod network;
+mod pacing;
 mod peers;
 mod persist;
 mod prepare;

@@ -1,15 +1,20 @@
 //! Calls to other voters with timeouts and retries, and openraft's network on top of them.
 
+use super::pacing::Pacer;
 use super::snapshot::Sender;
 use super::types::{Node, Snapshot, SnapshotData, TypeConfig, Vote};
 use super::wire::{self, Append, Envelope, Position, Reply, Request};
 use crate::sim::ReplicationBug;
 use bytes::Bytes;
+use futures_util::Stream;
+use openraft::OptionalSend;
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
-use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
+    VoteResponse,
 };
 use std::io;
 use std::pin::Pin;
@@ -104,6 +109,9 @@ fn unreachable(error: io::Error) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
+/// A follower's replies to a stream of appends.
+type AppendReplies<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
 /// The network of one shard's voter.
 #[derive(Clone)]
 pub(super) struct Network {
@@ -142,6 +150,18 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             Reply::Outvoted(ballot) => Ok(AppendEntriesResponse::HigherVote(ballot.vote())),
             _ => Err(unreachable(unexpected_reply())),
         }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendReplies<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let requests = Pacer::new(input).requests();
+        stream_append_sequential::<TypeConfig, _, _>(self, requests, option)
     }
 
     async fn vote(

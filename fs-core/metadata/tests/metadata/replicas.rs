@@ -1,5 +1,6 @@
 //! Replica sets: scenarios and seeded simulations on a simulated network, and one run on real drives.
 
+mod appends;
 mod cluster;
 mod drives;
 mod faults;
