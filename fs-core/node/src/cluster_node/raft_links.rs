@@ -4,7 +4,7 @@ use super::{ClusterNode, recovery, witness};
 use bytes::Bytes;
 use control::topology::node_of_voter;
 use env::SpawnOn;
-use fabric::{Access, Handler, Limits, Link, Query, Registration};
+use fabric::{Access, Client, FabricError, Handler, Limits, Link, Query, Registration};
 use metadata::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -12,15 +12,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use types::ShardId;
 
 /// For the replica set that has shard 0.
 const SERVICE: &str = "raft/1";
 /// For all others, once groups have voters of their own.
 const GROUP_SERVICE: &str = "raft/2";
-/// Ends a call that Raft has given up long before.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The message is the payload.
 #[derive(Serialize, Deserialize)]
@@ -38,6 +35,48 @@ impl Query for GroupMessage {}
 enum RaftLink {
     First(Link<Message, bool>),
     Group(Link<GroupMessage, bool>),
+}
+
+/// A connection of a [`RaftLink`]. Any thread can call over it.
+#[derive(Clone)]
+enum RaftClient {
+    First(Client<Message, bool>),
+    Group(Client<GroupMessage, bool>),
+}
+
+impl RaftClient {
+    fn renew(&self) -> bool {
+        match self {
+            RaftClient::First(client) => client.renew(),
+            RaftClient::Group(client) => client.renew(),
+        }
+    }
+}
+
+/// One voter's use of a link.
+struct Route {
+    link: Arc<RaftLink>,
+    /// The link's last connection. It is set only after the voter has had the other node's reminder.
+    client: Mutex<Option<RaftClient>>,
+}
+
+impl Route {
+    async fn connect(
+        &self,
+        node: &ClusterNode,
+        set: (ShardId, u64),
+        to: u64,
+    ) -> Result<RaftClient, FabricError> {
+        if !may_talk_to(node, set, to).await {
+            return Err(FabricError::Closed);
+        }
+        let client = match &*self.link {
+            RaftLink::First(link) => RaftClient::First(link.client().await?),
+            RaftLink::Group(link) => RaftClient::Group(link.client().await?),
+        };
+        *self.client.lock() = Some(client.clone());
+        Ok(client)
+    }
 }
 
 fn limits() -> Limits {
@@ -71,13 +110,13 @@ pub(super) struct RaftLinks {
     /// The first shard of the voter's set, and the set's serial number.
     anchor: ShardId,
     serial: u64,
-    links: Mutex<BTreeMap<(u32, bool), Arc<RaftLink>>>,
+    routes: Mutex<BTreeMap<(u32, bool), Arc<Route>>>,
     enabled: AtomicBool,
 }
 
 impl RaftLinks {
     pub(super) fn new(node: Arc<ClusterNode>, anchor: ShardId, serial: u64) -> RaftLinks {
-        RaftLinks { node, anchor, serial, links: Mutex::default(), enabled: AtomicBool::new(false) }
+        RaftLinks { node, anchor, serial, routes: Mutex::default(), enabled: AtomicBool::new(false) }
     }
 
     /// Lets messages out. A new voter must be silent until the node has recorded that it exists.
@@ -85,10 +124,10 @@ impl RaftLinks {
         self.enabled.store(true, Ordering::Release);
     }
 
-    fn link(&self, node: u32, urgent: bool) -> Option<Arc<RaftLink>> {
-        let mut links = self.links.lock();
-        if let Some(link) = links.get(&(node, urgent)) {
-            return Some(link.clone());
+    fn route(&self, node: u32, urgent: bool) -> Option<Arc<Route>> {
+        let mut routes = self.routes.lock();
+        if let Some(route) = routes.get(&(node, urgent)) {
+            return Some(route.clone());
         }
         let address = self.node.address_of(node)?;
         let link = match self.anchor {
@@ -98,30 +137,36 @@ impl RaftLinks {
         if let Some(layout) = &self.node.topology().groups {
             // Ends the keep-alives to former voters.
             let voters = layout.voters_of(self.anchor);
-            links.retain(|(id, _), _| voters.iter().any(|voter| node_of_voter(voter.id) == *id));
+            routes.retain(|(id, _), _| voters.iter().any(|voter| node_of_voter(voter.id) == *id));
         }
-        links.insert((node, urgent), link.clone());
-        Some(link)
+        let route = Arc::new(Route { link, client: Mutex::new(None) });
+        routes.insert((node, urgent), route.clone());
+        Some(route)
     }
 }
 
 impl RaftTransport for RaftLinks {
     fn call(&self, to: u64, urgent: bool, message: Bytes) -> TransportFuture {
-        let link = self.link(node_of_voter(to), urgent).filter(|_| self.enabled.load(Ordering::Acquire));
-        let Some(link) = link else { return Box::pin(async { Err(io::ErrorKind::NotConnected.into()) }) };
-        // The shards' threads have no sockets.
+        let route = self.route(node_of_voter(to), urgent).filter(|_| self.enabled.load(Ordering::Acquire));
+        let Some(route) = route else { return Box::pin(async { Err(io::ErrorKind::NotConnected.into()) }) };
         let (node, anchor, serial) = (self.node.clone(), self.anchor, self.serial);
-        let call = self.node.runtime.spawn_boxed(async move {
-            if !may_talk_to(&node, (anchor, serial), to).await {
-                return Err(fabric::FabricError::Closed);
-            }
-            match &*link {
-                RaftLink::First(link) => link.call(Message, message, Some(CALL_TIMEOUT)).await,
-                RaftLink::Group(link) => link.call(GroupMessage(anchor), message, Some(CALL_TIMEOUT)).await,
-            }
-        });
         Box::pin(async move {
-            match call.await?.map_err(io::Error::other)? {
+            let known = route.client.lock().clone();
+            let client = match known {
+                Some(client) if recovery::admits(&node, anchor, to) && client.renew() => client,
+                _ => {
+                    // The shards' threads cannot open sockets.
+                    let runtime = node.runtime.clone();
+                    let connecting = async move { route.connect(&node, (anchor, serial), to).await };
+                    runtime.spawn_boxed(connecting).await?.map_err(io::Error::other)?
+                }
+            };
+            // The caller drops this future on timeout.
+            let answer = match &client {
+                RaftClient::First(client) => client.call(Message, message, None).await,
+                RaftClient::Group(client) => client.call(GroupMessage(anchor), message, None).await,
+            };
+            match answer.map_err(io::Error::other)? {
                 (true, reply) => Ok(reply),
                 (false, _) => Err(io::Error::other("the node runs no voter")),
             }
