@@ -13,7 +13,7 @@ use crate::gate::Gate;
 use crate::stores::Stores;
 use crate::{MetadataError, ShardConfig};
 use drive::log::Mark;
-use env::SpawnOn;
+use env::{SpawnOn, answer_and_go_on};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 use types::ShardId;
 
 /// The pause before a write is repeated that openraft refused because no quorum has answered in this term yet.
@@ -324,7 +324,15 @@ impl Replica {
     }
 
     pub(crate) async fn on_append(&self, from: u64, append: Append) -> Result<Reply, MetadataError> {
-        let reply = self.raft.append_entries(append.into_request(from)?).await.map_err(stopped)?.into();
+        let (request, raft) = (append.into_request(from)?, self.raft.clone());
+        let (done, response) = oneshot::channel();
+        self.runtime.spawn_boxed(async move {
+            let response = raft.append_entries(request).await;
+            // The shard's thread runs the rest of the caller, which sends the reply. So no other thread wakes.
+            answer_and_go_on(1, || drop(done.send(response)));
+        });
+        let response = response.await.map_err(|_| stopped("Raft has ended during an append"))?;
+        let reply = Reply::from(response.map_err(stopped)?);
         if let (Reply::Done | Reply::Conflict, Some(gap)) = (&reply, &mut *self.gap.lock()) {
             gap.leader = Some(from);
         }
