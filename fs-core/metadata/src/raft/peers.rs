@@ -1,6 +1,6 @@
 //! Calls to other voters with timeouts and retries, and openraft's network on top of them.
 
-use super::pacing::Pacer;
+use super::pacing::{Followers, Pacer};
 use super::snapshot::Sender;
 use super::types::{Node, Snapshot, SnapshotData, TypeConfig, Vote};
 use super::wire::{self, Append, Envelope, Position, Reply, Request};
@@ -118,6 +118,7 @@ pub(super) struct Network {
     pub(super) shard: ShardId,
     pub(super) peers: Arc<Peers>,
     pub(super) snapshots: Arc<Sender>,
+    pub(super) followers: Arc<Followers>,
 }
 
 /// The connection from one shard's voter to one peer.
@@ -142,10 +143,15 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let Network { shard, peers, .. } = &self.network;
+        let Network { shard, peers, followers, .. } = &self.network;
         let append = Append::new(&rpc).map_err(|error| unreachable(io::Error::other(error)))?;
         match peers.deliver(self.to, Request::Append { shard: *shard, append }).await.map_err(unreachable)? {
-            Reply::Done => Ok(AppendEntriesResponse::Success),
+            Reply::Done => {
+                if let Some(last) = rpc.entries.last() {
+                    followers.acknowledge(self.to, last.log_id);
+                }
+                Ok(AppendEntriesResponse::Success)
+            }
             Reply::Conflict if rpc.prev_log_id.is_some() => Ok(AppendEntriesResponse::Conflict),
             Reply::Outvoted(ballot) => Ok(AppendEntriesResponse::HigherVote(ballot.vote())),
             _ => Err(unreachable(unexpected_reply())),
@@ -160,7 +166,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let requests = Pacer::new(input).requests();
+        let requests = Pacer::new(input, self.network.followers.clone(), self.to).requests();
         stream_append_sequential::<TypeConfig, _, _>(self, requests, option)
     }
 
@@ -187,7 +193,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let Network { shard, peers, snapshots } = &self.network;
+        let Network { shard, peers, snapshots, .. } = &self.network;
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

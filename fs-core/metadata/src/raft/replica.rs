@@ -1,6 +1,7 @@
 //! One voter of one replicated shard, as the replica set drives it. Usable from any thread.
 
 use super::gap::Gap;
+use super::pacing::Followers;
 use super::peers::Network;
 use super::snapshot::{Receiver, Sender};
 use super::types::{Membership, TypeConfig, Vote};
@@ -66,9 +67,14 @@ impl Members {
 
     /// Whether the voters for which `agrees` holds are a majority of every set.
     pub(crate) fn is_quorum(&self, agrees: impl Fn(u64) -> bool) -> bool {
-        let is_majority = |set: &BTreeSet<u64>| 2 * set.iter().filter(|id| agrees(**id)).count() > set.len();
-        !self.configs.is_empty() && self.configs.iter().all(is_majority)
+        is_quorum(&self.configs, agrees)
     }
+}
+
+/// See [`Members::is_quorum`].
+pub(super) fn is_quorum(configs: &[BTreeSet<u64>], agrees: impl Fn(u64) -> bool) -> bool {
+    let is_majority = |set: &BTreeSet<u64>| 2 * set.iter().filter(|id| agrees(**id)).count() > set.len();
+    !configs.is_empty() && configs.iter().all(is_majority)
 }
 
 pub(crate) struct Replica {
@@ -77,6 +83,7 @@ pub(crate) struct Replica {
     raft: Raft,
     log: RaftLog,
     peers: Arc<Peers>,
+    followers: Arc<Followers>,
     sender: Arc<Sender>,
     receiver: Arc<Mutex<Receiver>>,
     /// The runtime of the shard's thread.
@@ -101,11 +108,14 @@ impl Replica {
             log.incomplete()?.map(|why| Gap { is_tail: why == Mark::TAIL_DROPPED, ..Gap::default() }).into();
         let sender = Arc::new(Sender::new(config, stores.clone()));
         let receiver = Arc::new(Mutex::new(Receiver::new(config, stores, log.clone())));
-        let network = Network { shard, peers: peers.clone(), snapshots: sender.clone() };
+        let followers = Arc::new(Followers::default());
+        let network =
+            Network { shard, peers: peers.clone(), snapshots: sender.clone(), followers: followers.clone() };
         let (gate, intact_peer) = (applier.gate(), OnceLock::new());
         let raft = Raft::new(voter, settings, network, log.clone(), applier).await.map_err(stopped)?;
         // The metrics are valid once the core has answered.
         raft.is_initialized().await.map_err(stopped)?;
+        followers.attach(raft.server_metrics());
         let (runtime, writes) = (Handle::current(), AtomicU64::new(0));
         Ok(Arc::new(Replica {
             shard,
@@ -113,6 +123,7 @@ impl Replica {
             raft,
             log,
             peers,
+            followers,
             sender,
             receiver,
             runtime,
@@ -300,6 +311,11 @@ impl Replica {
         let _ = self.raft.trigger().heartbeat().await;
     }
 
+    /// If this voter leads, sends the entries that wait for a follower's next batch.
+    pub(crate) fn flush_appends(&self) {
+        self.followers.flush();
+    }
+
     pub(crate) async fn on_vote(
         &self,
         from: u64,
@@ -362,6 +378,7 @@ impl Replica {
     /// `own`. Unless it `needs_all`, it asks no learner, and ends at the first voter that refuses any.
     async fn compare(&self, index: u64, batch: Batch, own: Vec<usize>, needs_all: bool) -> Comparison {
         // They answer once they know that the entry is committed.
+        self.flush_appends();
         self.heartbeat().await;
         let (members, mut answers, mut outcome) =
             (self.members(), FuturesUnordered::new(), Comparison::Confirmed);

@@ -160,6 +160,8 @@ impl Supervisor {
         leader.gathering.take().inspect(|task| task.abort());
         self.group.leadership.send_replace(None);
         self.group.end_tenure(why);
+        // A successor needs every entry.
+        self.group.replicas().for_each(|replica| replica.flush_appends());
         self.group.promises.lock().release_self(leader.term);
     }
 

@@ -1,6 +1,6 @@
 //! The messages that a commit costs.
 
-use crate::replicas::cluster::Cluster;
+use crate::replicas::cluster::{Cluster, Pause};
 use crate::replicas::journal::append;
 use metadata::Tenure;
 use std::time::Duration;
@@ -46,7 +46,28 @@ fn messages(voters: u64) -> u64 {
 }
 
 #[test]
-fn no_append_only_announces_a_commit() {
-    let sent = messages(3);
-    assert!(sent <= COMMANDS * 22 / 10, "{sent} messages");
+fn a_commit_takes_one_append_for_each_follower_of_a_quorum() {
+    for voters in [3, 5] {
+        let sent = messages(voters);
+        assert!(sent <= voters / 2 * COMMANDS * 14 / 10, "{sent} messages among {voters} voters");
+    }
+}
+
+#[test]
+fn a_follower_that_stops_delays_only_one_commit() {
+    let (mut cluster, owner) = started(3);
+    let steps = |cluster: &mut Cluster| {
+        let (writing, began) = (write(cluster, &owner), cluster.elapsed);
+        cluster.finish(writing);
+        (cluster.elapsed - began).as_millis() as u64
+    };
+    let usual = steps(&mut cluster);
+    // The second follower is then the one that gets each entry at once.
+    for follower in (1..=3).filter(|voter| *voter != owner.0) {
+        cluster.pause(follower, Some(Pause::Stop));
+        let taken = steps(&mut cluster);
+        assert!(taken < usual + 2 * COMMANDS, "{taken} steps without voter {follower}, {usual} with it");
+        cluster.pause(follower, None);
+        cluster.wait(Duration::from_millis(500));
+    }
 }
