@@ -105,12 +105,13 @@ pub(super) struct Pacer<S> {
     input: Fuse<S>,
     followers: Arc<Followers>,
     to: u64,
-    has_sent: bool,
+    /// The last commit index that was sent, and when it was current.
+    announced: Option<(Option<LogId>, Instant)>,
 }
 
 impl<S: Stream<Item = Request> + Send + Unpin + 'static> Pacer<S> {
     pub(super) fn new(input: S, followers: Arc<Followers>, to: u64) -> Pacer<S> {
-        Pacer { input: input.fuse(), followers, to, has_sent: false }
+        Pacer { input: input.fuse(), followers, to, announced: None }
     }
 
     /// The requests to send, each when it is due.
@@ -124,10 +125,18 @@ impl<S: Stream<Item = Request> + Send + Unpin + 'static> Pacer<S> {
     async fn next_request(&mut self) -> Option<Request> {
         let mut request = self.input.next().await?;
         // A probe and a heartbeat are each the first request of a stream.
-        if self.has_sent {
+        if self.announced.is_some() {
             self.hold(&mut request).await;
         }
-        self.has_sent = true;
+        match self.announced {
+            // The follower applies in batches. Another request follows when these entries are committed.
+            Some((committed, at))
+                if exceeds(&request, request.leader_commit) && at.elapsed() < BATCH_DELAY =>
+            {
+                request.leader_commit = committed;
+            }
+            _ => self.announced = Some((request.leader_commit, Instant::now())),
+        }
         Some(request)
     }
 

@@ -3,6 +3,7 @@
 use crate::replicas::cluster::{Cluster, Pause};
 use crate::replicas::journal::append;
 use metadata::Tenure;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -70,4 +71,18 @@ fn a_follower_that_stops_delays_only_one_commit() {
         cluster.pause(follower, None);
         cluster.wait(Duration::from_millis(500));
     }
+}
+
+#[test]
+fn followers_apply_in_batches() {
+    let (mut cluster, owner) = started(3);
+    let writing = write(&cluster, &owner);
+    let mut seen = BTreeSet::new();
+    assert!(cluster.until(|cluster| {
+        let followers = (1..=3).filter(|voter| *voter != owner.0);
+        seen.extend(followers.map(|voter| (voter, cluster.set(voter).progress()[0].applied)));
+        writing.is_finished()
+    }));
+    cluster.finish(writing);
+    assert!((10..COMMANDS * 2 / 3).contains(&(seen.len() as u64)), "{} batches", seen.len());
 }
