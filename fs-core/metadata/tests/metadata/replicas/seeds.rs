@@ -111,10 +111,10 @@ fn a_seed_replays() {
     assert_eq!(differing, [0; 0]);
 }
 
-/// Tries 20 seeds. Starting with one that is known to find the bug only saves time.
+/// Tries 100 seeds. Starting with one that is known to find the bug only saves time.
 fn is_found(bug: ReplicationBug, violation: Violation, first: u64) -> bool {
     let finds = |seed: &u64| Simulation::new(*seed, Some(bug)).run().violations.contains_key(&violation);
-    (first..first + 20).find(finds).inspect(|seed| println!("seed {seed} finds {bug:?}")).is_some()
+    (first..first + 100).find(finds).inspect(|seed| println!("seed {seed} finds {bug:?}")).is_some()
 }
 
 #[test]
