@@ -61,6 +61,7 @@ pub use encoding::{Compressed, Encodings};
 pub use inode::name_locks::{NameGuard, NameLocks};
 pub use maintenance::Unreferenced;
 pub use maintenance::{Background, Check, Checks, JobFailure, Maintenance, OnDrives, ScrubReport, Taken};
+pub use namespace::DirectoryParts;
 pub use ops::{FilesystemUsage, Space, report_lost_batch, reserve_in_existing};
 pub use options::Options;
 pub use owners::peers::{Peers, retrying};
@@ -83,6 +84,7 @@ pub use reclaim::sessions::SessionList;
 pub use recycle::{BinEntry, BinSettings, BinWalk, Holder, RECYCLE_BIN_NAME, RecycleBins, Shortage};
 pub use removals::{FilesystemRemoval, Removals, RemoveError};
 pub use restripe::StripeTotals;
+pub use routing::directory_after_change;
 pub use sizes::Sizes;
 pub use snapshots::{
     Acceptance, CloneOrigin, Delivery, DiffWindow, Offer, ReplicaState, SnapshotHold, Snapshots,

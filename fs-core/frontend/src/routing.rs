@@ -7,8 +7,8 @@ use map::{MapError, OrderedMap};
 use metadata::Locking;
 use namespace::queries::route::{Route, route};
 use namespace::queries::{Answer, QueryError, inode};
-use namespace::{Action, Command, Create, DirChange, Outcome, Place, Reply};
-use types::{Cred, FileId, FsError, InodeId};
+use namespace::{Action, Command, Create, DirChange, DirectoryParts, Outcome, Place, Reply};
+use types::{Attr, Cred, FileId, FsError, InodeId, Name};
 use vfs::OwnerId;
 
 /// The change attributes of a command's directories, for those that are split and can be read without
@@ -76,6 +76,27 @@ impl Frontend {
             outcome => tracing::debug!(%dir, ?outcome, "directory not split yet"),
         }
     }
+}
+
+/// The attributes of `dir`, if only the entries `changed` have changed since `known` was read. Also returns the
+/// parts that a later call can build on. Each shard is read once, so the caller must discard the result if the
+/// directory has changed meanwhile.
+///
+/// # Errors
+/// [`FsError::Stale`] if the directory is gone, and [`FsError::Delay`] if a shard cannot be read.
+#[env::boxed]
+pub async fn directory_after_change(
+    fe: &Frontend,
+    dir: FileId,
+    known: &DirectoryParts,
+    changed: &[Name],
+) -> Result<(Attr, DirectoryParts), FsError> {
+    // A removal may also add the recycle bin, to any part.
+    let (none, has_bins) = (DirectoryParts::default(), fe.recycle_bins().apply_to(dir.fs));
+    let known = if has_bins { &none } else { known };
+    let look = |map: &dyn OrderedMap| inode::after_change(map, dir, known, changed);
+    let (found, parts) = fe.unlocked(|| fe.query_each_shard(Locking::AllOthers(None), look)).await?;
+    Ok((fe.with_dirty_data(inode::attr_of(dir, &found)), parts))
 }
 
 /// Whether a large directory is to be split before `command` adds a name. Subdirectories spread without a split,

@@ -48,4 +48,4 @@ pub use extents::STRIPES_PER_COMMAND;
 pub use fold::fold;
 pub use machine::{Applied, Namespace, appended, applied, first_answer, progress, reply_of};
 pub use outcome::{DirChange, Failure, Outcome, Removed, Reply};
-pub use split::{Place, entries_of_split, whole_of};
+pub use split::{DirectoryParts, Place, entries_of_split, whole_of};

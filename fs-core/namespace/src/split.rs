@@ -82,6 +82,32 @@ pub fn entries_of_split(key: &[u8], value: &[u8]) -> Option<u64> {
     Inode::decode(value).ok().filter(|inode| inode.split().is_some()).map(|inode| inode.size)
 }
 
+/// The records of a split directory's parts, as they were read. Empty for any other inode.
+#[derive(Clone, Debug, Default)]
+pub struct DirectoryParts(Vec<(InodeId, Inode)>);
+
+impl DirectoryParts {
+    /// Whether there is no record.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds the counts and times of the parts to the `base` of their directory.
+    fn add_to(&self, mut base: Inode) -> Inode {
+        let mut modified = base.split().and_then(|split| split.modified);
+        for (_, part) in &self.0 {
+            base.size = base.size.saturating_add(part.size);
+            base.links = base.links.saturating_add(part.links.saturating_sub(2));
+            base.change = base.change.saturating_add(part.change);
+            base.advance_ctime(part.ctime);
+            modified = modified.max(part.split().and_then(|split| split.modified));
+        }
+        base.mtime = modified.unwrap_or(base.mtime);
+        base
+    }
+}
+
 impl Inode {
     /// Of the base of a split directory, and of its parts.
     pub(crate) fn split(&self) -> Option<Split> {
@@ -138,17 +164,35 @@ impl Reader<'_> {
     }
 
     /// As [`Self::whole`], of an inode that has been read.
-    pub(crate) fn with_parts(&self, ino: InodeId, mut inode: Inode) -> Step<Inode> {
-        let Some(Split { mut modified }) = inode.split() else { return Ok(inode) };
-        for (_, part) in self.parts(ino)? {
-            inode.size = inode.size.saturating_add(part.size);
-            inode.links = inode.links.saturating_add(part.links.saturating_sub(2));
-            inode.change = inode.change.saturating_add(part.change);
-            inode.advance_ctime(part.ctime);
-            modified = modified.max(part.split().and_then(|split| split.modified));
+    pub(crate) fn with_parts(&self, ino: InodeId, inode: Inode) -> Step<Inode> {
+        if inode.split().is_none() {
+            return Ok(inode);
         }
-        inode.mtime = modified.unwrap_or(inode.mtime);
-        Ok(inode)
+        Ok(DirectoryParts(self.parts(ino)?).add_to(inode))
+    }
+
+    /// See [`crate::queries::inode::after_change`].
+    pub(crate) fn whole_after(
+        &self,
+        dir: InodeId,
+        known: &DirectoryParts,
+        changed: &[Name],
+    ) -> Step<(Inode, DirectoryParts)> {
+        let base = self.inode(dir)?;
+        if base.split().is_none() {
+            return Ok((base, DirectoryParts::default()));
+        }
+        let key = &base.as_directory()?.hash_key;
+        let stale: Vec<InodeId> =
+            changed.iter().map(|name| Place::Part(part_at(natural(key, name))).of(dir)).collect();
+        let read = |id: InodeId| match known.0.iter().find(|part| part.0 == id && !stale.contains(&id)) {
+            Some(part) => Ok(part.clone()),
+            None => self.part(id).map(|part| (id, part)),
+        };
+        // As in `parts`, all are asked for before an error counts.
+        let asked: Vec<Step<(InodeId, Inode)>> = parts_from(dir, 0).map(read).collect();
+        let parts = DirectoryParts(asked.into_iter().collect::<Step<Vec<_>>>()?);
+        Ok((parts.add_to(base), parts))
     }
 
     /// Whether a directory has entries.

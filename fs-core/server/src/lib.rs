@@ -19,6 +19,7 @@ mod token_mounts;
 pub use bin_sweeper::BinSweeper;
 pub use recall::coherent::Coherent;
 pub use recall::coherent::mount_list::MountClient;
+pub use recall::coherent::post_op_attrs::PostOpAttrs;
 pub use recall::coherent::standalone::Handover;
 pub use recall::delegation_file::DelegationFile;
 pub use recall::lease_marker::LeaseMarker;

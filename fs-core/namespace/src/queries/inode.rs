@@ -5,10 +5,11 @@ use crate::commands::{retention, setattr};
 use crate::inodes::allow;
 use crate::keys;
 use crate::records::{Body, Filesystem, Inode, Record};
+use crate::split::DirectoryParts;
 use crate::undecodable::is_inconsistent;
 use bytes::Bytes;
 use map::OrderedMap;
-use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, SetAttr, Slot, Time};
+use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, Name, SetAttr, Slot, Time};
 
 /// The inode as it is stored; a split directory together with its parts.
 ///
@@ -16,6 +17,20 @@ use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, SetAttr, Slot, Time};
 /// [`FsError::Stale`] when it is gone.
 pub fn inode(map: &dyn OrderedMap, file: FileId) -> Answer<Inode> {
     Ok(reader(map, file.fs).whole(file.ino)?)
+}
+
+/// Like [`inode`], for a directory in which only the entries `changed` have changed since `known` was read. It
+/// reads only the parts that hold those names or are not known, and also returns all parts.
+///
+/// # Errors
+/// [`FsError::Stale`] when it is gone.
+pub fn after_change(
+    map: &dyn OrderedMap,
+    dir: FileId,
+    known: &DirectoryParts,
+    changed: &[Name],
+) -> Answer<(Inode, DirectoryParts)> {
+    Ok(reader(map, dir.fs).whole_after(dir.ino, known, changed)?)
 }
 
 /// Like [`inode`], without the parts of a split directory. It reads one shard.

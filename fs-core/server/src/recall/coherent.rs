@@ -13,6 +13,7 @@ mod operations;
 mod overwrites;
 mod owners;
 pub(crate) mod page_caches;
+pub(crate) mod post_op_attrs;
 pub(crate) mod recycle;
 mod replacements;
 mod smb_leases;
@@ -86,6 +87,7 @@ pub struct Coherent {
     pub(crate) mount_list: mount_list::MountList,
     holds: Holds,
     trees: trees::Trees,
+    known_parts: post_op_attrs::PartsCache,
     open_leases: open_leases::OpenLeases,
     pub(crate) page_caches: page_caches::PageCaches,
     /// Set on a standalone node.
@@ -204,6 +206,7 @@ impl Coherent {
             mount_list: Default::default(),
             holds: Holds::default(),
             trees: Default::default(),
+            known_parts: Default::default(),
             open_leases: Default::default(),
             page_caches: Default::default(),
             local: None,

@@ -1,5 +1,6 @@
 //! The daemon's RPC service: answers requests, and ends clients that are gone for good.
 
+use crate::recall::coherent::post_op_attrs::PostOpAttrs;
 use crate::recall::coherent::{Coherent, new_files, open_leases, page_caches};
 use crate::sessions::mounts::Process;
 use crate::sessions::suspension::{self, Suspensions};
@@ -20,8 +21,8 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use types::{Attr, DelegationId, FileId, FileKind, FsError, FsId, InodeId, Leased, Name};
 use vfs::{
-    BoxFuture, ClientId, Ctx, DirEntry, Find, FindReply, FsResult, GetAttr, GetAttrReply, Lookup,
-    LookupReply, Open, OpenReply, OpenTarget, ReadDir, ReadDirReply, Reply, Request, Vfs, Write,
+    BoxFuture, ClientId, Ctx, DirEntry, Find, FindReply, FsResult, GetAttrReply, Lookup, LookupReply, Open,
+    OpenReply, OpenTarget, ReadDir, ReadDirReply, Reply, Request, Vfs, Write,
 };
 
 /// How long requests that need a disconnected client's buffered writes wait for it. A live client reconnects
@@ -147,11 +148,14 @@ impl Service {
         false
     }
 
-    /// The piggyback after a change in `dir`: its attributes, if they can be leased, and the file now named
-    /// `renamed` in it.
-    async fn beside(&self, ctx: &Ctx, dir: FileId, renamed: Option<Name>) -> Option<Piggyback> {
-        let mark = self.vfs.mark();
-        let GetAttrReply { attr, .. } = Box::pin(self.vfs.getattr(ctx, GetAttr { file: dir })).await.ok()?;
+    /// The piggyback after a change in a directory: its attributes, if they can be leased, and the file now
+    /// named `renamed` in it.
+    async fn beside(&self, ctx: &Ctx, attrs: PostOpAttrs<'_>, renamed: Option<Name>) -> Option<Piggyback> {
+        if !attrs.may_lease_to(ctx.client) {
+            return None;
+        }
+        let (attr, mark) = Box::pin(attrs.read(ctx)).await?;
+        let dir = attr.file;
         self.vfs.grant(ctx.client, Leased::Attributes(dir), mark, false)?;
         let named = match renamed {
             Some(name) => Box::pin(self.lasting(ctx, dir, name)).await,
@@ -199,7 +203,7 @@ impl Service {
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
         let mark = self.vfs.mark();
-        let (asked, directory) = (Asked::of(&request), request.effects().directory);
+        let (asked, directory) = (Asked::of(&request), PostOpAttrs::prepare(&self.vfs, &request.effects()));
         let renamed =
             if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
         // A client that ends another client keeps its own leases.
@@ -227,8 +231,8 @@ impl Service {
                     telemetry::FUSE.read(content.len());
                     beside = Some(Piggyback::Content(content));
                 }
-            } else if let Some(dir) = directory {
-                beside = self.beside(ctx, dir, renamed).await;
+            } else if let Some(attrs) = directory {
+                beside = self.beside(ctx, attrs, renamed).await;
             }
             if let (Some(RequestNote::Delegate), Reply::Open(opened)) = (remark, &*heard)
                 && opened.created

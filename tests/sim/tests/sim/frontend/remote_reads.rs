@@ -1,9 +1,10 @@
 //! Counts the round trips to other owners' shards before the reply to a request.
 
 use crate::frontend::rig::{Rig, attr, file, name, root, unlink};
+use server::PostOpAttrs;
 use sim::weather::Weather;
 use std::time::Duration;
-use vfs::{Rename, RenameHow, Vfs};
+use vfs::{Operation, Rename, RenameHow, Vfs};
 
 #[tokio::test(start_paused = true)]
 async fn changes_of_names_read_little_from_other_owners() {
@@ -43,4 +44,36 @@ async fn the_attributes_of_a_split_directory_take_two_reads_of_each_shard() {
     let count = rig.shards.far_calls() - before;
     println!("{count}");
     assert!((1..=22).contains(&count), "{count}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_reply_to_a_change_in_a_split_directory_reads_only_the_changed_parts() {
+    let mut rig = Rig::for_owners(0, 4096, &Weather::default());
+    rig.options.split_entries = 4;
+    let tenure = rig.start_owners(3).await;
+    let (vfs, dir, mut counts) = (&tenure.vfs, tenure.file_of_each().await[0].0, Vec::new());
+    for number in 0..20 {
+        file(vfs, dir, &format!("f{number}")).await;
+    }
+    for number in 0..20 {
+        let (from_name, to_name) = (name(&format!("f{number}")), name(&format!("g{number}")));
+        let request = Rename { from_dir: dir, from_name, to_dir: dir, to_name, how: RenameHow::Replace };
+        // Another client's change comes before the request, or between it and the read.
+        if number == 5 {
+            file(vfs, dir, "earlier").await;
+        }
+        let attrs = PostOpAttrs::prepare(&tenure.shared[0], &request.effects()).unwrap();
+        vfs.rename(&root(), request).await.unwrap();
+        if number == 10 {
+            file(vfs, dir, "later").await;
+        }
+        // A transaction releases its locks after its reply.
+        let expected = attr(vfs, dir).await.unwrap();
+        let before = rig.shards.far_calls();
+        assert_eq!(attrs.read(&root()).await.unwrap().0, expected, "{number}");
+        counts.push(rig.shards.far_calls() - before);
+    }
+    // Ten parts are at other owners.
+    assert!([0, 5, 10].into_iter().all(|number| counts[number] >= 10), "{counts:?}");
+    assert!(counts.iter().filter(|count| **count <= 2).count() >= 10, "{counts:?}");
 }
