@@ -102,11 +102,12 @@ impl<'a> NewDirectory<'a> {
         let (fe, parent) = (self.fe, self.parent);
         let read = |map: &dyn OrderedMap| route::growth(map, parent);
         // The command reports any error.
-        let Growth { subdirectories, later_inodes } =
+        let Growth { subdirectories, later_inodes, is_split } =
             fe.query_each_shard(Locking::Nobody, read).await.ok()??;
         let (siblings, map) = (subdirectories + self.earlier, fe.owners().map());
         if siblings < LOCAL_SUBDIRECTORIES && later_inodes < LOCAL_INODES {
-            return None;
+            // With its slot named, the command is known to need one shard, and runs without a transaction.
+            return Some(parent.ino.slot()).filter(|_| !is_split);
         }
         // The parent's owner is passed over until the others have as many as it may have kept.
         let is_ahead = (LOCAL_SUBDIRECTORIES..LOCAL_SUBDIRECTORIES * map.count()).contains(&siblings);

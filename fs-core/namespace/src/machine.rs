@@ -2,7 +2,7 @@
 
 use crate::accounts::Accounts;
 use crate::clones::{self, CloneAction, Inheritance, Layer};
-use crate::command::{APPENDS_PER_COMMAND, Action, Append, Appended, Command, Create, Put};
+use crate::command::{APPENDS_PER_COMMAND, Action, Append, Appended, Command, Create, NodeSpec, Put};
 use crate::commands::{
     client, clone_range, commit, create, drain, filesystem, link, put, relocate, removal, remove, rename,
     retention, setattr, space, stage, stream, stripes, system, xattr,
@@ -116,6 +116,7 @@ impl Command {
     pub fn crosses(&self) -> bool {
         let away = |ino: InodeId| ino.slot() != self.home();
         match &self.action {
+            Action::Create(Create { node: NodeSpec::DirectoryIn(slot), .. }) => *slot != self.home(),
             // A directory may get a slot of its own.
             Action::Create(create) => create.node.is_directory(),
             Action::Tier(action) => matches!(action, crate::tier::TierAction::SetPolicy { .. }),

@@ -92,6 +92,8 @@ pub struct Growth {
     pub subdirectories: usize,
     /// The inode numbers that its slot has given out after its own. No more were created below it in that slot.
     pub later_inodes: u64,
+    /// Whether it is split, so that a new entry may be in another slot.
+    pub is_split: bool,
 }
 
 /// The growth of `dir`, or `None` if it is so near the root that its subdirectories always spread.
@@ -106,5 +108,6 @@ pub fn growth(map: &dyn OrderedMap, dir: FileId) -> Answer<Option<Growth>> {
     }
     let counters: Counters = read.record(&keys::counters(dir.fs, dir.ino.slot()))?.unwrap_or_default();
     let later_inodes = counters.inode.saturating_sub(dir.ino.sequence());
-    Ok(Some(Growth { subdirectories: inode.links.saturating_sub(2) as usize, later_inodes }))
+    let subdirectories = inode.links.saturating_sub(2) as usize;
+    Ok(Some(Growth { subdirectories, later_inodes, is_split: inode.split().is_some() }))
 }

@@ -4,11 +4,12 @@ use crate::frontend::lost_holds::until_answered;
 use crate::frontend::owners::Tenure;
 use crate::frontend::rig::{Rig, asking, attr, clear, directory, file, name, root, unlink};
 use futures_util::future::join_all;
+use namespace::{Action, Command, Exists, NodeSpec};
 use server::Routed;
 use sim::weather::Weather;
 use std::time::Duration;
 use tokio::time::sleep;
-use types::{FileId, Mode, RequestId, SetAttr};
+use types::{Cred, FileId, FsId, Mode, RequestId, SetAttr, Slot, Time};
 use vfs::*;
 
 /// Also returns a directory at the third level.
@@ -75,6 +76,19 @@ async fn a_large_tree_spreads_and_small_trees_in_it_stay_together() {
     }
     assert_eq!(largest_share(&tenure, &trees), 2);
     rig.audit().await;
+}
+
+#[test]
+fn a_directory_in_the_slot_of_its_parent_needs_no_transaction() {
+    let top = FileId::root(FsId(1));
+    let crosses = |node| {
+        let (mode, set, exists) = (Mode(0o755), SetAttr::default(), Exists::Fail);
+        let create =
+            namespace::Create { dir: top.ino, name: name("new"), node, mode, set, exists, verifier: None };
+        Command::new(Time::default(), Cred::root(), top.fs, Action::Create(create)).crosses()
+    };
+    assert!(!crosses(NodeSpec::DirectoryIn(top.ino.slot())));
+    assert!(crosses(NodeSpec::DirectoryIn(Slot(256))) && crosses(NodeSpec::DirectoryAmong(256)));
 }
 
 #[tokio::test(start_paused = true)]
