@@ -13,16 +13,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{Feature, FileId, Slot};
-use vfs::{OwnerId, OwnerMap};
+use vfs::{ClientId, OwnerId, OwnerMap};
 
 const SLOTS: usize = 1 << 16;
 /// Slots per shard that new directories share. Fewer slots let concurrently written files share stripes more
 /// often; more slots let a shard hand over more of its load.
 const SLOTS_OF_SHARD: usize = 16;
-/// A directory keeps this many subdirectories in its slot. Jobs often create theirs before any file.
+/// A job's first directories stay in the slot of their parent.
 const LOCAL_SUBDIRECTORIES: usize = 12;
-/// It keeps no further one after its slot has given out this many inode numbers.
+/// So many of a job's directories for each owner spread before any of them has proved large.
+const JOB_DIRECTORIES_OF_OWNER: usize = 64;
+/// Subdirectories with fewer inodes than this on average are taken to await their files.
+const BARE_TREE_INODES: u64 = 4;
+/// Subdirectories with this many inodes on average are worth a transaction each, once they have [`LOCAL_INODES`].
+const LARGE_TREE_INODES: u64 = 256;
 const LOCAL_INODES: u64 = 4096;
+/// A slot cannot be divided, so a tree with this many inodes spreads whatever its shape.
+const LOCAL_INODES_MAX: u64 = 1 << 16;
 
 /// A directory of this many entries is large.
 pub(crate) const LARGE_ENTRIES: u64 = 1024;
@@ -39,6 +46,8 @@ pub(crate) struct Spread {
     turn: AtomicUsize,
     /// The subdirectories that are being created in each directory.
     pending: Mutex<BTreeMap<FileId, usize>>,
+    /// The only client that has created subdirectories in each directory, or `None` if several have.
+    creators: Mutex<BTreeMap<FileId, Option<ClientId>>>,
     large: Mutex<BTreeMap<FileId, LargeDirectory>>,
 }
 
@@ -51,6 +60,17 @@ struct LargeDirectory {
 }
 
 impl Spread {
+    /// Notes that `client` creates a subdirectory of `dir`. Returns whether several clients have done so.
+    fn note_creator(&self, dir: FileId, client: ClientId) -> bool {
+        let mut creators = self.creators.lock();
+        if creators.len() > COUNTED_MAX {
+            creators.clear();
+        }
+        let only = creators.entry(dir).or_insert(Some(client));
+        *only = only.filter(|first| *first == client);
+        only.is_none()
+    }
+
     /// Notes the entries of a large directory. Returns whether the directory is busy.
     pub(crate) fn note_entries(&self, dir: FileId, entries: u64) -> bool {
         let (mut large, now) = (self.large.lock(), Instant::now());
@@ -76,6 +96,15 @@ pub(crate) fn applies(fe: &Frontend) -> bool {
     !fe.owners().is_alone() && fe.supports(Feature::Spreading)
 }
 
+/// Whether a new directory is likely to get enough work to repay the transactions that create and remove it.
+/// Its parent has `siblings` subdirectories, and at most `inodes` inodes below it in its own slot.
+fn is_worth_spreading(siblings: usize, inodes: u64, is_parallel: bool, owners: usize) -> bool {
+    let mean_inodes = inodes / siblings.max(1) as u64;
+    let is_of_job = (is_parallel || mean_inodes < BARE_TREE_INODES)
+        && (LOCAL_SUBDIRECTORIES..JOB_DIRECTORIES_OF_OWNER * owners).contains(&siblings);
+    is_of_job || (inodes >= LOCAL_INODES && mean_inodes >= LARGE_TREE_INODES) || inodes >= LOCAL_INODES_MAX
+}
+
 /// A subdirectory that is being created. Concurrent ones count for each other.
 pub(crate) struct NewDirectory<'a> {
     fe: &'a Frontend,
@@ -91,21 +120,22 @@ impl<'a> NewDirectory<'a> {
         NewDirectory { fe, parent, earlier: *count - 1 }
     }
 
-    /// Where the directory is to be created.
-    pub(crate) async fn node(&self) -> NodeSpec {
+    /// Where the directory is to be created for `client`.
+    pub(crate) async fn node(&self, client: ClientId) -> NodeSpec {
         let slots = (self.fe.shards.count() * SLOTS_OF_SHARD).next_power_of_two().min(SLOTS);
-        let slot = if applies(self.fe) { Box::pin(self.slot_among(slots)).await } else { None };
+        let slot = if applies(self.fe) { Box::pin(self.slot_among(slots, client)).await } else { None };
         slot.map_or(NodeSpec::DirectoryAmong(slots as u32), NodeSpec::DirectoryIn)
     }
 
-    async fn slot_among(&self, slots: usize) -> Option<Slot> {
+    async fn slot_among(&self, slots: usize, client: ClientId) -> Option<Slot> {
         let (fe, parent) = (self.fe, self.parent);
         let read = |map: &dyn OrderedMap| route::growth(map, parent);
         // The command reports any error.
         let Growth { subdirectories, later_inodes, is_split } =
             fe.query_each_shard(Locking::Nobody, read).await.ok()??;
         let (siblings, map) = (subdirectories + self.earlier, fe.owners().map());
-        if siblings < LOCAL_SUBDIRECTORIES && later_inodes < LOCAL_INODES {
+        let is_parallel = fe.spread.note_creator(parent, client) || self.earlier > 0;
+        if !is_worth_spreading(siblings, later_inodes, is_parallel, map.count()) {
             // With its slot named, the command is known to need one shard, and runs without a transaction.
             return Some(parent.ino.slot()).filter(|_| !is_split);
         }
@@ -144,6 +174,13 @@ fn slot_of(map: &OwnerMap, owner: OwnerId, step: usize, seed: u64) -> Option<Slo
 mod tests {
     use super::*;
     use types::{FsId, InodeId};
+
+    #[test]
+    fn small_trees_spread_only_when_their_slot_is_full() {
+        assert!(!is_worth_spreading(600, 60_000, false, 3));
+        assert!(is_worth_spreading(700, 70_000, false, 3));
+        assert!(is_worth_spreading(60, 60_000, false, 3));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_directory_that_gets_names_quickly_is_busy() {

@@ -10,7 +10,7 @@ use vfs::{CreateReply, Ctx, DirChange, Mkdir, Mknod, NodeKind, Symlink};
 pub(crate) async fn mkdir(fe: &Frontend, ctx: &Ctx, request: Mkdir) -> Result<CreateReply, FsError> {
     let Mkdir { dir, name, mode, set } = request;
     let new = NewDirectory::begin(fe, dir);
-    let node = new.node().await;
+    let node = new.node(ctx.client).await;
     make(fe, ctx, dir, Create { dir: dir.ino, name, node, mode, set, exists: Exists::Fail, verifier: None })
         .await
 }

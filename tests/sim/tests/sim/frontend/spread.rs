@@ -78,6 +78,31 @@ async fn a_large_tree_spreads_and_small_trees_in_it_stay_together() {
     rig.audit().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn trees_that_one_client_fills_in_turn_stay_together_until_another_client_joins() {
+    let (_rig, tenure, dir) = start(3, 0).await;
+    for number in 0..20 {
+        let tree = directory(&tenure.vfs, dir, &format!("t{number}")).await;
+        assert_eq!(tree.ino.slot(), dir.ino.slot());
+        fill(&tenure, tree, 8).await;
+    }
+    let other = Ctx { client: ClientId(7), ..root() };
+    let request = Mkdir { dir, name: name("other"), mode: Mode(0o755), set: SetAttr::default() };
+    let tree = tenure.vfs.mkdir(&other, request).await.unwrap().attr.file;
+    assert_ne!(tenure.owner_of(tree), tenure.owner_of(dir));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_of_many_empty_directories_spread() {
+    let (_rig, tenure, dir) = start(2, 0).await;
+    let mut made = Vec::new();
+    for number in 0..160 {
+        made.push(directory(&tenure.vfs, dir, &format!("t{number}")).await);
+    }
+    assert_eq!(largest_share(&tenure, &made[..128]), 64);
+    assert!(made[128..].iter().all(|it| it.ino.slot() == dir.ino.slot()));
+}
+
 #[test]
 fn a_directory_in_the_slot_of_its_parent_needs_no_transaction() {
     let top = FileId::root(FsId(1));
