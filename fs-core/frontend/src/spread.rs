@@ -9,7 +9,6 @@ use namespace::NodeSpec;
 use namespace::queries::route::{self, Growth};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{Feature, FileId, Slot};
@@ -42,8 +41,9 @@ const COUNTED_MAX: usize = 1024;
 /// What an owner knows about the growth of its directories.
 #[derive(Default)]
 pub(crate) struct Spread {
-    /// Counts the directories that this owner has spread.
-    turn: AtomicUsize,
+    /// Counts the directories that this owner has spread, by [`Growth::top_level`] of their parents. With one count,
+    /// directories that alternate with their subdirectories could miss an owner every time.
+    turns: Mutex<BTreeMap<Option<u16>, usize>>,
     /// The subdirectories that are being created in each directory.
     pending: Mutex<BTreeMap<FileId, usize>>,
     /// The only client that has created subdirectories in each directory, or `None` if several have.
@@ -60,6 +60,13 @@ struct LargeDirectory {
 }
 
 impl Spread {
+    fn next_turn(&self, top_level: Option<u16>) -> usize {
+        let mut turns = self.turns.lock();
+        let count = turns.entry(top_level).or_default();
+        *count += 1;
+        *count - 1
+    }
+
     /// Notes that `client` creates a subdirectory of `dir`. Returns whether several clients have done so.
     fn note_creator(&self, dir: FileId, client: ClientId) -> bool {
         let mut creators = self.creators.lock();
@@ -131,22 +138,22 @@ impl<'a> NewDirectory<'a> {
         let (fe, parent) = (self.fe, self.parent);
         let read = |map: &dyn OrderedMap| route::growth(map, parent);
         // The command reports any error.
-        let Growth { subdirectories, later_inodes, is_split } =
-            fe.query_each_shard(Locking::Nobody, read).await.ok()??;
+        let Growth { top_level, subdirectories, later_inodes, is_split } =
+            fe.query_each_shard(Locking::Nobody, read).await.ok()?;
         let (siblings, map) = (subdirectories + self.earlier, fe.owners().map());
         let is_parallel = fe.spread.note_creator(parent, client) || self.earlier > 0;
-        if !is_worth_spreading(siblings, later_inodes, is_parallel, map.count()) {
+        if top_level.is_none() && !is_worth_spreading(siblings, later_inodes, is_parallel, map.count()) {
             // With its slot named, the command is known to need one shard, and runs without a transaction.
             return Some(parent.ino.slot()).filter(|_| !is_split);
         }
         // The parent's owner is passed over until the others have as many as it may have kept.
-        let is_ahead = (LOCAL_SUBDIRECTORIES..LOCAL_SUBDIRECTORIES * map.count()).contains(&siblings);
+        let is_ahead = top_level.is_none()
+            && (LOCAL_SUBDIRECTORIES..LOCAL_SUBDIRECTORIES * map.count()).contains(&siblings);
         let mut owners: Vec<OwnerId> = map.owners().map(|(owner, _)| owner).collect();
         // Each owner begins with the one after it, so that they do not all choose the same.
         let own = owners.iter().position(|owner| *owner == map.of_file(parent))?;
         owners.rotate_left(own + 1);
-        let (turn, choices) =
-            (fe.spread.turn.fetch_add(1, Ordering::Relaxed), owners.len() - usize::from(is_ahead));
+        let (turn, choices) = (fe.spread.next_turn(top_level), owners.len() - usize::from(is_ahead));
         slot_of(map, owners[turn.checked_rem(choices)?], SLOTS / slots, parent.ino.0 ^ turn as u64)
     }
 }

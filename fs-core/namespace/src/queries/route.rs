@@ -88,6 +88,8 @@ pub fn near(map: &dyn OrderedMap, dir: FileId, name: &Name) -> Answer<FileId> {
 /// How large the tree below a directory may be.
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
+    /// Its level, from 0 for the root, if it is so near the root that its subdirectories always spread.
+    pub top_level: Option<u16>,
     /// Its subdirectories, without those in parts.
     pub subdirectories: usize,
     /// The inode numbers that its slot has given out after its own. No more were created below it in that slot.
@@ -96,18 +98,16 @@ pub struct Growth {
     pub is_split: bool,
 }
 
-/// The growth of `dir`, or `None` if it is so near the root that its subdirectories always spread.
+/// The growth of `dir`.
 ///
 /// # Errors
 /// [`types::FsError::NotDirectory`], [`types::FsError::Stale`].
-pub fn growth(map: &dyn OrderedMap, dir: FileId) -> Answer<Option<Growth>> {
+pub fn growth(map: &dyn OrderedMap, dir: FileId) -> Answer<Growth> {
     let read = reader(map, dir.fs);
     let inode = read.inode(dir.ino)?;
-    if inode.as_directory()?.depth < SPREAD_DEPTH {
-        return Ok(None);
-    }
+    let top_level = Some(inode.as_directory()?.depth).filter(|depth| *depth < SPREAD_DEPTH);
     let counters: Counters = read.record(&keys::counters(dir.fs, dir.ino.slot()))?.unwrap_or_default();
     let later_inodes = counters.inode.saturating_sub(dir.ino.sequence());
     let subdirectories = inode.links.saturating_sub(2) as usize;
-    Ok(Some(Growth { subdirectories, later_inodes, is_split: inode.split().is_some() }))
+    Ok(Growth { top_level, subdirectories, later_inodes, is_split: inode.split().is_some() })
 }

@@ -183,4 +183,5 @@ async fn throughput_grows_with_the_nodes() {
         rows.push([writes, reads, creates, small]);
     }
     assert!(rows[0].iter().zip(rows[3]).all(|(few, many)| many > 1.5 * few), "{rows:?}");
+    assert!(rows[4][2] >= 0.85 * 32.0 * rows[0][2], "creates do not grow linearly: {rows:?}");
 }

@@ -103,6 +103,20 @@ async fn only_the_first_of_many_empty_directories_spread() {
     assert!(made[128..].iter().all(|it| it.ino.slot() == dir.ino.slot()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_top_two_levels_go_to_the_owners_in_turn() {
+    let mut rig = Rig::for_owners(0, 4096, &Weather::default());
+    let tenure = rig.start_owners(3).await;
+    let (mut first, mut second) = (Vec::new(), Vec::new());
+    for number in 0..18 {
+        let dir = directory(&tenure.vfs, tenure.top, &format!("d{number}")).await;
+        first.push(dir);
+        second.push(directory(&tenure.vfs, dir, "below").await);
+    }
+    assert!(first.chunks(3).all(|round| largest_share(&tenure, round) == 1));
+    assert_eq!(largest_share(&tenure, &second), 6);
+}
+
 #[test]
 fn a_directory_in_the_slot_of_its_parent_needs_no_transaction() {
     let top = FileId::root(FsId(1));
