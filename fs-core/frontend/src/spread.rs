@@ -20,8 +20,8 @@ const SLOTS: usize = 1 << 16;
 const SLOTS_OF_SHARD: usize = 16;
 /// A job's first directories stay in the slot of their parent.
 const LOCAL_SUBDIRECTORIES: usize = 12;
-/// So many of a job's directories for each owner spread before any of them has proved large.
-const JOB_DIRECTORIES_OF_OWNER: usize = 64;
+/// For each owner, this many of the empty directories that one client creates in a row may spread.
+const BARE_DIRECTORIES_OF_OWNER: usize = 64;
 /// Subdirectories with fewer inodes than this on average are taken to await their files.
 const BARE_TREE_INODES: u64 = 4;
 /// Subdirectories with this many inodes on average are worth a transaction each, once they have [`LOCAL_INODES`].
@@ -107,8 +107,8 @@ pub(crate) fn applies(fe: &Frontend) -> bool {
 /// Its parent has `siblings` subdirectories, and at most `inodes` inodes below it in its own slot.
 fn is_worth_spreading(siblings: usize, inodes: u64, is_parallel: bool, owners: usize) -> bool {
     let mean_inodes = inodes / siblings.max(1) as u64;
-    let is_of_job = (is_parallel || mean_inodes < BARE_TREE_INODES)
-        && (LOCAL_SUBDIRECTORIES..JOB_DIRECTORIES_OF_OWNER * owners).contains(&siblings);
+    let awaits_files = mean_inodes < BARE_TREE_INODES && siblings < BARE_DIRECTORIES_OF_OWNER * owners;
+    let is_of_job = siblings >= LOCAL_SUBDIRECTORIES && (is_parallel || awaits_files);
     is_of_job || (inodes >= LOCAL_INODES && mean_inodes >= LARGE_TREE_INODES) || inodes >= LOCAL_INODES_MAX
 }
 
@@ -187,6 +187,12 @@ mod tests {
         assert!(!is_worth_spreading(600, 60_000, false, 3));
         assert!(is_worth_spreading(700, 70_000, false, 3));
         assert!(is_worth_spreading(60, 60_000, false, 3));
+    }
+
+    #[test]
+    fn the_directories_of_a_parallel_job_spread_however_many_they_are() {
+        assert!(is_worth_spreading(5000, 100, true, 3));
+        assert!(!is_worth_spreading(5000, 100, false, 3));
     }
 
     #[tokio::test(start_paused = true)]
