@@ -178,7 +178,7 @@ class NodeLoss(DemoCase):
         """No node runs over half of the commands, and nine tenths of a large file pass no owner."""
 
         def is_spread():
-            """A directory's slot is random, so a few draws of 48 give one node too many."""
+            """Top-level directories go to the owners in turn, but background work adds commands."""
             directories = [Path(tempfile.mkdtemp(dir=self.mount)) for _ in range(48)]
             before = [node.commands() for node in nodes]
             for directory in directories:

@@ -153,7 +153,9 @@ impl<'a> NewDirectory<'a> {
         // Each owner begins with the one after it, so that they do not all choose the same.
         let own = owners.iter().position(|owner| *owner == map.of_file(parent))?;
         owners.rotate_left(own + 1);
-        let (turn, choices) = (fe.spread.next_turn(top_level), owners.len() - usize::from(is_ahead));
+        // The verifier is random. Otherwise the first top-level directory of every tenure would get the same slot.
+        let first = if top_level.is_some() { usize::from(fe.verifier.0[0]) } else { 0 };
+        let (turn, choices) = (first + fe.spread.next_turn(top_level), owners.len() - usize::from(is_ahead));
         slot_of(map, owners[turn.checked_rem(choices)?], SLOTS / slots, parent.ino.0 ^ turn as u64)
     }
 }
