@@ -14,6 +14,8 @@ use vfs::Verifier;
 
 /// How many overwrites by other clients are remembered, to apply to writes whose replies are in flight.
 const REPLACED_MAX: usize = 1024;
+/// Unused gates are kept until there are this many.
+const GATES_KEPT: usize = 4096;
 
 /// One acknowledged unstable write, or the part of it that remains after later ranges were discarded.
 #[derive(Clone, Debug)]
@@ -60,6 +62,8 @@ struct Table {
     bytes: u64,
     files: HashMap<FileId, OfFile>,
     gates: HashMap<FileId, Arc<RwLock<()>>>,
+    /// How many gates were in use at the last scan. The next scan waits for twice as many.
+    gates_in_use: usize,
     /// The latest overwrites by other clients. They also apply to earlier writes that are recorded late.
     replaced: VecDeque<Replaced>,
     turns: HashMap<FileId, Turns>,
@@ -178,8 +182,9 @@ impl Retained {
     /// exclusively, so they never overtake the bookkeeping of a write that the daemon executed earlier.
     pub(crate) fn gate(&self, file: FileId) -> Arc<RwLock<()>> {
         let mut table = self.table.lock();
-        if table.gates.len() > 4096 {
+        if table.gates.len() > GATES_KEPT.max(2 * table.gates_in_use) {
             table.gates.retain(|_, gate| Arc::strong_count(gate) > 1);
+            table.gates_in_use = table.gates.len();
         }
         table.gates.entry(file).or_default().clone()
     }
@@ -386,7 +391,19 @@ impl Retained {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::FsId;
+    use types::{FsId, InodeId};
+
+    #[test]
+    fn gates_in_use_are_not_scanned_for_each_write() {
+        let retained = Retained::default();
+        let gate = |number: usize| retained.gate(FileId { fs: FsId(1), ino: InodeId(number as u64) });
+        let count = || retained.table.lock().gates.len();
+        let held: Vec<_> = (0..=GATES_KEPT).map(gate).collect();
+        (held.len()..=2 * held.len()).for_each(|number| drop(gate(number)));
+        assert_eq!(count(), 2 * held.len() + 1);
+        assert!(Arc::ptr_eq(&gate(0), &held[0]));
+        assert_eq!(count(), held.len());
+    }
 
     #[test]
     fn discarding_a_range_keeps_the_surrounding_data_in_order() {

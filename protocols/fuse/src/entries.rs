@@ -1,5 +1,6 @@
 //! Which names the kernel has been told to trust, and which file each leads to, or that it leads nowhere.
 
+use crate::expiry::ExpiryScan;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ pub(crate) struct Entries {
     of: HashMap<Leased, Vec<(Arc<Entry>, Term)>>,
     /// What was last said of each.
     leads: HashMap<Arc<Entry>, Leased>,
+    expiry: ExpiryScan,
 }
 
 impl Entries {
@@ -118,11 +120,14 @@ impl Entries {
     }
 
     fn forget_ended(&mut self, now: Instant) {
-        self.of.retain(|_, names| {
-            names.retain(|(_, term)| term.until > now);
-            !names.is_empty()
+        self.expiry.run(now, FILES_MAX, || {
+            self.of.retain(|_, names| {
+                names.retain(|(_, term)| term.until > now);
+                !names.is_empty()
+            });
+            self.leads.retain(|_, what| self.of.contains_key(what));
+            self.of.len()
         });
-        self.leads.retain(|_, what| self.of.contains_key(what));
     }
 }
 
@@ -130,6 +135,7 @@ impl Entries {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
+    use crate::expiry::SCAN_PAUSE;
     use std::time::Duration;
     use types::{FsId, InodeId};
 
@@ -223,7 +229,8 @@ mod tests {
     #[test]
     fn what_is_remembered_is_bounded() {
         let mut entries = Entries::default();
-        let (first, later) = (term(), term());
+        let first = term();
+        let later = Term { said: first.said + SCAN_PAUSE / 2, ..first };
         let short = Term { until: later.said, ..first };
         for number in 0..FILES_MAX as u64 {
             let term = if number == 5 { short } else { first };
@@ -236,6 +243,8 @@ mod tests {
         }
         assert!(!entries.say(entry("one more"), file(3), first) && entries.say(entry("3"), file(3), first));
         assert!(entries.say(entry("one more"), file(3), later), "one has ended");
+        assert!(!entries.say(entry("yet one"), file(1 << 40), later), "the last scan has freed nothing");
+        let later = Term { said: first.said + SCAN_PAUSE, ..first };
         assert!(entries.say(entry("yet one"), file(1 << 40), later), "one has ended");
     }
 }

@@ -17,6 +17,7 @@ mod appends;
 mod caller;
 mod dispatch;
 mod entries;
+mod expiry;
 mod fusermount;
 mod gone;
 mod head;

@@ -11,6 +11,7 @@
 //! counts only a little later than it was answered.
 
 use crate::entries::{Entries, Entry, Term};
+use crate::expiry::ExpiryScan;
 use crate::listings::Listings;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
@@ -48,10 +49,12 @@ pub(crate) struct Trusted {
 #[derive(Default)]
 struct Said {
     attributes: HashMap<FileId, Term>,
+    attributes_expiry: ExpiryScan,
     names: Entries,
     listings: Listings,
     /// Files that were just made and have no extended attributes, and until when that may be trusted.
     bare: HashMap<FileId, Instant>,
+    bare_expiry: ExpiryScan,
     /// The last changes, and how many there were with each.
     changed: HashMap<Leased, u64>,
     /// Of earlier ones nothing is known.
@@ -92,9 +95,12 @@ impl Trusted {
         if said.is_of_before(asked, Leased::Attributes(file)) {
             return Duration::ZERO;
         }
-        let attributes = &mut said.attributes;
+        let Said { attributes, attributes_expiry, .. } = &mut *said;
         if attributes.len() >= TRUSTED_MAX && !attributes.contains_key(&file) {
-            attributes.retain(|_, term| term.until > now);
+            attributes_expiry.run(now, TRUSTED_MAX, || {
+                attributes.retain(|_, term| term.until > now);
+                attributes.len()
+            });
         }
         if attributes.len() >= TRUSTED_MAX && !attributes.contains_key(&file) {
             return Duration::ZERO;
@@ -108,7 +114,11 @@ impl Trusted {
         let now = Instant::now();
         let mut said = self.said.lock();
         if said.bare.len() >= BARE_MAX {
-            said.bare.retain(|_, until| *until > now);
+            let Said { bare, bare_expiry, .. } = &mut *said;
+            bare_expiry.run(now, BARE_MAX, || {
+                bare.retain(|_, until| *until > now);
+                bare.len()
+            });
         }
         if said.bare.len() < BARE_MAX && !said.is_of_before(asked, Leased::Attributes(file)) {
             said.bare.insert(file, now + trust);

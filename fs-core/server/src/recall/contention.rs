@@ -15,16 +15,26 @@ use types::FileId;
 const CALM: Duration = Duration::from_secs(10);
 /// Maximum number of tracked inodes. Further ones are still leased, and changes wait for their recall.
 const INODES_MAX: usize = 4096;
+/// The least time between two scans of a full table for expired entries.
+const SCAN_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(crate) struct ContentionTracker(Mutex<HashMap<FileId, Instant>>);
+pub(crate) struct ContentionTracker(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    until: HashMap<FileId, Instant>,
+    scanned: Option<Instant>,
+}
 
 impl ContentionTracker {
     /// Records that a change to `file` conflicts with another client's lease.
     pub(crate) fn note(&self, file: FileId) {
         let now = Instant::now();
-        let mut until = self.0.lock();
-        if until.len() >= INODES_MAX {
+        let mut table = self.0.lock();
+        let Table { until, scanned } = &mut *table;
+        if until.len() >= INODES_MAX && scanned.is_none_or(|at| now >= at + SCAN_PAUSE) {
+            *scanned = Some(now);
             until.retain(|_, until| *until > now);
         }
         if until.len() < INODES_MAX || until.contains_key(&file) {
@@ -34,7 +44,7 @@ impl ContentionTracker {
 
     /// Whether `file` had such a conflict within `CALM`.
     pub(crate) fn has(&self, file: FileId) -> bool {
-        self.0.lock().get(&file).is_some_and(|until| *until > Instant::now())
+        self.0.lock().until.get(&file).is_some_and(|until| *until > Instant::now())
     }
 }
 
@@ -52,9 +62,22 @@ mod tests {
         tokio::time::advance(CALM).await;
         assert!(!shared.has(dir(1)));
         (0..2 * INODES_MAX as u64).for_each(|number| shared.note(dir(number)));
-        assert_eq!(shared.0.lock().len(), INODES_MAX);
+        assert_eq!(shared.0.lock().until.len(), INODES_MAX);
         tokio::time::advance(CALM).await;
         shared.note(dir(7));
-        assert_eq!(shared.0.lock().len(), 1);
+        assert_eq!(shared.0.lock().until.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_table_is_not_scanned_for_each_conflict() {
+        let tracker = ContentionTracker::default();
+        let dir = |number| FileId { fs: FsId(1), ino: InodeId(number) };
+        (1..=INODES_MAX as u64).for_each(|number| tracker.note(dir(number)));
+        tokio::time::advance(CALM - SCAN_PAUSE / 2).await;
+        for entries in [INODES_MAX, INODES_MAX, 1] {
+            tracker.note(dir(0));
+            assert_eq!(tracker.0.lock().until.len(), entries);
+            tokio::time::advance(SCAN_PAUSE / 2).await;
+        }
     }
 }
