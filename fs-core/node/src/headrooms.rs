@@ -24,8 +24,10 @@ const PLENTY_FACTOR: u64 = 4;
 /// The shortest time between two releases. Other programs may take released space at once, so it is released
 /// slowly enough that they get ENOSPC before all of it is gone.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
-/// The polling interval when no caller asks for the status.
+/// The polling interval of a nearly full file system when no caller asks for the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The polling interval of a file system that cannot fill within that time.
+const AMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The least age at which a query triggers a new poll: as a duration, and as a multiple of the last poll's
 /// duration.
 const MIN_AGE: Duration = Duration::from_millis(1);
@@ -59,7 +61,9 @@ impl SpaceStatus {
 
     /// How long this result stays valid at the fastest fill rate.
     fn valid_for(self) -> Duration {
-        Duration::from_millis(self.left / FILL_BYTES_PER_MS).min(POLL_INTERVAL)
+        // A failed poll says nothing about the free space.
+        let limit = if self == SpaceStatus::ABSENT { POLL_INTERVAL } else { AMPLE_INTERVAL };
+        Duration::from_millis(self.left / FILL_BYTES_PER_MS).min(limit)
     }
 
     fn worst(self, other: SpaceStatus) -> SpaceStatus {
@@ -503,8 +507,9 @@ mod tests {
             poller.status(STALE_AFTER);
             thread::yield_now();
         }
-        let limit = begin.elapsed().as_nanos() / POLL_INTERVAL.as_nanos() + 1;
+        let limit = begin.elapsed().as_nanos() / AMPLE_INTERVAL.as_nanos() + 1;
         assert!(u128::from(polls.load(Ordering::Relaxed)) <= limit);
+        assert_eq!((left.valid_for(), SpaceStatus::ABSENT.valid_for()), (AMPLE_INTERVAL, POLL_INTERVAL));
         assert_eq!(SpaceStatus { left: 0, ..left }.valid_for(), Duration::ZERO);
         assert_eq!(SpaceStatus { left: FILL_BYTES_PER_MS * 7, ..left }.valid_for(), Duration::from_millis(7));
     }
