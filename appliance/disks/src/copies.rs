@@ -1,11 +1,13 @@
 //! Copies of the data directory's state on every drive, from which a new installation takes over the drives.
 //! Format: docs/formats/disks.md.
 
+mod changes;
 mod directories;
 
 pub use directories::recover;
 
 use super::{detached, devices, link, links, private_directory};
+use changes::Changes;
 use control::data_directory::COPY_FILE;
 use crypto::cluster_key;
 use directories::Target;
@@ -144,9 +146,13 @@ pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
     let (mut seen, mut generation) = ((BTreeMap::new(), Vec::new(), false), 0);
     let (mut writers, mut stopping) = (JoinSet::new(), false);
     let mut targets: Vec<(Target, AbortHandle)> = Vec::new();
+    let (mut changes, mut now) = (Changes::new(), (BTreeMap::new(), Vec::new(), false));
 
     loop {
-        let now = (links(&data), stamps(&data), cluster_key::get().is_some());
+        if changes.take(&data) {
+            (now.0, now.1) = (links(&data), stamps(&data));
+        }
+        now.2 = cluster_key::get().is_some();
         if now != seen {
             if generation == 0 {
                 generation = stored_generation(&now.0).await;
@@ -170,7 +176,7 @@ pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
                             ));
                         }
                     }
-                    seen = now;
+                    seen = now.clone();
                 }
                 Ok(None) => {
                     if !targets.is_empty() {
@@ -178,7 +184,7 @@ pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
                             "`cluster` or `cluster-map` is missing or damaged: the drives keep their last copies"
                         );
                     }
-                    seen = now;
+                    seen = now.clone();
                 }
                 Err(error) => tracing::warn!(%error, "cannot copy the data directory's state to the disks"),
             }
