@@ -26,6 +26,11 @@ use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 
+/// A command that writes up to this many keys counts once against the replay budget.
+const KEYS_PER_COMMAND: usize = 16;
+/// So many further keys count as another command. A create in a mount's batch writes three.
+const KEYS_PER_CHANGE: usize = 3;
+
 /// What was applied since the store was last made durable.
 pub(crate) struct Since {
     own: Applied,
@@ -151,6 +156,7 @@ impl Applier {
     async fn entry(&mut self, changes: &mut WriteSet, entry: &Entry) -> Result<Replies, MetadataError> {
         let mut replies = Replies::default();
         if let EntryPayload::Normal(batch) = &entry.payload {
+            let keys_before = changes.len();
             if let Some(run) = self.speculation.take().filter(|it| it.is_of(self.progress.applied, batch)) {
                 changes.merge(run.changes);
                 (self.host, replies) = (run.host, run.replies);
@@ -159,7 +165,8 @@ impl Applier {
                     replies.0.push(self.command(changes, command).await?);
                 }
             }
-            self.since.applied(batch.0.len() as u64, batch.bytes());
+            let further_keys = changes.len().saturating_sub(keys_before + batch.0.len() * KEYS_PER_COMMAND);
+            self.since.applied((batch.0.len() + further_keys / KEYS_PER_CHANGE) as u64, batch.bytes());
         }
         execute::advance(&mut self.progress, entry);
         Ok(replies)

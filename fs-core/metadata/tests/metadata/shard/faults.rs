@@ -127,6 +127,26 @@ async fn the_log_stays_short_under_a_long_life() {
 }
 
 #[tokio::test]
+async fn a_command_with_many_changes_spends_the_replay_budget() {
+    let dir = tempfile::tempdir().unwrap();
+    let drive = Drive::open(dir.path());
+    let mut config = drive.config(Arc::new(Counter));
+    let log = config.log_replicas[0].log.clone();
+    config.options.persist_commands = 100;
+    let shard = Shard::open(config).await.unwrap();
+    let first = log.bounds().unwrap().first;
+    shard.submit(command(b'*', 600, b"")).await.unwrap();
+    let purged = async {
+        while log.bounds().is_some_and(|bounds| bounds.first == first) {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    };
+    let in_time = tokio::time::timeout(std::time::Duration::from_secs(30), purged).await;
+    assert!(in_time.is_ok(), "the log still begins at {first}");
+    shard.close().await.unwrap();
+}
+
+#[tokio::test]
 async fn what_a_life_had_to_apply_again_the_next_one_has_not() {
     let dir = tempfile::tempdir().unwrap();
     let drive = Drive::open(dir.path());
