@@ -19,6 +19,7 @@ pub mod started;
 pub mod steady;
 pub mod tasks;
 pub mod threads;
+pub mod ticks;
 pub mod workers;
 
 pub use aligned::AlignedBuf;
