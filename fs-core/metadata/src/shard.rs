@@ -2,6 +2,7 @@
 //! snapshot of the primary store on the caller's thread.
 
 mod background;
+mod upkeep;
 mod worker;
 
 use crate::fence::Fence;

@@ -25,6 +25,8 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Notify;
 
 /// A command that writes up to this many keys counts once against the replay budget.
 const KEYS_PER_COMMAND: usize = 16;
@@ -35,6 +37,9 @@ const KEYS_PER_CHANGE: usize = 3;
 pub(crate) struct Since {
     own: Applied,
     together: Arc<PersistBudget>,
+    /// The commands since the shard was opened, durable or not.
+    total: AtomicU64,
+    total_grown: Notify,
 }
 
 impl Drop for Since {
@@ -45,7 +50,7 @@ impl Drop for Since {
 
 impl Since {
     pub(crate) fn new(together: Arc<PersistBudget>) -> Since {
-        Since { own: Applied::default(), together }
+        Since { own: Applied::default(), together, total: AtomicU64::new(0), total_grown: Notify::new() }
     }
 
     pub(crate) fn commands(&self) -> u64 {
@@ -56,9 +61,22 @@ impl Since {
         self.own.bytes()
     }
 
-    fn applied(&self, commands: u64, bytes: u64) {
+    pub(crate) fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
+    }
+
+    /// Waits until [`Since::total`] is above `commands`. Only one task may wait.
+    pub(crate) async fn total_exceeds(&self, commands: u64) {
+        while self.total() <= commands {
+            self.total_grown.notified().await;
+        }
+    }
+
+    pub(crate) fn applied(&self, commands: u64, bytes: u64) {
         self.own.add(commands, bytes);
         self.together.applied.add(commands, bytes);
+        self.total.fetch_add(commands, Ordering::Relaxed);
+        self.total_grown.notify_one();
     }
 
     /// This much is durable now.

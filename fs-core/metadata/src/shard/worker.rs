@@ -3,6 +3,7 @@
 //! is purged.
 
 use super::background::BackgroundQueue;
+use super::upkeep;
 use crate::batch::{Batch, COMMANDS_MAX, Replies};
 use crate::command::Command;
 use crate::error::stopped;
@@ -15,13 +16,13 @@ use crate::stores::{self, Shared, Stores};
 use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, log_replicas, raft};
 use bytes::Bytes;
 use drive::log::ShardLog;
-use env::answer_and_go_on;
+use env::{SpawnIn, answer_and_go_on};
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::task::JoinSet;
 
 /// Bytes of commands beyond which an entry takes no further one.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -38,9 +39,6 @@ const REPLAY_SHARE: u64 = 64;
 const INLINE_CALLERS: usize = 2;
 /// A continuation consists of nested tasks.
 const INLINE_STEPS: usize = 4 * INLINE_CALLERS;
-
-/// How often a follower, which gets no commands, checks whether its store is due to be synced.
-const UPKEEP: Duration = Duration::from_secs(1);
 
 /// Whether the voter has peers.
 pub(super) enum Mode {
@@ -246,6 +244,17 @@ async fn start(
     running
 }
 
+/// Makes the stores durable, and leaves the log as it is.
+async fn sync_stores(stores: Arc<Stores>, gate: Arc<Gate>) {
+    let _exclusive = stores.exclusive.lock().await;
+    if gate.check().is_err() {
+        return;
+    }
+    if let Err(e) = stores.persist().await {
+        gate.stop(&e);
+    }
+}
+
 impl Running {
     /// Makes the lone voter leader, in a new term, with everything applied that the log has.
     async fn lead(&self, voter: u64) -> Result<(), MetadataError> {
@@ -265,11 +274,24 @@ impl Running {
         Ok(())
     }
 
+    /// Starts the shard's timer. It notifies `due` only in a replicated shard: a follower gets no commands, after
+    /// which it could check whether its store is due to be synced.
+    fn start_upkeep(&self, due: &Arc<Notify>) -> JoinSet<()> {
+        let (since, stores, gate) = (self.since.clone(), self.stores.clone(), self.gate.clone());
+        let due = self.replica.is_some().then(|| due.clone());
+        let mut task = JoinSet::new();
+        task.spawn_boxed(async move {
+            upkeep::run(&since, due.as_deref(), move || sync_stores(stores.clone(), gate.clone())).await;
+        });
+        task
+    }
+
     async fn serve(self, mut requests: mpsc::Receiver<Request>) {
         let mut closing = None;
         let mut background = BackgroundQueue::default();
         let mut persist_at = (self.options.persist_commands, self.options.persist_bytes);
-        let mut upkeep_at = Instant::now() + UPKEEP;
+        let upkeep_due = Arc::new(Notify::new());
+        let upkeep_task = self.start_upkeep(&upkeep_due);
         loop {
             let mut next = tokio::select! {
                 // In an order that replays, and in which what is rare does not wait for ever.
@@ -280,8 +302,7 @@ impl Running {
                     }
                     continue;
                 }
-                () = async { sleep_until(upkeep_at).await }, if self.replica.is_some() => {
-                    upkeep_at = Instant::now() + UPKEEP;
+                () = upkeep_due.notified(), if self.replica.is_some() => {
                     self.replica.iter().for_each(Replica::expire_transfer);
                     persist_at = (self.options.persist_commands, self.options.persist_bytes);
                     if !self.persist_when_due(&mut persist_at).await {
@@ -361,7 +382,7 @@ impl Running {
                 closing = Some(done);
             }
         }
-        let end = self.end().await;
+        let end = self.end(upkeep_task).await;
         if let Some(done) = closing {
             let _ = done.send(end);
         }
@@ -448,16 +469,20 @@ impl Running {
     }
 
     /// Ends Raft, then makes the stores durable unless something had failed.
-    async fn end(self) -> Result<(), MetadataError> {
+    async fn end(self, mut upkeep_task: JoinSet<()>) -> Result<(), MetadataError> {
         let _ = self.raft.shutdown().await;
         self.log.even_out();
         let persisted = match self.gate.check() {
             Ok(()) => {
-                // A snapshot may still be being installed.
+                // A snapshot may still be being installed, or the idle stores synced.
                 let _exclusive = self.stores.exclusive.lock().await;
+                upkeep_task.shutdown().await;
                 self.stores.persist().await.map(|_| ())
             }
-            Err(e) => Err(e),
+            Err(e) => {
+                upkeep_task.shutdown().await;
+                Err(e)
+            }
         };
         self.stores.end().await;
         if let Err(e) = &persisted {
