@@ -7,7 +7,7 @@ use node::cluster_node::ClusterNode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// A node keeps its addresses through a shorter silence, such as one failed heartbeat.
@@ -51,7 +51,7 @@ async fn assign(node: &ClusterNode, store: &AddressStore, survey: &Survey) {
     let mut hold_downs = HoldDowns::default();
     let mut up_since: BTreeMap<u32, Instant> = BTreeMap::new();
     loop {
-        sleep(INTERVAL).await;
+        env::ticks::tick(INTERVAL).await;
         let mut nodes = NodeView { isolated: survey.isolated(), ..NodeView::default() };
         for id in node.topology().members().map(|member| member.id) {
             nodes.members.insert(id);

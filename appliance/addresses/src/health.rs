@@ -85,7 +85,7 @@ pub async fn monitor(node: Arc<ClusterNode>, store: Arc<AddressStore>) {
         let round = tokio::task::spawn_blocking(move || observer.lock().round(&table, &peers, &nodes));
         let report = round.await.unwrap_or_default();
         *service.report.lock() = report;
-        tokio::time::sleep(INTERVAL).await;
+        env::ticks::tick(INTERVAL).await;
     }
 }
 

@@ -194,7 +194,7 @@ pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
             let written = async { while writers.join_next().await.is_some() {} };
             return drop(tokio::time::timeout(STOP_TIMEOUT, written).await);
         }
-        stopping = tokio::time::timeout(INTERVAL, &mut stop).await.is_ok();
+        stopping = tokio::time::timeout_at(env::ticks::next(INTERVAL), &mut stop).await.is_ok();
     }
 }
 

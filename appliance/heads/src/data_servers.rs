@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use types::Feature;
 
 pub(crate) const DOCUMENT: &str = "nfs-servers";
@@ -142,7 +142,7 @@ pub(crate) async fn publish_forever(context: &Context, heads: &Heads) {
             });
             publish(node, node.node_run().node, listener).await;
         }
-        sleep(PUBLISH_INTERVAL).await;
+        env::ticks::tick(PUBLISH_INTERVAL).await;
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn alert(node: u32) -> Option<Alert> {
 /// Gives a node that was off, or is new, the steady time of a majority. Runs until the task is aborted.
 pub(super) async fn follow_majority(state: Arc<State>) {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        env::ticks::tick(POLL_INTERVAL).await;
         if let Some(node) = state.node()
             && node.supports(Feature::SteadyTime)
             && (steady::doubt().is_some() || state.alerts.list().iter().any(|alert| alert.kind == KIND))

@@ -162,7 +162,7 @@ impl Row {
 pub(super) async fn review(front: Front) {
     let sessions = &front.state.directory_logins.sessions;
     loop {
-        tokio::time::sleep(REVIEW_INTERVAL).await;
+        env::ticks::tick(REVIEW_INTERVAL).await;
         sessions.lock().retain(|row| env::steady::earliest(unix_now()) < row.expires);
         let users: BTreeSet<_> =
             sessions.lock().iter().map(|row| (row.tenant.clone(), row.name.clone())).collect();

@@ -18,7 +18,7 @@ use settings::table_file;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout_at};
 use types::Feature;
 
 /// How often this node retries what has failed, and checks for the end of a trial and for a renewed certificate.
@@ -33,8 +33,8 @@ pub(crate) async fn follow(state: Arc<State>) {
     loop {
         state.options.apply().await;
         match &mut changes {
-            Some(changes) => _ = timeout(APPLY_INTERVAL, changes.changed()).await,
-            None => sleep(APPLY_INTERVAL).await,
+            Some(changes) => _ = timeout_at(env::ticks::next(APPLY_INTERVAL), changes.changed()).await,
+            None => env::ticks::tick(APPLY_INTERVAL).await,
         }
     }
 }

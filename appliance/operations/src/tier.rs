@@ -61,7 +61,7 @@ async fn adopt(files: &Frontend, table: &ObjectStoreTable) -> Result<(), Control
 async fn watch(files: Weak<Frontend>, table: ObjectStoreTable) {
     let mut raised = Held::default();
     loop {
-        tokio::time::sleep(PERIOD).await;
+        env::ticks::tick(PERIOD).await;
         let Some(files) = files.upgrade() else { return };
         // A copy that has no objects shares none with its original.
         if location::is_copy()
@@ -128,7 +128,7 @@ pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     apply(files, &table);
     env::spawn(async move {
         loop {
-            tokio::time::sleep(PERIOD).await;
+            env::ticks::tick(PERIOD).await;
             let Some(files) = weak.upgrade() else { return };
             apply(&files, &table);
         }

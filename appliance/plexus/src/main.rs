@@ -5,5 +5,6 @@
 use allocator as _;
 
 fn main() -> std::process::ExitCode {
+    env::ticks::align();
     plexus::main()
 }

@@ -242,7 +242,7 @@ impl Finder {
     async fn has_successor(&self, current: &Found) {
         let mut timeout = PROBE_TIMEOUT.0;
         loop {
-            sleep(PROBE_INTERVAL).await;
+            env::ticks::tick(PROBE_INTERVAL).await;
             let sent = Instant::now();
             let successor = async move {
                 sleep(timeout).await;

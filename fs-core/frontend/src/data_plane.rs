@@ -75,7 +75,7 @@ impl DataPlane {
         env::spawn(async move {
             let mut ticks = tokio::time::interval(CAPACITY_PERIOD);
             loop {
-                ticks.tick().await;
+                env::ticks::tick_of(&mut ticks).await;
                 let Some(usage) = weak.upgrade() else { return };
                 DataPlane { usage, ..rest.clone() }.ask().await;
                 rest.narrow.store(u32::MAX, Ordering::Relaxed);

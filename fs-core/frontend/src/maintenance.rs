@@ -270,7 +270,7 @@ async fn age(weak: Weak<Core>, limit: Duration) {
     let mut ticks = tokio::time::interval((limit / 2).max(Duration::from_millis(10)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        env::ticks::tick_of(&mut ticks).await;
         let Some(core) = weak.upgrade() else { return };
         let now = core.clock.monotonic();
         let this = Frontend(core);

@@ -222,7 +222,7 @@ impl Headrooms {
 pub async fn run(headrooms: Arc<Headrooms>, drives: impl Fn() -> BTreeMap<DriveId, Headroom>) {
     let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
     loop {
-        ticks.tick().await;
+        env::ticks::tick_of(&mut ticks).await;
         headrooms.update(drives());
     }
 }

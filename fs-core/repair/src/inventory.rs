@@ -30,7 +30,7 @@ type Failures = BTreeMap<u32, Failure>;
 pub async fn run(ownership: Arc<Ownership>, files: Arc<Frontend>) {
     let mut pause = RETRY_PAUSE.0;
     loop {
-        sleep(POLL_INTERVAL).await;
+        env::ticks::tick(POLL_INTERVAL).await;
         let (mut runs, mut failures) =
             (ownership.unchecked_runs(&ownership.node().reports()), Failures::new());
         if !runs.is_empty()

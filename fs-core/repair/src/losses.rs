@@ -52,7 +52,7 @@ impl Worker {
     pub(super) async fn review_losses(&self) {
         let (mut retried, mut drives, mut suspects) = (Instant::now(), None, Vec::new());
         loop {
-            sleep(POLL_INTERVAL).await;
+            env::ticks::tick(POLL_INTERVAL).await;
             let (start, now) = (Instant::now(), Some((self.keeper.serving(), self.keeper.store().epoch())));
             let retries = now != drives || start - retried >= RETRY_INTERVAL;
             match self.review(retries, &mut suspects).await {

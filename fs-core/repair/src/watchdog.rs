@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 use telemetry::alerts::{self, Severity};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use types::DriveId;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -150,7 +150,7 @@ impl Worker {
         let (store, raised) = (self.keeper.store(), Raised);
         let mut next_attempt = Instant::now();
         loop {
-            sleep(TICK).await;
+            env::ticks::tick(TICK).await;
             let hung = store.hung_drives();
             let mut out: BTreeSet<_> =
                 self.keeper.silent_nodes(SILENCE_MIN).into_iter().map(Suspect::Node).collect();

@@ -38,7 +38,7 @@ type WeakSweeper = (Weak<Frontend>, Weak<Coherent>);
 
 /// Waits for the next poll. `None` once the server has been dropped.
 async fn poll(weak: &WeakSweeper) -> Option<BinSweeper> {
-    sleep(POLL_INTERVAL).await;
+    env::ticks::tick(POLL_INTERVAL).await;
     Some(BinSweeper { files: weak.0.upgrade()?, shared: weak.1.upgrade()? })
 }
 

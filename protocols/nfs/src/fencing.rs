@@ -37,7 +37,7 @@ impl Shared {
     /// Revokes and closes the [`vfs::Vfs::revoked_opens`] of this server's clients.
     async fn follow_losses(self: &Arc<Self>) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            env::ticks::tick(POLL_INTERVAL).await;
             let mut by_client = BTreeMap::<ClientId, HashSet<OpenId>>::new();
             for (client, open) in self.vfs.revoked_opens() {
                 by_client.entry(client).or_default().insert(open);

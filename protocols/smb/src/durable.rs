@@ -120,7 +120,7 @@ pub(crate) async fn expire(server: Arc<Server>) {
                 close(&server, &open).await;
             }
         }
-        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        env::ticks::tick(EXPIRY_INTERVAL).await;
     }
 }
 

@@ -278,7 +278,7 @@ pub(crate) async fn flush_file(server: &Server, open: &Open) -> SmbResult<()> {
 /// Stores the corrections of writers that neither flush nor close.
 pub(crate) async fn store_periodically(server: Arc<Server>) {
     loop {
-        tokio::time::sleep(STORE_INTERVAL).await;
+        env::ticks::tick(STORE_INTERVAL).await;
         let files: Vec<FileId> = server.time_corrections.pending.lock().keys().copied().collect();
         for file in files {
             if let Err(error) = store_pending(&server, file, false).await {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use telemetry::alerts::{Held, Severity};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use types::Feature;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ impl Survey {
             }
             alerts.replace(raised);
             *self.conditions.lock() = conditions;
-            sleep(INTERVAL).await;
+            env::ticks::tick(INTERVAL).await;
         }
     }
 }

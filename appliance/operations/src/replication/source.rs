@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use types::{FsError, FsId};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,7 +143,7 @@ pub(super) async fn run(site: Arc<Site>) {
     loop {
         start_due(&site, &mut tasks);
         tokio::select! {
-            _ = timeout(POLL_INTERVAL, site.rounds.wake.notified()) => {}
+            _ = timeout_at(env::ticks::next(POLL_INTERVAL), site.rounds.wake.notified()) => {}
             Some(_) = tasks.join_next() => {}
         }
     }

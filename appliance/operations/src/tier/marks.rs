@@ -76,7 +76,7 @@ async fn supervise(files: Weak<Frontend>, stores: Stores, table: MarkTable) {
                 tasks.spawn_boxed(Watcher::new(name, table.clone(), clearance).run(stores.clone()));
             }
         }
-        sleep(TICK).await;
+        env::ticks::tick(TICK).await;
     }
 }
 

@@ -58,7 +58,7 @@ impl DirectoryStore {
         env::spawn(async move {
             let (mut written, mut may_exist) = (Instant::now(), true);
             loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                env::ticks::tick(CHECK_INTERVAL).await;
                 let current =
                     running.upgrade().map(|it| it.lock().as_ref().map(|keeper| keeper.service.clone()));
                 let Some(service) = current else { return };

@@ -88,7 +88,7 @@ pub(super) async fn follow(rows: Weak<Table<Key>>, resolver: Arc<Resolver>, dire
             record_entries(&rows, entries).await;
         }
         drop(rows);
-        tokio::time::sleep(REFRESH_INTERVAL).await;
+        env::ticks::tick(REFRESH_INTERVAL).await;
     }
 }
 

@@ -134,7 +134,7 @@ async fn follow(
             unreadable.iter().for_each(|place| store.inner.note_unreadable(place));
         }
         drop(store);
-        sleep(if joining.is_some() { JOIN_INTERVAL } else { FOLLOW_INTERVAL }).await;
+        env::ticks::tick(if joining.is_some() { JOIN_INTERVAL } else { FOLLOW_INTERVAL }).await;
     }
 }
 

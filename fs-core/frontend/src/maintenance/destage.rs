@@ -50,7 +50,7 @@ pub(super) async fn run(weak: Weak<Core>, users: Arc<Activity>) {
     let (mut looked, mut pace) =
         (HashMap::new(), Pace::beside(users, |users| users.kept.load(Ordering::Relaxed)));
     loop {
-        ticks.tick().await;
+        env::ticks::tick_of(&mut ticks).await;
         let Some(core) = weak.upgrade() else { return };
         // Drop the frontend before the pause: a reference held while sleeping would keep it from closing.
         let this = Frontend(core);

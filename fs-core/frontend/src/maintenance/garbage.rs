@@ -49,7 +49,7 @@ pub(super) async fn run(weak: Weak<Core>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut looks = Looks::default();
     loop {
-        ticks.tick().await;
+        env::ticks::tick_of(&mut ticks).await;
         let Some(this) = weak.upgrade().map(Frontend) else { return };
         let has_missed = this.maintenance().needs_scan.swap(false, Ordering::Relaxed);
         if has_missed {

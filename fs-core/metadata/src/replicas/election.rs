@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// How often a follower checks its promise.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -66,7 +66,7 @@ pub(super) async fn run(group: Arc<Group>) {
             }
         }
         checked = group.now();
-        sleep(CHECK_INTERVAL).await;
+        env::ticks::tick(CHECK_INTERVAL).await;
     }
 }
 

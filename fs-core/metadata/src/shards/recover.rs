@@ -113,7 +113,7 @@ pub(super) async fn run<M: Member>(set: Arc<Inner<M>>) {
         due.extend(inherited.into_iter().map(|one| (one, Instant::now())));
         loop {
             end_overdue(&set, &mut due).await;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            env::ticks::tick(POLL_INTERVAL).await;
         }
     }
     loop {

@@ -13,7 +13,7 @@ use placement::DriveState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use types::Feature;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -84,7 +84,7 @@ pub(super) async fn until_misplaced(node: &ClusterNode, tenure: &Tenure) -> u64 
 pub(super) async fn steadily<T>(check: impl Fn() -> Option<T>) -> T {
     let mut steady = 0;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        env::ticks::tick(CHECK_INTERVAL).await;
         match check() {
             Some(found) if steady >= STEADY_CHECKS => return found,
             Some(_) => steady += 1,

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use types::{DriveId, ShardId};
 
 const SERVICE: &str = "groups/1";
@@ -90,7 +90,7 @@ impl Led {
             if Instant::now() >= due {
                 let added = entries().saturating_sub(before);
                 rate = (rate * (RATE_SAMPLES - 1) + added / MEASURE_INTERVAL.as_secs()) / RATE_SAMPLES;
-                (due, before) = (Instant::now() + MEASURE_INTERVAL, before + added);
+                (due, before) = (env::ticks::next(MEASURE_INTERVAL), before + added);
                 bytes = self.store_bytes().await.unwrap_or(bytes);
             }
             let is_splitting = self
@@ -101,7 +101,7 @@ impl Led {
             if let Some(LedGroup { report, .. }) = self.node.group_reports.led.lock().get_mut(&self.epoch) {
                 (report.bytes, report.entry_rate, report.is_splitting) = (bytes, rate, is_splitting);
             }
-            sleep(INTERVAL).await;
+            env::ticks::tick(INTERVAL).await;
         }
     }
 
@@ -198,7 +198,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     loop {
         let first = receiver();
         let Some(address) = first.and_then(|id| node.address_of(id)) else {
-            sleep(INTERVAL).await;
+            env::ticks::tick(INTERVAL).await;
             continue;
         };
         let link: Link<Report, Stats> = Link::new(address, SERVICE.to_owned(), wire::limits());
@@ -208,7 +208,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
             {
                 *node.group_reports.stats.lock() = Some((Instant::now(), stats));
             }
-            sleep(INTERVAL).await;
+            env::ticks::tick(INTERVAL).await;
         }
     }
 }

@@ -232,7 +232,7 @@ async fn find_others(node: &ClusterNode) {
                 informed.insert(id, up[&id].run);
             }
         }
-        sleep(INTERVAL).await;
+        env::ticks::tick(INTERVAL).await;
     }
 }
 

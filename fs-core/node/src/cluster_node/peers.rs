@@ -316,8 +316,9 @@ impl ClusterNode {
     async fn heartbeat(&self, id: u32, purpose: Purpose) -> Option<Arc<NodeReport>> {
         let peer = self.peer(id)?;
         let (sent, link) = (Instant::now(), peer.heartbeat_link(self, id)?);
+        // The heartbeat that is nearest to the end of the interval is padded.
         let is_padded = self.supports(Feature::PaddedHeartbeats)
-            && peer.seen.lock().padded_at.is_none_or(|at| at.elapsed() >= PADDING_INTERVAL);
+            && peer.seen.lock().padded_at.is_none_or(|at| at.elapsed() + INTERVAL / 2 >= PADDING_INTERVAL);
         let padding = Bytes::from_static(if is_padded { wire::PADDING } else { &[] });
         let node = self.peers.node.get()?.upgrade()?;
         // A task of its own, so that a slow handshake is not cancelled with the heartbeat.
@@ -501,14 +502,14 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
         node.summarize(&polled);
         *node.peers.polled.lock() = Arc::new(polled);
         node.peers.outages.update(&node);
-        tokio::time::sleep(INTERVAL / 2).await;
+        env::ticks::tick(INTERVAL / 2).await;
     }
 }
 
 async fn poll(node: Arc<ClusterNode>, id: u32) {
     loop {
         node.heartbeat(id, Purpose::Poll).await;
-        tokio::time::sleep(INTERVAL).await;
+        env::ticks::tick(INTERVAL).await;
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     let service = Arc::new(Service(node.identity.connections().clone()));
     let _service = node.port.register(SERVICE, Access::Nodes, service, wire::limits());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        env::ticks::tick(POLL_INTERVAL).await;
         // A node of an earlier release would lose its own connections with each new key.
         if node.supports(Feature::ClosedRevokedConnections) {
             close_unlisted(&node);

@@ -157,7 +157,7 @@ async fn fill(node: Arc<ClusterNode>, replicas: ReplicaSet, split: Split) {
 /// Starts the journals of a tenure's `shards`, and deletes what their splits have left. Never returns.
 pub(super) async fn run_parents(node: Arc<ClusterNode>, tenure: Tenure, shards: Vec<ShardId>) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        env::ticks::tick(POLL_INTERVAL).await;
         for &id in &shards {
             let Some(shard) = tenure.member(id) else { continue };
             while let Some(step) = parent_step(&node, id, &shard).await {

@@ -178,7 +178,7 @@ async fn check_own_voters(
 pub(super) async fn run(node: Arc<ClusterNode>) {
     let (mut saved, mut is_failing) = (node.witness.seen.lock().clone(), false);
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        env::ticks::tick(POLL_INTERVAL).await;
         let mut voters = groups::watched_nodes(&node);
         node.witness.seen.lock().retain(|id, _| voters.contains(id));
         node.witness.links.lock().retain(|id, _| voters.contains(id));

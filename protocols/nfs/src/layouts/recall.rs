@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl Shared {
     pub(crate) async fn recall_layouts_forever(self: &Arc<Self>) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            env::ticks::tick(POLL_INTERVAL).await;
             if self.layout_key().is_ok() {
                 start_recalls(self);
             }

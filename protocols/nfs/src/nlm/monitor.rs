@@ -75,7 +75,7 @@ impl Shared {
             notifying.spawn_boxed(Arc::clone(self).notify(host, Arc::clone(&permits)));
         }
         loop {
-            tokio::time::sleep(TICK).await;
+            env::ticks::tick(TICK).await;
             for host in self.hosts() {
                 let Ok(mut host) = host.try_lock() else { continue };
                 let now = awake::now();

@@ -49,7 +49,7 @@ impl Hub {
 
 pub(super) async fn measure_space(weak: Weak<Core>) {
     loop {
-        tokio::time::sleep(MEASURE_PERIOD).await;
+        env::ticks::tick(MEASURE_PERIOD).await;
         let Some(this) = weak.upgrade().map(Frontend) else { return };
         this.peers().measure(false).await;
     }

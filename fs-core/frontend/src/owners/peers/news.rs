@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use types::FsError;
 use vfs::OwnerId;
 
@@ -66,7 +66,7 @@ pub(super) async fn run(weak: Weak<Core>) {
             || Instant::now() >= due
         {
             match peers.exchange(None).await {
-                Ok(Verdict::Granted) => (last, due) = (report, Instant::now() + IDLE_PERIOD),
+                Ok(Verdict::Granted) => (last, due) = (report, env::ticks::next(IDLE_PERIOD)),
                 outcome => {
                     tracing::debug!(?outcome, "the first owner grants no allowances now");
                     last = None;
@@ -74,7 +74,7 @@ pub(super) async fn run(weak: Weak<Core>) {
             }
         }
         drop(this);
-        sleep(PERIOD).await;
+        env::ticks::tick(PERIOD).await;
     }
 }
 

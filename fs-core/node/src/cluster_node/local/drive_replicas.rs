@@ -43,7 +43,7 @@ pub(super) fn are_outdated(node: &ClusterNode, topology: &Topology) -> bool {
 /// Completes when [`are_outdated`] becomes true.
 pub(super) async fn until_outdated(node: &ClusterNode) {
     while node.local.drive_replicas.lock().is_some() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        env::ticks::tick(POLL_INTERVAL).await;
         if are_outdated(node, &node.topology()) {
             return;
         }
