@@ -17,6 +17,7 @@ use tokio::time::MissedTickBehavior;
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
 
 /// Interval between scans.
+/// Also the time that readers get to finish, so it must not be shortened by `env::ticks`.
 const PERIOD: Duration = Duration::from_secs(2);
 /// Minimum and maximum stripes per scan. Between these, a scan takes 1/`LOOK_PART` of the backlog.
 const LOOK_MIN: u64 = 512;
@@ -49,7 +50,7 @@ pub(super) async fn run(weak: Weak<Core>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut looks = Looks::default();
     loop {
-        env::ticks::tick_of(&mut ticks).await;
+        ticks.tick().await;
         let Some(this) = weak.upgrade().map(Frontend) else { return };
         let has_missed = this.maintenance().needs_scan.swap(false, Ordering::Relaxed);
         if has_missed {

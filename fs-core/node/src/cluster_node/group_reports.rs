@@ -90,7 +90,7 @@ impl Led {
             if Instant::now() >= due {
                 let added = entries().saturating_sub(before);
                 rate = (rate * (RATE_SAMPLES - 1) + added / MEASURE_INTERVAL.as_secs()) / RATE_SAMPLES;
-                (due, before) = (env::ticks::next(MEASURE_INTERVAL), before + added);
+                (due, before) = (Instant::now() + MEASURE_INTERVAL, before + added);
                 bytes = self.store_bytes().await.unwrap_or(bytes);
             }
             let is_splitting = self

@@ -395,7 +395,7 @@ impl Ownership {
     /// On the first owner: repairs the topology for ever.
     async fn repair(&self) {
         while self.owners.is_first() {
-            env::ticks::tick(REPAIR_INTERVAL).await;
+            tokio::time::sleep(REPAIR_INTERVAL).await;
             if let Err(error) = self.change(|_, _| Ok(())).await {
                 tracing::warn!(%error, "cannot repair the cluster's topology; will retry");
             }

@@ -41,7 +41,7 @@ pub(super) async fn follow_failovers(weak: Weak<Coherent>) -> Option<()> {
     weak.upgrade()?.frontend.as_ref()?.peers().end_replays();
     let mut earlier: Vec<FsId> = Vec::new();
     loop {
-        env::ticks::tick(RESTORE_POLL).await;
+        sleep(RESTORE_POLL).await;
         let this = weak.upgrade()?;
         let restored = this.frontend.as_ref()?.snapshots().awaiting_recall();
         earlier.retain(|fs| restored.contains(fs));
