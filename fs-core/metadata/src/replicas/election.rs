@@ -13,6 +13,10 @@ use tokio::time::{Instant, timeout_at};
 /// How often a follower checks its promise.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The interval of those checks while the promise lasts for at least [`BOUND_MIN`] more. A release ends the wait.
+const BOUND_INTERVAL: Duration = Duration::from_millis(250);
+const BOUND_MIN: Duration = Duration::from_secs(1);
+
 /// Voters campaign in the order of their ids, this far apart. Each group begins with another voter.
 const STAGGER: Duration = Duration::from_millis(200);
 
@@ -66,7 +70,18 @@ pub(super) async fn run(group: Arc<Group>) {
             }
         }
         checked = group.now();
-        env::ticks::tick(CHECK_INTERVAL).await;
+        let on_release = {
+            let promises = group.promises.lock();
+            let is_bound = checked + BOUND_MIN <= promises.may_campaign_at() && !promises.is_successor;
+            is_bound.then(|| promises.on_release.clone())
+        };
+        if let Some(on_release) = on_release {
+            // The longer wait is no starvation.
+            checked += BOUND_INTERVAL - CHECK_INTERVAL;
+            let _ = timeout_at(env::ticks::next(BOUND_INTERVAL), on_release.notified()).await;
+        } else {
+            env::ticks::tick(CHECK_INTERVAL).await;
+        }
     }
 }
 

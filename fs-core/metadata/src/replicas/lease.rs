@@ -5,8 +5,10 @@
 //! Any election needs a voter of that quorum, so it cannot be won while the lease lasts. All times are
 //! durations on clocks that run during a suspend; no two clocks are compared.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// How long a voter does not vote after a ping.
 pub(super) const PROMISE: Duration = Duration::from_millis(2000);
@@ -59,6 +61,8 @@ pub(super) struct Promises {
     pub(super) is_successor: bool,
     /// The group is being dissolved, so it gives no further promise.
     pub(super) is_frozen: bool,
+    /// Notified by each release, since only a release makes [`Promises::may_campaign_at`] earlier.
+    pub(super) on_release: Arc<Notify>,
 }
 
 impl Promises {
@@ -94,6 +98,7 @@ impl Promises {
     /// This voter has revoked its lease of `term`.
     pub(super) fn release_self(&mut self, term: u64) {
         (self.own_until, self.released) = (Duration::ZERO, self.released.max(term));
+        self.on_release.notify_one();
     }
 
     /// Another voter reports that `term` is released. With `defer`, a successor has been chosen.
@@ -102,6 +107,7 @@ impl Promises {
             self.deferring_until = now + DEFERENCE;
         }
         self.released = self.released.max(term);
+        self.on_release.notify_one();
     }
 
     /// The term of the last leader that it has promised to.
@@ -144,8 +150,20 @@ impl Promises {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
 
     const NOW: Duration = Duration::from_secs(100);
+
+    #[test]
+    fn a_release_wakes_the_elections_and_a_ping_does_not() {
+        let mut promises = Promises::new(3, None);
+        let is_woken = |promises: &Promises| promises.on_release.notified().now_or_never().is_some();
+        assert!(promises.promise(3, NOW) && !is_woken(&promises));
+        promises.release(3, false, NOW);
+        assert!(is_woken(&promises) && !is_woken(&promises));
+        promises.release_self(4);
+        assert!(is_woken(&promises));
+    }
 
     #[test]
     fn a_promise_holds_until_it_expires_or_its_term_is_released() {
