@@ -149,7 +149,7 @@ pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
     let (mut changes, mut now) = (Changes::new(), (BTreeMap::new(), Vec::new(), false));
 
     loop {
-        if changes.take(&data) {
+        if changes.take(&data) || stopping {
             (now.0, now.1) = (links(&data), stamps(&data));
         }
         now.2 = cluster_key::get().is_some();

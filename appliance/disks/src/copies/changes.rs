@@ -1,4 +1,4 @@
-//! Learns from inotify whether the data directory has changed, so that an idle daemon examines none of its files.
+//! Learns from inotify whether the data directory has changed, so that an idle daemon rarely examines its files.
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
@@ -7,18 +7,22 @@ use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+/// After so many calls without an event, the next reports a change. inotify misses a mount over the directory, a
+/// renamed parent, and a change behind a symbolic link.
+const QUIET_CALLS_MAX: u32 = 20;
+
 pub(super) struct Changes {
     /// `None` if the user has no inotify instance left.
     inotify: Option<OwnedFd>,
-    /// Whether the data directory and the directories of all tenants are watched.
-    is_watching: bool,
+    /// How many more calls may rely on the events. Zero while a directory is not watched.
+    quiet_calls_left: u32,
 }
 
 impl Changes {
     pub(super) fn new() -> Changes {
         Changes {
             inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok(),
-            is_watching: false,
+            quiet_calls_left: 0,
         }
     }
 
@@ -27,7 +31,9 @@ impl Changes {
         let Some(events) = &self.inotify else { return true };
         // Events that do not fit are left for the next call.
         let mut buffer = [0_u8; 16 << 10];
-        if matches!(rustix::io::read(events, &mut buffer[..]), Err(Errno::AGAIN)) && self.is_watching {
+        let is_quiet = matches!(rustix::io::read(events, &mut buffer[..]), Err(Errno::AGAIN));
+        if is_quiet && self.quiet_calls_left > 0 {
+            self.quiet_calls_left -= 1;
             return false;
         }
         let entries = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::MOVE_SELF;
@@ -37,7 +43,8 @@ impl Changes {
         let has_data = watch(data);
         let tables = storage::tables_in(data);
         let tenants: BTreeSet<&Path> = tables.iter().filter_map(|table| Path::new(table).parent()).collect();
-        self.is_watching = has_data && tenants.into_iter().all(|tenant| watch(&data.join(tenant)));
+        let has_all = has_data && tenants.into_iter().all(|tenant| watch(&data.join(tenant)));
+        self.quiet_calls_left = if has_all { QUIET_CALLS_MAX } else { 0 };
         true
     }
 }
@@ -67,6 +74,8 @@ mod tests {
             std::fs::remove_file(&file).unwrap();
             assert_eq!(twice(), [true, false]);
         }
+        let reports = (0..=QUIET_CALLS_MAX).filter(|_| changes.take(&data)).count();
+        assert_eq!(reports, 1, "a change without an event is found late");
         std::fs::remove_dir_all(&data).unwrap();
     }
 }
