@@ -354,7 +354,7 @@ impl Drop for Pump {
 
 /// All connections of a process tick together, so that an idle process wakes once per keep-alive.
 pub(crate) fn process_epoch() -> Instant {
-    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+    static EPOCH: LazyLock<Instant> = LazyLock::new(|| env::ticks::epoch().unwrap_or_else(Instant::now));
     *EPOCH
 }
 

@@ -102,7 +102,7 @@ impl Supervisor {
             };
             let is_elected = self.follow_anchor();
             if is_tick || is_elected {
-                tick = Instant::now() + PING_INTERVAL;
+                tick = env::ticks::next(PING_INTERVAL);
                 if let Some(error) = group.shards.iter().find_map(|it| it.shard.failure()) {
                     return group.voter.stop(error);
                 }
