@@ -148,7 +148,8 @@ async fn requests(
     tasks: &mut JoinSet<()>,
 ) -> Result<(), FabricError> {
     let room = Arc::new(Semaphore::new(limits.in_flight.max(1)));
-    let waiting = Arc::new(Semaphore::new(limits.waiting));
+    let waiting_max = limits.waiting;
+    let waiting = Arc::new(Semaphore::new(waiting_max));
     let mut cancellable: HashMap<u64, AbortHandle> = HashMap::new();
     loop {
         let frame = tokio::select! {
@@ -214,7 +215,10 @@ async fn requests(
             drop(permit);
         });
         if waits {
-            cancellable.retain(|_, task| !task.is_finished());
+            // Only when about half of the entries are stale, so that a scan costs a constant for each request.
+            if cancellable.len() >= 2 * (waiting_max - waiting.available_permits()) {
+                cancellable.retain(|_, task| !task.is_finished());
+            }
             cancellable.insert(id, tasks.spawn_boxed(work));
         } else if is_light {
             // What was received is carried out, also when the connection ends. Nobody else is kept waiting.
