@@ -20,6 +20,9 @@ use tokio::time::{Instant, sleep_until};
 /// A peer that sends nothing for this long is disconnected.
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// A record that was sent less than this before a keep-alive is due takes its place. The peer then waits at most half
+/// of [`SILENCE`] for the next one.
+const RECENT: Duration = Duration::from_millis(500);
 /// A timer that fires later than this shows that this process was paused or starved.
 const LATE: Duration = Duration::from_millis(250);
 /// The time the pump gets to read what has arrived before the peer counts as silent.
@@ -46,6 +49,7 @@ struct State {
     /// Bytes that the writer may still add.
     send_credit: usize,
     keep_alive_due: bool,
+    last_sent: Option<Instant>,
     /// When the writer was dropped or sending failed.
     finished: Option<Instant>,
     inbound: BytesMut,
@@ -79,6 +83,7 @@ pub(crate) fn channel() -> (Reader, Writer, Pump) {
         outbound: Vec::new(),
         send_credit: WINDOW,
         keep_alive_due: false,
+        last_sent: None,
         finished: None,
         inbound: BytesMut::new(),
         receive_credit: WINDOW,
@@ -148,7 +153,7 @@ impl State {
         record[..4].copy_from_slice(&(self.consumed as u32).to_le_bytes());
         record[4..HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
         self.receive_credit += std::mem::take(&mut self.consumed);
-        self.keep_alive_due = false;
+        (self.keep_alive_due, self.last_sent) = (false, Some(Instant::now()));
         Some(record)
     }
 }
@@ -304,7 +309,7 @@ impl Pump {
                 if !admitted() {
                     return Err(io::Error::new(ErrorKind::PermissionDenied, "the peer has been removed"));
                 }
-                self.request_keep_alive();
+                self.request_keep_alive(now);
             }
             let state = self.0.state();
             if state.finished.is_some_and(|finished| now >= finished + LINGER) {
@@ -327,9 +332,10 @@ impl Pump {
         }
     }
 
-    fn request_keep_alive(&self) {
+    fn request_keep_alive(&self, now: Instant) {
         let mut state = self.0.state();
-        state.keep_alive_due = state.finished.is_none();
+        let has_traffic = state.last_sent.is_some_and(|sent| (sent..sent + RECENT).contains(&now));
+        state.keep_alive_due = state.finished.is_none() && !has_traffic;
         if state.inbound.is_empty() {
             // An idle connection holds no receive buffer.
             state.inbound = BytesMut::new();
@@ -362,3 +368,6 @@ fn next_tick(epoch: Instant, now: Instant) -> Instant {
     let into_period = now.saturating_duration_since(epoch).as_nanos() % KEEP_ALIVE.as_nanos();
     now + KEEP_ALIVE - Duration::from_nanos(into_period as u64)
 }
+
+#[cfg(test)]
+mod tests;
