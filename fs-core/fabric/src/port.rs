@@ -1,7 +1,7 @@
 //! A node's TLS port, which carries many services.
 //!
 //! A connection belongs to one service, named in its greeting. The handshake and the connection's pump run
-//! on the TLS runtime; its requests are handled on the runtime that registered the service.
+//! on a TLS runtime; its requests are handled on the runtime that registered the service.
 
 mod local;
 
@@ -186,7 +186,7 @@ impl Port {
                 Some(_) = connections.join_next() => continue,
                 () = &mut shutdown => return,
             };
-            let accepted = accepted.and_then(|(stream, address)| Ok((stream, address, tls::runtime()?)));
+            let accepted = accepted.and_then(|(stream, address)| Ok((stream, address, tls::next_runtime()?)));
             let (stream, address, runtime) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {

@@ -1,4 +1,4 @@
-//! The runtime that drives all connections of a process to and from ports, and the client's handshake.
+//! The runtimes that drive all connections of a process to and from ports, and the client's handshake.
 
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::connection::Target;
@@ -9,7 +9,8 @@ use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::{Handle, Runtime};
@@ -20,26 +21,45 @@ use tokio_rustls::client::TlsStream;
 
 const MAX_THREADS: usize = 16;
 
-static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
+const THREAD_NAME: &str = "fabric-tls";
 
-/// The runtime of all connections, which starts at the first use. A connection therefore outlives the runtime
-/// that opened it, and its keep-alives do not wait behind handlers.
+/// They start at the first use. A connection therefore outlives the runtime that opened it, and its keep-alives do not
+/// wait behind handlers.
+static RUNTIMES: Mutex<Vec<Runtime>> = Mutex::new(Vec::new());
+
+fn runtimes() -> MutexGuard<'static, Vec<Runtime>> {
+    RUNTIMES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The runtime for a new connection. Each has one worker, since a worker that finds work wakes its siblings.
+pub(crate) fn next_runtime() -> io::Result<Handle> {
+    static TURN: AtomicUsize = AtomicUsize::new(0);
+    let mut runtimes = runtimes();
+    if runtimes.is_empty() {
+        for _ in 0..env::threads::parallelism().min(MAX_THREADS) {
+            runtimes.push(env::threads::runtime(THREAD_NAME, 1)?);
+        }
+    }
+    Ok(runtimes[TURN.fetch_add(1, Ordering::Relaxed) % runtimes.len()].handle().clone())
+}
+
+/// A runtime for a process that has none of its own. If this call precedes the first connection, the runtime has a
+/// worker for each processor and drives all connections, so that the fabric starts no other thread.
 ///
 /// # Errors
 /// The system cannot start a thread.
 pub fn runtime() -> io::Result<Handle> {
-    let mut runtime = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(runtime) = &*runtime {
-        return Ok(runtime.handle().clone());
+    let mut runtimes = runtimes();
+    if runtimes.is_empty() {
+        runtimes.push(env::threads::runtime(THREAD_NAME, MAX_THREADS)?);
     }
-    let started = env::threads::runtime("fabric-tls", MAX_THREADS)?;
-    Ok(runtime.insert(started).handle().clone())
+    Ok(runtimes[0].handle().clone())
 }
 
-/// Closes all connections and joins the threads of [`runtime`], for a process that is about to fork. Must not be
-/// called from async code.
+/// Closes all connections and joins the fabric's threads, for a process that is about to fork. Must not be called from
+/// async code.
 pub fn stop_runtime() {
-    let take = || RUNTIME.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let take = || runtimes().pop();
     // One of its last tasks may start another.
     while let Some(runtime) = take() {
         drop(runtime);
@@ -149,7 +169,7 @@ pub(crate) async fn connect(
     };
     // The set aborts the attempt if the caller gives up.
     let mut attempt = JoinSet::new();
-    attempt.spawn_on(connecting, &runtime()?);
+    attempt.spawn_on(connecting, &next_runtime()?);
     match attempt.join_next().await {
         Some(Ok(Err(FabricError::Io(error)))) => Err(explain(address, error)),
         Some(Ok(outcome)) => outcome,
@@ -185,5 +205,13 @@ fn explain(address: SocketAddr, error: io::Error) -> FabricError {
             FabricError::Refused(format!("{address} ended the TLS handshake with the alert {alert:?}"))
         }
         _ => FabricError::Io(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_runtime_of_a_connection_has_one_worker() {
+        assert_eq!(super::next_runtime().unwrap().metrics().num_workers(), 1);
     }
 }

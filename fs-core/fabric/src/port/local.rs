@@ -56,7 +56,7 @@ impl LocalRoute {
             env::spawn(pump.run(attach(stream)?, process_epoch(), || true));
             Wire::greet(from, to, target).await
         };
-        let connecting = tls::runtime()?.spawn_boxed(connecting);
+        let connecting = tls::next_runtime()?.spawn_boxed(connecting);
         connecting.await.map_err(|_| FabricError::Closed)?.map(|wire| Some(wire.into()))
     }
 }
@@ -119,7 +119,7 @@ impl Port {
             let peer = Peer::new(Who::Mount(port.identity.node()));
             port.serve_stream(stream, peer, None, process_epoch(), &AtomicBool::new(false)).await;
         };
-        connections.spawn_on(connection, &tls::runtime()?);
+        connections.spawn_on(connection, &tls::next_runtime()?);
         Ok(())
     }
 }
