@@ -4,9 +4,11 @@
 //! sockets always wait for that, so that every message wakes its sender once more. These wait for what there is to read,
 //! and for room only where there was none.
 
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 use std::future::poll_fn;
-use std::io::{self, ErrorKind, IoSlice, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,6 +30,14 @@ pub fn split(socket: tokio::net::UnixStream) -> io::Result<(LocalReader, LocalWr
     // It does not block, which it keeps from the runtime.
     let socket = Arc::new(socket.into_std()?);
     Ok((LocalReader(registered(socket.clone(), Interest::READABLE)?), LocalWriter(socket)))
+}
+
+/// Writes to a socket of any family. Unlike `writev` it raises no `SIGPIPE`, so a thread of any program may call it.
+///
+/// # Errors
+/// Those of the system.
+pub fn send(socket: impl AsFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    Ok(sendmsg(socket, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)?)
 }
 
 fn registered(socket: Arc<UnixStream>, interest: Interest) -> io::Result<AsyncFd<Arc<UnixStream>>> {
@@ -72,7 +82,7 @@ impl LocalWriter {
     /// # Errors
     /// `WouldBlock` where there is no room; those of the system.
     pub fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        (&*self.0).write_vectored(parts)
+        send(&*self.0, parts)
     }
 
     /// Waits until there is room.

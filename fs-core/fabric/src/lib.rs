@@ -34,6 +34,7 @@ mod port;
 mod sender;
 mod server;
 pub mod supplied;
+mod tcp;
 mod tls;
 mod wire;
 

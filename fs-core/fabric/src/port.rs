@@ -14,6 +14,7 @@ use crate::frame::{Frame, Kind};
 use crate::identity::{KeyCheck, key_fingerprint, node_of};
 use crate::outbox::greet;
 use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
+use crate::tcp::Tcp;
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
 use bytes::Bytes;
 use env::SpawnOn;
@@ -258,8 +259,8 @@ impl Inner {
     ) -> Result<(), FabricError> {
         match incoming {
             Incoming::Tcp(stream) => {
-                stream.set_nodelay(true)?;
-                self.serve_tls(TcpStream::from_std(stream)?, address, admitted, |_, _| {}).await
+                let stream = Tcp::new(TcpStream::from_std(stream)?)?;
+                self.serve_tls(stream, address, admitted, |_, _| {}).await
             }
             Incoming::Rdma(request) => {
                 self.serve_tls(request.accept()?, address, admitted, over_rdma::Connection::set_caller).await
@@ -276,6 +277,7 @@ impl Inner {
     ) -> Result<(), FabricError> {
         let accepting = TlsAcceptor::from(self.identity.configs().server).accept(stream);
         let mut stream = timeout(HANDSHAKE, accepting).await.map_err(|_| FabricError::TimedOut)??;
+        stream.get_mut().1.set_buffer_limit(Some(tls::SEND_BUFFER_BYTES));
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let sender = certificate.and_then(|leaf| crate::sender::key_of(leaf));
         let certificate = certificate.filter(|_| sender.is_none());

@@ -3,6 +3,7 @@
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::connection::Target;
 use crate::identity::{PROTOCOL, key_fingerprint, node_of};
+use crate::tcp::Tcp;
 use crate::wire::Wire;
 use crate::{FabricError, Identity, Trust, anchor, over_rdma};
 use rustls::pki_types::ServerName;
@@ -21,6 +22,8 @@ use tokio_rustls::client::TlsStream;
 
 const MAX_THREADS: usize = 16;
 
+/// How much rustls encrypts before it writes: a chunk of 256 KiB with its headers takes one system call.
+pub(crate) const SEND_BUFFER_BYTES: usize = 272 << 10;
 const THREAD_NAME: &str = "fabric-tls";
 
 /// They start at the first use. A connection therefore outlives the runtime that opened it, and its keep-alives do not
@@ -105,7 +108,8 @@ impl Handshaker {
         let asked = self.caller.trust().anchor();
         let protocols = vec![PROTOCOL.to_vec(), anchor::request(asked)];
         let handshake = self.connector.with_alpn(protocols).connect(self.name, stream);
-        let stream = handshake.await?;
+        let mut stream = handshake.await?;
+        stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let is_proven = self.caller.trust().verify(asked, chain);
         let is_accepted = match self.caller.identity() {
@@ -142,8 +146,7 @@ pub(crate) async fn connect(
         let handshaker = Handshaker { name, connector: TlsConnector::from(config), caller };
         let handshake = async {
             let stream = crate::neighbours::dial(address, second, TcpStream::connect).await?;
-            stream.set_nodelay(true)?;
-            handshaker.clone().run(stream).await
+            handshaker.clone().run(Tcp::new(stream)?).await
         };
         let (stream, is_accepted) =
             timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
