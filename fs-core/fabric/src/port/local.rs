@@ -3,27 +3,25 @@
 //! The node calls its own services in process. Its mounts use a Unix socket with the flow control and keep-alives of
 //! the TLS port, so a stopped daemon or mount is noticed as it is between machines.
 
+mod socket;
+
+use self::socket::Socket;
 use super::{Inner, Membership, Port};
 use crate::channel::{channel, process_epoch};
 use crate::connection::{Connection, Target};
 use crate::dispatch::Gone;
 use crate::in_process::{InProcess, OTHER_TYPES};
-use crate::outbox::widen;
 use crate::server::PAUSE;
 use crate::wire::Wire;
 use crate::{FabricError, Identity, Peer, Who, tls};
 use env::SpawnOn;
 use std::io;
-use std::os::unix::net::UnixStream as DetachedStream;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
-use tokio::io::BufReader;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-const READ_BYTES: usize = 64 << 10;
 
 /// How an [`Identity`] reaches the node that it names.
 #[derive(Clone)]
@@ -53,19 +51,12 @@ impl LocalRoute {
         let target = target.clone();
         let connecting = async move {
             let (from, to, pump) = channel();
-            env::spawn(pump.run(attach(stream)?, process_epoch(), || true));
+            env::spawn(pump.run(Socket::attach(stream)?, process_epoch(), || true));
             Wire::greet(from, to, target).await
         };
         let connecting = tls::next_runtime()?.spawn_boxed(connecting);
         connecting.await.map_err(|_| FabricError::Closed)?.map(|wire| Some(wire.into()))
     }
-}
-
-/// Ties a socket to the current runtime.
-fn attach(stream: DetachedStream) -> io::Result<BufReader<UnixStream>> {
-    let stream = UnixStream::from_std(stream)?;
-    widen(&stream);
-    Ok(BufReader::with_capacity(READ_BYTES, stream))
 }
 
 impl Inner {
@@ -115,7 +106,7 @@ impl Port {
         }
         let (port, stream) = (self.0.clone(), stream.into_std()?);
         let connection = async move {
-            let Ok(stream) = attach(stream) else { return };
+            let Ok(stream) = Socket::attach(stream) else { return };
             let peer = Peer::new(Who::Mount(port.identity.node()));
             port.serve_stream(stream, peer, None, process_epoch(), &AtomicBool::new(false)).await;
         };
