@@ -1,20 +1,26 @@
-//! A byte stream with flow control and keep-alives, on top of a TLS connection.
+//! A stream of frames with flow control and keep-alives, on top of a TLS connection.
 //!
 //! A pump task owns the connection. [`Reader`] and [`Writer`] share only buffers with it, so they work on
 //! any runtime. The pump exchanges records: credit (`u32`), length (`u32`), both little endian, then that many
 //! bytes. A sender has at most [`WINDOW`] bytes outstanding that the receiver has not credited back. The pump
 //! can therefore always read, and sees keep-alives (records without data) however far the reader lags.
+//!
+//! The pump reads the data straight into the buffers of their frames. It credits the bytes of the oldest frame that the
+//! reader has not taken, so a frame may be larger than the window, and at most the window and one frame are held.
 
+use crate::frame::{Assembler, Frame};
 use crate::outbox::Sink;
-use bytes::{Buf, BytesMut};
-use std::future::{Future, pending};
+use crate::{FabricError, Limits};
+use std::collections::VecDeque;
+use std::future::{Future, pending, poll_fn};
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 /// A peer that sends nothing for this long is disconnected.
@@ -33,8 +39,10 @@ const WINDOW: usize = 4 << 20;
 /// The most data in a record that this end sends.
 const RECORD_BYTES: usize = 256 << 10;
 const HEADER_BYTES: usize = 8;
-/// The most plaintext in a TLS record.
-const READ_BYTES: usize = 16 << 10;
+/// After so many bytes in one direction, the pump lets the other direction and other connections run.
+const TURN_BYTES: usize = 256 << 10;
+/// The size of a read whose bytes are discarded.
+const DISCARD_BYTES: usize = 16 << 10;
 
 struct Shared {
     state: Mutex<State>,
@@ -52,17 +60,22 @@ struct State {
     last_sent: Option<Instant>,
     /// When the writer was dropped or sending failed.
     finished: Option<Instant>,
-    inbound: BytesMut,
+    /// Of the frames that the peer may send.
+    limits: Limits,
+    inbound: VecDeque<Frame>,
+    /// Bytes that have arrived behind the first frame of `inbound`.
+    held: usize,
     /// Bytes that the peer may still send.
     receive_credit: usize,
-    /// Bytes that the reader has taken and the peer has not been credited for.
+    /// Bytes that are no longer held, and that the peer has not been credited for.
     consumed: usize,
     last_received: Instant,
     reader: Option<Waker>,
-    reader_dropped: bool,
+    /// The reader was dropped, or a frame was malformed.
+    discards: bool,
     ended: bool,
-    /// Why the pump ended, until the reader has seen it.
-    error: Option<io::Error>,
+    /// Why no more frames arrive, until the reader has seen it.
+    error: Option<FabricError>,
 }
 
 impl Shared {
@@ -78,19 +91,21 @@ pub(crate) struct Writer(Arc<Shared>);
 /// Moves bytes between the halves and the connection. Dropping it ends both halves.
 pub(crate) struct Pump(Arc<Shared>);
 
-pub(crate) fn channel() -> (Reader, Writer, Pump) {
+pub(crate) fn channel(limits: Limits) -> (Reader, Writer, Pump) {
     let state = State {
         outbound: Vec::new(),
         send_credit: WINDOW,
         keep_alive_due: false,
         last_sent: None,
         finished: None,
-        inbound: BytesMut::new(),
+        limits,
+        inbound: VecDeque::new(),
+        held: 0,
         receive_credit: WINDOW,
         consumed: 0,
         last_received: Instant::now(),
         reader: None,
-        reader_dropped: false,
+        discards: false,
         ended: false,
         error: None,
     };
@@ -99,33 +114,44 @@ pub(crate) fn channel() -> (Reader, Writer, Pump) {
     (Reader(shared.clone()), Writer(shared.clone()), Pump(shared))
 }
 
-impl AsyncRead for Reader {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.0.state();
-        if state.inbound.is_empty() {
-            if state.ended {
-                return Poll::Ready(state.error.take().map_or(Ok(()), Err));
+impl Reader {
+    /// The next frame, or `Ok(None)` at the end of the connection.
+    pub(crate) async fn read(&mut self) -> Result<Option<Frame>, FabricError> {
+        poll_fn(|cx| {
+            let mut state = self.0.state();
+            let Some(frame) = state.inbound.pop_front() else {
+                if state.ended || state.discards {
+                    return Poll::Ready(state.error.take().map_or(Ok(None), Err));
+                }
+                state.reader = Some(cx.waker().clone());
+                return Poll::Pending;
+            };
+            let released = state.inbound.front().map_or(state.held, Frame::wire_bytes);
+            state.held -= released;
+            state.consumed += released;
+            let credit_due = state.credit_due();
+            drop(state);
+            if credit_due {
+                self.0.sendable.notify_one();
             }
-            state.reader = Some(cx.waker().clone());
-            return Poll::Pending;
-        }
-        let bytes = state.inbound.len().min(to.remaining());
-        to.put_slice(&state.inbound[..bytes]);
-        state.inbound.advance(bytes);
-        state.consumed += bytes;
-        let credit_due = state.credit_due();
-        drop(state);
-        if credit_due {
-            self.0.sendable.notify_one();
-        }
-        Poll::Ready(Ok(()))
+            Poll::Ready(Ok(Some(frame)))
+        })
+        .await
+    }
+
+    pub(crate) fn has_more(&self) -> bool {
+        !self.0.state().inbound.is_empty()
+    }
+
+    pub(crate) fn set_limits(&self, limits: Limits) {
+        self.0.state().limits = limits;
     }
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
         let mut state = self.0.state();
-        (state.reader_dropped, state.inbound) = (true, BytesMut::new());
+        (state.discards, state.inbound) = (true, VecDeque::new());
     }
 }
 
@@ -227,7 +253,7 @@ impl Pump {
         };
         let Err(error) = outcome else { return true };
         tracing::debug!(%error, "connection failed");
-        self.0.state().error = Some(error);
+        self.0.state().error.get_or_insert(error.into());
         false
     }
 
@@ -250,7 +276,7 @@ impl Pump {
     }
 
     async fn receive(&self, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
-        let mut buffer = vec![0; READ_BYTES];
+        let (mut assembler, mut discarded, mut in_turn) = (Assembler::default(), Vec::new(), 0);
         loop {
             let credit = match from.read_u32_le().await {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
@@ -270,27 +296,52 @@ impl Pump {
                 self.0.writable.notify_waiters();
             }
             while left > 0 {
-                let bytes = from.read(&mut buffer[..left.min(READ_BYTES)]).await?;
+                let space = if discarded.is_empty() { assembler.space() } else { &mut discarded[..] };
+                let wanted = left.min(space.len());
+                let bytes = from.read(&mut space[..wanted]).await?;
                 if bytes == 0 {
                     return Err(ErrorKind::UnexpectedEof.into());
                 }
                 left -= bytes;
-                self.deliver(&buffer[..bytes]);
+                if !self.deliver(&mut assembler, bytes) {
+                    discarded.resize(DISCARD_BYTES, 0_u8);
+                }
+                in_turn += bytes;
+                if in_turn >= TURN_BYTES {
+                    in_turn = 0;
+                    yield_now().await;
+                }
             }
         }
     }
 
-    fn deliver(&self, bytes: &[u8]) {
+    /// Accounts for `bytes` that were read into the assembler's space. Returns whether further bytes are wanted.
+    fn deliver(&self, assembler: &mut Assembler, bytes: usize) -> bool {
         let mut state = self.0.state();
         state.last_received = Instant::now();
-        if !state.reader_dropped {
-            state.inbound.extend_from_slice(bytes);
+        if state.discards {
+            return false;
         }
-        let reader = state.reader.take();
+        if state.inbound.is_empty() {
+            state.consumed += bytes;
+        } else {
+            state.held += bytes;
+        }
+        match assembler.advance(bytes, &state.limits) {
+            Ok(frame) => state.inbound.extend(frame),
+            // The connection stays, so that the peer can be told why it is refused.
+            Err(error) => (state.discards, state.error) = (true, Some(error)),
+        }
+        let (discards, credit_due) = (state.discards, state.credit_due());
+        let reader = if discards || !state.inbound.is_empty() { state.reader.take() } else { None };
         drop(state);
+        if credit_due {
+            self.0.sendable.notify_one();
+        }
         if let Some(reader) = reader {
             reader.wake();
         }
+        !discards
     }
 
     /// Schedules keep-alives, and returns when the connection must end.
@@ -338,7 +389,7 @@ impl Pump {
         state.keep_alive_due = state.finished.is_none() && !has_traffic;
         if state.inbound.is_empty() {
             // An idle connection holds no receive buffer.
-            state.inbound = BytesMut::new();
+            state.inbound = VecDeque::new();
         }
         drop(state);
         self.0.sendable.notify_one();

@@ -91,6 +91,11 @@ impl Frame {
         Frame { kind, id, meta: Bytes::new(), payload: Bytes::new() }
     }
 
+    /// Its length on the wire.
+    pub(crate) fn wire_bytes(&self) -> usize {
+        HEADER_BYTES + self.meta.len() + self.payload.len()
+    }
+
     pub(crate) fn header(&self) -> [u8; HEADER_BYTES] {
         let mut header = [0; HEADER_BYTES];
         let mut rest = &mut header[..];
@@ -116,6 +121,23 @@ impl Frame {
             return Ok(None);
         }
         from.read_exact(&mut header[1..]).await?;
+        let Header { kind, id, meta, payload } = Header::parse(&header, limits)?;
+        let meta = body(from, meta).await?;
+        let payload = body(from, payload).await?;
+        Ok(Some(Frame { kind, id, meta, payload }))
+    }
+}
+
+/// A checked header, with the lengths of the two parts.
+struct Header {
+    kind: Kind,
+    id: u64,
+    meta: usize,
+    payload: usize,
+}
+
+impl Header {
+    fn parse(header: &[u8; HEADER_BYTES], limits: &Limits) -> Result<Header, FabricError> {
         let mut rest = &header[..];
         let mut magic = [0; 4];
         rest.copy_to_slice(&mut magic);
@@ -135,9 +157,72 @@ impl Frame {
         }
         check(meta as usize, limits.meta_bytes)?;
         check(payload as usize, limits.payload_bytes)?;
-        let meta = body(from, meta as usize).await?;
-        let payload = body(from, payload as usize).await?;
-        Ok(Some(Frame { kind, id, meta, payload }))
+        Ok(Header { kind, id, meta: meta as usize, payload: payload as usize })
+    }
+}
+
+/// Builds frames from bytes that arrive in pieces. The caller reads them straight into the frame's buffers.
+#[derive(Default)]
+pub(crate) struct Assembler {
+    header: [u8; HEADER_BYTES],
+    /// Bytes of the header, or after it of the two parts together.
+    filled: usize,
+    parts: Option<(Header, Buffer, Buffer)>,
+}
+
+impl Assembler {
+    /// The place for the next bytes. It is never empty, and ends with the frame at the latest.
+    pub(crate) fn space(&mut self) -> &mut [u8] {
+        match &mut self.parts {
+            None => &mut self.header[self.filled..],
+            Some((header, meta, _)) if self.filled < header.meta => &mut meta.bytes()[self.filled..],
+            Some((header, _, payload)) => &mut payload.bytes()[self.filled - header.meta..],
+        }
+    }
+
+    /// Records that `bytes` of the space were filled, and returns the frame if they complete it.
+    pub(crate) fn advance(&mut self, bytes: usize, limits: &Limits) -> Result<Option<Frame>, FabricError> {
+        self.filled += bytes;
+        if self.parts.is_none() && self.filled == HEADER_BYTES {
+            self.filled = 0;
+            let header = Header::parse(&self.header, limits)?;
+            let (meta, payload) = (Buffer::new(header.meta), Buffer::new(header.payload));
+            self.parts = Some((header, meta, payload));
+        }
+        let filled = self.filled;
+        let complete = self.parts.take_if(|(header, ..)| filled == header.meta + header.payload);
+        let Some((Header { kind, id, .. }, meta, payload)) = complete else { return Ok(None) };
+        self.filled = 0;
+        Ok(Some(Frame { kind, id, meta: meta.freeze(), payload: payload.freeze() }))
+    }
+}
+
+enum Buffer {
+    Pooled(AlignedBuf),
+    Small(Vec<u8>),
+}
+
+impl Buffer {
+    fn new(bytes: usize) -> Buffer {
+        if bytes >= REUSED_FROM {
+            Buffer::Pooled(AlignedBuf::used(bytes))
+        } else {
+            Buffer::Small(vec![0; bytes])
+        }
+    }
+
+    fn bytes(&mut self) -> &mut [u8] {
+        match self {
+            Buffer::Pooled(buffer) => &mut buffer[..],
+            Buffer::Small(buffer) => &mut buffer[..],
+        }
+    }
+
+    fn freeze(self) -> Bytes {
+        match self {
+            Buffer::Pooled(buffer) => buffer.freeze(),
+            Buffer::Small(buffer) => buffer.into(),
+        }
     }
 }
 

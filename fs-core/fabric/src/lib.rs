@@ -33,6 +33,7 @@ mod peer_keys;
 mod port;
 mod sender;
 mod server;
+mod source;
 pub mod supplied;
 mod tcp;
 mod tls;

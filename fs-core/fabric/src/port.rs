@@ -7,13 +7,14 @@ mod local;
 
 pub(crate) use local::LocalRoute;
 
-use crate::channel::{Reader, Writer, channel, process_epoch};
+use crate::channel::{Writer, channel, process_epoch};
 use crate::dispatch::{Dispatch, erase};
 use crate::endorsement::endorser;
 use crate::frame::{Frame, Kind};
 use crate::identity::{KeyCheck, key_fingerprint, node_of};
 use crate::outbox::greet;
-use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
+use crate::server::{HANDSHAKE, PAUSE, hello_limits, read_hello, serve_connection};
+use crate::source::Source;
 use crate::tcp::Tcp;
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
@@ -215,6 +216,7 @@ impl Port {
     /// Serves a connection of `node` over a [supplied network](crate::supplied), until it ends.
     #[env::boxed]
     pub async fn serve_supplied(&self, stream: Box<dyn crate::supplied::Stream>, node: u32) {
+        let stream = crate::supplied::buffered(stream);
         self.0
             .serve_stream(stream, Peer::new(Who::Node(node)), None, Instant::now(), &AtomicBool::new(false))
             .await;
@@ -319,7 +321,8 @@ impl Inner {
     ) {
         let node = peer.who.node();
         let mut membership = Membership { peer: peer.clone(), service: Weak::new(), ended_in_order: false };
-        let (mut from, to, pump) = channel();
+        let (from, to, pump) = channel(hello_limits());
+        let mut from = Source::Channel(from);
         let admission = async {
             let hello = timeout(HANDSHAKE, read_hello(&mut from)).await;
             let hello = hello.unwrap_or_else(|_| Err("no greeting".to_owned()));
@@ -421,10 +424,10 @@ fn is_guest(peer: &Peer) -> bool {
 
 impl Service {
     /// Serves an admitted connection on the service's runtime.
-    fn start(&self, peer: Peer, from: Reader, to: Writer) {
+    fn start(&self, peer: Peer, from: Source, to: Writer) {
         let (handler, limits) = (self.handler.clone(), self.limits.clone());
         self.runtime.spawn_boxed(async move {
-            if let Err(error) = serve_connection(&*handler, &limits, &peer, BufReader::new(from), to).await {
+            if let Err(error) = serve_connection(&*handler, &limits, &peer, from, to).await {
                 tracing::debug!(%error, ?peer, "connection failed");
             }
         });

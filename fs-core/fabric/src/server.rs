@@ -3,6 +3,7 @@
 use crate::dispatch::{Decoded, Dispatch, Gone, erase};
 use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
+use crate::source::Source;
 use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
 use bytes::Bytes;
 use env::start_here;
@@ -12,7 +13,6 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, BufReader};
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -69,6 +69,7 @@ async fn accept_unix(
         let uid = credentials.uid();
         widen(&stream);
         let Ok((from, to)) = env::local::split(stream) else { continue };
+        let from = Source::socket(from, hello_limits());
         let refusal = (uid != own && uid != 0).then(|| format!("user {uid} may not use this socket"));
         let process = credentials.pid().and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (peer, service) = (Peer::new(Who::Unix { uid, process }), service.clone());
@@ -92,11 +93,10 @@ impl Service {
     async fn connection(
         &self,
         peer: &Peer,
-        from: impl AsyncRead + Unpin,
+        mut from: Source,
         to: impl Sink,
         refusal: Option<String>,
     ) -> Result<(), FabricError> {
-        let mut from = BufReader::with_capacity(64 * 1024, from);
         let hello = timeout(HANDSHAKE, read_hello(&mut from)).await.map_err(|_| FabricError::TimedOut)?;
         let mismatch = match hello {
             Ok(hello) => (hello.service != self.name).then(|| format!("this is {}", self.name)),
@@ -110,10 +110,14 @@ impl Service {
     }
 }
 
+/// The limits of a client that has not been admitted.
+pub(crate) fn hello_limits() -> Limits {
+    Limits { meta_bytes: 1024, payload_bytes: 0, ..Limits::default() }
+}
+
 /// Reads a client's greeting, or gives the reason for refusing it.
-pub(crate) async fn read_hello(from: &mut (impl AsyncRead + Unpin)) -> Result<Hello, String> {
-    let limits = Limits { meta_bytes: 1024, payload_bytes: 0, ..Limits::default() };
-    let frame = match Frame::read(from, &limits).await {
+pub(crate) async fn read_hello(from: &mut Source) -> Result<Hello, String> {
+    let frame = match from.read().await {
         Ok(Some(frame)) if frame.kind == Kind::Hello => frame,
         Ok(_) => return Err("no greeting".to_owned()),
         Err(error) => return Err(error.to_string()),
@@ -126,10 +130,11 @@ pub(crate) async fn serve_connection(
     handler: &dyn Dispatch,
     limits: &Limits,
     peer: &Peer,
-    from: BufReader<impl AsyncRead + Unpin>,
+    mut from: Source,
     to: impl Sink,
 ) -> Result<(), FabricError> {
     let _gone = Gone { handler, peer };
+    from.set_limits(limits.clone());
     greet(&to, Frame::bare(Kind::Welcome, 0)).await?;
     // Closed and dropped with this function: the stream, its writer and handlers that wait end together.
     let replies = Closing(Outbox::new(to, limits.in_flight));
@@ -143,7 +148,7 @@ async fn requests(
     handler: &dyn Dispatch,
     limits: &Limits,
     peer: &Peer,
-    mut from: BufReader<impl AsyncRead + Unpin>,
+    mut from: Source,
     replies: &Outbox,
     tasks: &mut JoinSet<()>,
 ) -> Result<(), FabricError> {
@@ -153,7 +158,7 @@ async fn requests(
     let mut cancellable: HashMap<u64, AbortHandle> = HashMap::new();
     loop {
         let frame = tokio::select! {
-            frame = Frame::read(&mut from, limits) => frame?,
+            frame = from.read() => frame?,
             // The writer ends before us only when nobody reads any more.
             () = replies.closed() => None,
         };
@@ -173,7 +178,7 @@ async fn requests(
             _ => return Err(FabricError::Protocol("not a request")),
         }
         let id = frame.id;
-        let is_light = from.buffer().is_empty() && frame.payload.len() <= LIGHT_BYTES;
+        let is_light = !from.has_more() && frame.payload.len() <= LIGHT_BYTES;
         let Ok(Decoded { waits, work }) = handler.encoded(peer.clone(), &frame.meta, frame.payload) else {
             fail(replies, id, &Failure::Form, limits).await?;
             continue;

@@ -5,9 +5,10 @@
 use crate::FabricError;
 use crate::channel::channel;
 use crate::connection::Target;
+use crate::source::Source;
 use crate::wire::Wire;
 use std::fmt::Debug;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::time::Instant;
 
 /// One end of a connection.
@@ -20,8 +21,13 @@ pub trait Network: Debug + Send + Sync {
     fn connect(&self, node: u32) -> Box<dyn Stream>;
 }
 
+/// The pump reads each header by itself, which must not cost a system call.
+pub(crate) fn buffered(stream: Box<dyn Stream>) -> Box<dyn Stream> {
+    Box::new(BufReader::new(stream))
+}
+
 pub(crate) async fn connect(stream: Box<dyn Stream>, target: Target) -> Result<Wire, FabricError> {
-    let (from, to, pump) = channel();
-    env::spawn(pump.run(stream, Instant::now(), || true));
-    Wire::greet(from, to, target).await
+    let (from, to, pump) = channel(target.reply_limits.clone());
+    env::spawn(pump.run(buffered(stream), Instant::now(), || true));
+    Wire::greet(Source::Channel(from), to, target).await
 }

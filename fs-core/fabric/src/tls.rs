@@ -3,6 +3,7 @@
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::connection::Target;
 use crate::identity::{PROTOCOL, key_fingerprint, node_of};
+use crate::source::Source;
 use crate::tcp::Tcp;
 use crate::wire::Wire;
 use crate::{FabricError, Identity, Trust, anchor, over_rdma};
@@ -156,7 +157,7 @@ pub(crate) async fn connect(
                 "{address} cannot prove that it is still a node of the cluster: its key is revoked, or its configuration is out of date"
             )));
         }
-        let (from, to, pump) = channel();
+        let (from, to, pump) = channel(target.reply_limits.clone());
         let for_rdma = handshaker.clone();
         let rdma = over_rdma::connect(address, move |rdma| for_rdma.run(rdma)).await;
         let pump = if let Some((rdma, true)) = rdma {
@@ -168,7 +169,7 @@ pub(crate) async fn connect(
             env::spawn(pump.run(stream, process_epoch(), is_open))
         };
         env::spawn(handshaker.refresh_anchor(address, pump));
-        Wire::greet(from, to, target).await
+        Wire::greet(Source::Channel(from), to, target).await
     };
     // The set aborts the attempt if the caller gives up.
     let mut attempt = JoinSet::new();

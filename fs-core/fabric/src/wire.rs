@@ -4,6 +4,7 @@ use crate::connection::Target;
 use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
 use crate::server::HANDSHAKE;
+use crate::source::Source;
 use crate::{FabricError, Limits};
 use bytes::Bytes;
 use env::SpawnOn;
@@ -13,7 +14,6 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::io::{AsyncRead, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
@@ -61,21 +61,17 @@ impl Wire {
         let stream = UnixStream::connect(path).await?;
         widen(&stream);
         let (from, to) = env::local::split(stream)?;
-        Wire::greet(from, to, target).await
+        Wire::greet(Source::socket(from, target.reply_limits.clone()), to, target).await
     }
 
-    /// Asks the peer for the target's service, and starts the tasks that read and write.
-    pub(crate) async fn greet(
-        from: impl AsyncRead + Unpin + Send + 'static,
-        to: impl Sink,
-        target: Target,
-    ) -> Result<Wire, FabricError> {
-        let Target { service, limits, reply_limits, .. } = target;
-        let mut from = BufReader::with_capacity(64 * 1024, from);
+    /// Asks the peer for the target's service, and starts the tasks that read and write. `from` must have the
+    /// target's limits for replies.
+    pub(crate) async fn greet(mut from: Source, to: impl Sink, target: Target) -> Result<Wire, FabricError> {
+        let Target { service, limits, .. } = target;
         let welcome = async {
             let hello = Hello { service, token: None };
             greet(&to, Frame::new(Kind::Hello, 0, &hello, Bytes::new(), &limits)?).await?;
-            match Frame::read(&mut from, &limits).await? {
+            match from.read().await? {
                 Some(frame) if frame.kind == Kind::Welcome => Ok(()),
                 Some(frame) if frame.kind == Kind::Refuse => {
                     Err(FabricError::Refused(postcard::from_bytes(&frame.meta)?))
@@ -92,7 +88,7 @@ impl Wire {
         env::spawn(frames.clone().run());
         let (calls, outbox) = (pending.clone(), frames.clone());
         env::spawn(async move {
-            let mut reader = pin!(read_replies(from, &calls, dropped, reply_limits));
+            let mut reader = pin!(read_replies(from, &calls, dropped));
             tokio::select! {
                 () = &mut reader => {}
                 // The peer may have sent replies before it closed its end.
@@ -191,15 +187,10 @@ impl Drop for CallGuard<'_> {
     }
 }
 
-async fn read_replies(
-    mut from: BufReader<impl AsyncRead + Unpin>,
-    pending: &PendingCalls,
-    mut dropped: watch::Receiver<()>,
-    limits: Limits,
-) {
+async fn read_replies(mut from: Source, pending: &PendingCalls, mut dropped: watch::Receiver<()>) {
     loop {
         let frame = tokio::select! {
-            frame = Frame::read(&mut from, &limits) => frame,
+            frame = from.read() => frame,
             _ = dropped.changed() => break,
         };
         match frame {

@@ -1,15 +1,15 @@
 //! A channel against a peer that reads and writes the records by hand, in virtual time.
 
 use super::*;
-use crate::frame::{Frame, Kind};
+use crate::frame::Kind;
 use crate::outbox::greet;
 use tokio::io::{DuplexStream, duplex};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A channel with its pump running, and the peer's end of the stream, which buffers `capacity` bytes.
 fn open(capacity: usize) -> (Reader, Writer, DuplexStream) {
     let (here, there) = duplex(capacity);
-    let (from, to, pump) = channel();
+    let (from, to, pump) = channel(Limits { payload_bytes: 2 * WINDOW as u32, ..Limits::default() });
     env::spawn(pump.run(here, Instant::now(), || true));
     (from, to, there)
 }
@@ -27,6 +27,26 @@ async fn read_record(peer: &mut DuplexStream) -> (usize, Vec<u8>) {
     (credit, data)
 }
 
+fn request(id: u64, payload_bytes: usize) -> Frame {
+    let mut payload = (0..=250).collect::<Vec<u8>>().repeat(payload_bytes / 251 + 1);
+    payload.truncate(payload_bytes);
+    Frame { kind: Kind::Request, id, meta: b"meta"[..].into(), payload: payload.into() }
+}
+
+fn bytes_of(frame: &Frame) -> Vec<u8> {
+    [&frame.header()[..], &frame.meta, &frame.payload].concat()
+}
+
+/// The credit and the data of all records that arrive without a further event.
+async fn drain(peer: &mut DuplexStream) -> (usize, Vec<u8>) {
+    let mut all = (0, Vec::new());
+    while let Ok((credit, data)) = timeout(Duration::from_millis(10), read_record(peer)).await {
+        all.0 += credit;
+        all.1.extend_from_slice(&data);
+    }
+    all
+}
+
 #[tokio::test(start_paused = true)]
 async fn keep_alives_are_sent_only_without_traffic() {
     let (_from, to, mut peer) = open(1 << 16);
@@ -42,4 +62,50 @@ async fn keep_alives_are_sent_only_without_traffic() {
         assert_eq!(read_record(&mut peer).await, (0, Vec::new()));
         assert!(last.elapsed() <= SILENCE / 2);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_arrive_whole_wherever_the_records_end() {
+    let frames = [request(1, 9), Frame::bare(Kind::Cancel, 2), request(3, 0)].map(|frame| bytes_of(&frame));
+    let stream = frames.concat();
+    for record_bytes in 1..=stream.len() {
+        let (mut from, _to, mut peer) = open(1 << 16);
+        for data in stream.chunks(record_bytes) {
+            write_record(&mut peer, 0, data).await;
+        }
+        drop(peer);
+        for frame in &frames {
+            assert_eq!(&bytes_of(&from.read().await.unwrap().unwrap()), frame);
+        }
+        assert!(from.read().await.unwrap().is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_oldest_unread_frame_is_credited() {
+    let (mut from, _to, mut peer) = open(1 << 16);
+    let [first, second] =
+        [request(1, WINDOW + WINDOW / 2), request(2, WINDOW / 2)].map(|frame| bytes_of(&frame));
+    let mut credit = 0;
+    for data in first.chunks(WINDOW / 2).chain([&second[..]]) {
+        write_record(&mut peer, 0, data).await;
+        credit += drain(&mut peer).await.0;
+    }
+    assert!(credit > WINDOW && credit <= first.len(), "{credit}");
+    assert!(bytes_of(&from.read().await.unwrap().unwrap()) == first);
+    assert_eq!(credit + drain(&mut peer).await.0, first.len() + second.len());
+    assert!(bytes_of(&from.read().await.unwrap().unwrap()) == second);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frame_over_the_limits_fails_the_reader_and_leaves_the_writer() {
+    let (mut from, to, mut peer) = open(1 << 16);
+    from.set_limits(Limits { payload_bytes: 10, ..Limits::default() });
+    let stream = [request(1, 10), request(2, 11), request(3, 0)].map(|frame| bytes_of(&frame)).concat();
+    write_record(&mut peer, 0, &stream).await;
+    assert_eq!(from.read().await.unwrap().unwrap().id, 1);
+    assert!(matches!(from.read().await, Err(FabricError::TooLarge { bytes: 11, limit: 10 })));
+    assert!(from.read().await.unwrap().is_none());
+    greet(&to, request(4, 0)).await.unwrap();
+    assert_eq!(drain(&mut peer).await.1, bytes_of(&request(4, 0)));
 }

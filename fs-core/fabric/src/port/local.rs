@@ -12,6 +12,7 @@ use crate::connection::{Connection, Target};
 use crate::dispatch::Gone;
 use crate::in_process::{InProcess, OTHER_TYPES};
 use crate::server::PAUSE;
+use crate::source::Source;
 use crate::wire::Wire;
 use crate::{FabricError, Identity, Peer, Who, tls};
 use env::SpawnOn;
@@ -50,9 +51,9 @@ impl LocalRoute {
         let stream = stream.into_std()?;
         let target = target.clone();
         let connecting = async move {
-            let (from, to, pump) = channel();
+            let (from, to, pump) = channel(target.reply_limits.clone());
             env::spawn(pump.run(Socket::attach(stream)?, process_epoch(), || true));
-            Wire::greet(from, to, target).await
+            Wire::greet(Source::Channel(from), to, target).await
         };
         let connecting = tls::next_runtime()?.spawn_boxed(connecting);
         connecting.await.map_err(|_| FabricError::Closed)?.map(|wire| Some(wire.into()))
