@@ -8,17 +8,22 @@
 //! The pump reads the data straight into the buffers of their frames. It credits the bytes of the oldest frame that the
 //! reader has not taken, so a frame may be larger than the window, and at most the window and one frame are held.
 
+mod record;
+
+use self::record::{Record, Transport};
 use crate::frame::{Assembler, Frame};
 use crate::outbox::Sink;
+use crate::supplied::Stream;
 use crate::{FabricError, Limits};
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::future::{Future, pending, poll_fn};
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
@@ -36,15 +41,14 @@ const LAST_READ: Duration = Duration::from_millis(50);
 /// How long the peer has to take the last bytes and close its end.
 const LINGER: Duration = Duration::from_secs(1);
 const WINDOW: usize = 4 << 20;
-/// The most data in a record that this end sends.
-const RECORD_BYTES: usize = 256 << 10;
-const HEADER_BYTES: usize = 8;
 /// After so many bytes in one direction, the pump lets the other direction and other connections run.
 const TURN_BYTES: usize = 256 << 10;
 /// The size of a read whose bytes are discarded.
 const DISCARD_BYTES: usize = 16 << 10;
 
 struct Shared {
+    /// Locked before `state`, and only for a poll. `None` once the pump has ended.
+    transport: Mutex<Option<Transport>>,
     state: Mutex<State>,
     /// Wakes the pump's sending half.
     sendable: Notify,
@@ -52,8 +56,8 @@ struct Shared {
 }
 
 struct State {
-    /// The next record, with room for its header; empty if there is no data to send.
-    outbound: Vec<u8>,
+    /// The next record. Its data have been taken from `send_credit`, which therefore bounds it.
+    outbound: Record,
     /// Bytes that the writer may still add.
     send_credit: usize,
     keep_alive_due: bool,
@@ -82,6 +86,29 @@ impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn transport(&self) -> MutexGuard<'_, Option<Transport>> {
+        self.transport.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn poll_transport<T>(
+        &self,
+        poll: impl FnOnce(&mut Transport) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match &mut *self.transport() {
+            Some(transport) => poll(transport),
+            None => Poll::Ready(Err(ErrorKind::BrokenPipe.into())),
+        }
+    }
+}
+
+/// The stream's bytes, for the pump.
+struct Incoming(Arc<Shared>);
+
+impl AsyncRead for Incoming {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.0.poll_transport(|transport| Pin::new(&mut transport.stream).poll_read(cx, to))
+    }
 }
 
 /// The receiving half.
@@ -91,9 +118,9 @@ pub(crate) struct Writer(Arc<Shared>);
 /// Moves bytes between the halves and the connection. Dropping it ends both halves.
 pub(crate) struct Pump(Arc<Shared>);
 
-pub(crate) fn channel(limits: Limits) -> (Reader, Writer, Pump) {
+pub(crate) fn channel(stream: Box<dyn Stream>, limits: Limits) -> (Reader, Writer, Pump) {
     let state = State {
-        outbound: Vec::new(),
+        outbound: Record::default(),
         send_credit: WINDOW,
         keep_alive_due: false,
         last_sent: None,
@@ -109,8 +136,12 @@ pub(crate) fn channel(limits: Limits) -> (Reader, Writer, Pump) {
         ended: false,
         error: None,
     };
-    let shared =
-        Arc::new(Shared { state: Mutex::new(state), sendable: Notify::new(), writable: Notify::new() });
+    let shared = Arc::new(Shared {
+        transport: Mutex::new(Some(Transport::new(stream))),
+        state: Mutex::new(state),
+        sendable: Notify::new(),
+        writable: Notify::new(),
+    });
     (Reader(shared.clone()), Writer(shared.clone()), Pump(shared))
 }
 
@@ -165,42 +196,30 @@ impl State {
         if self.ended || self.finished.is_some() {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        Ok(self.send_credit.min(RECORD_BYTES - self.outbound.len().saturating_sub(HEADER_BYTES)))
+        Ok(self.send_credit)
     }
 
-    /// Takes the next record, if one is due.
-    fn take_record(&mut self) -> Option<Vec<u8>> {
-        if self.outbound.is_empty() && !self.keep_alive_due && !self.credit_due() {
-            return None;
+    /// Begins the next record on an idle `transport`, if one is due.
+    fn begin_record(&mut self, transport: &mut Transport) {
+        if transport.is_busy
+            || (self.outbound.data_bytes() == 0 && !self.keep_alive_due && !self.credit_due())
+        {
+            return;
         }
-        let mut record = std::mem::take(&mut self.outbound);
-        let length = record.len().saturating_sub(HEADER_BYTES);
-        record.resize(HEADER_BYTES + length, 0);
-        record[..4].copy_from_slice(&(self.consumed as u32).to_le_bytes());
-        record[4..HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
+        transport.begin(&mut self.outbound, self.consumed);
         self.receive_credit += std::mem::take(&mut self.consumed);
         (self.keep_alive_due, self.last_sent) = (false, Some(Instant::now()));
-        Some(record)
     }
 }
 
 impl Sink for Writer {
-    fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    fn try_write(&self, head: [&[u8]; 2], payload: &Bytes) -> io::Result<usize> {
         let mut state = self.0.state();
-        let bytes = state.writable_bytes()?.min(parts.iter().map(|part| part.len()).sum());
+        let bytes = state.writable_bytes()?.min(head[0].len() + head[1].len() + payload.len());
         if bytes == 0 {
             return Err(ErrorKind::WouldBlock.into());
         }
-        state.outbound.reserve(HEADER_BYTES + bytes);
-        if state.outbound.is_empty() {
-            state.outbound.extend_from_slice(&[0; HEADER_BYTES]);
-        }
-        let mut left = bytes;
-        for part in parts {
-            let taken = left.min(part.len());
-            state.outbound.extend_from_slice(&part[..taken]);
-            left -= taken;
-        }
+        state.outbound.append(head, payload, bytes);
         state.send_credit -= bytes;
         drop(state);
         self.0.sendable.notify_one();
@@ -231,15 +250,9 @@ impl Drop for Writer {
 impl Pump {
     /// Runs until the connection ends, and returns whether it ended in order. `admitted` is checked once
     /// per keep-alive; false ends the connection. Keep-alives are due at whole periods after `epoch`.
-    pub(crate) async fn run(
-        self,
-        stream: impl AsyncRead + AsyncWrite,
-        epoch: Instant,
-        admitted: impl Fn() -> bool,
-    ) -> bool {
-        let (from, to) = tokio::io::split(stream);
+    pub(crate) async fn run(self, epoch: Instant, admitted: impl Fn() -> bool) -> bool {
         let sending = async {
-            if let Err(error) = self.send(to).await {
+            if let Err(error) = self.send().await {
                 tracing::debug!(%error, "cannot send");
                 self.0.state().finished.get_or_insert_with(Instant::now);
             }
@@ -247,7 +260,7 @@ impl Pump {
             pending().await
         };
         let outcome = tokio::select! {
-            outcome = self.receive(from) => outcome,
+            outcome = self.receive() => outcome,
             outcome = self.watch(epoch, admitted) => outcome,
             outcome = sending => outcome,
         };
@@ -257,25 +270,33 @@ impl Pump {
         false
     }
 
-    async fn send(&self, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    async fn send(&self) -> io::Result<()> {
         loop {
-            let (record, finished) = {
-                let mut state = self.0.state();
-                (state.take_record(), state.finished.is_some())
-            };
-            match record {
-                Some(record) => {
-                    self.0.writable.notify_waiters();
-                    to.write_all(&record).await?;
-                    to.flush().await?;
-                }
-                None if finished => return to.shutdown().await,
-                None => self.0.sendable.notified().await,
+            let finished = self.0.state().finished.is_some();
+            if poll_fn(|cx| self.poll_record(cx)).await? {
+                continue;
             }
+            if finished {
+                return poll_fn(|cx| self.poll_shutdown(cx)).await;
+            }
+            self.0.sendable.notified().await;
         }
     }
 
-    async fn receive(&self, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
+    /// Sends the record that has begun, or else the next one. Returns whether there was one.
+    fn poll_record(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        self.0.poll_transport(|transport| {
+            self.0.state().begin_record(transport);
+            if transport.is_busy { transport.poll_send(cx).map_ok(|()| true) } else { Poll::Ready(Ok(false)) }
+        })
+    }
+
+    fn poll_shutdown(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.poll_transport(|transport| Pin::new(&mut transport.stream).poll_shutdown(cx))
+    }
+
+    async fn receive(&self) -> io::Result<()> {
+        let mut from = Incoming(self.0.clone());
         let (mut assembler, mut discarded, mut in_turn) = (Assembler::default(), Vec::new(), 0);
         loop {
             let credit = match from.read_u32_le().await {
@@ -398,8 +419,10 @@ impl Pump {
 
 impl Drop for Pump {
     fn drop(&mut self) {
+        let transport = self.0.transport().take();
+        drop(transport);
         let mut state = self.0.state();
-        (state.ended, state.outbound) = (true, Vec::new());
+        (state.ended, state.outbound) = (true, Record::default());
         let reader = state.reader.take();
         drop(state);
         if let Some(reader) = reader {

@@ -2,7 +2,7 @@
 
 use crate::FabricError;
 use crate::frame::{Frame, HEADER_BYTES};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use env::local::LocalWriter;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -14,15 +14,15 @@ use tokio::sync::Notify;
 
 /// The writing half of a stream, which ends the stream when it is dropped.
 pub(crate) trait Sink: Send + Sync + 'static {
-    /// Writes what goes in at once.
-    fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize>;
+    /// Writes as much of `head` and then of `payload` as it can without waiting. It may keep a reference to the payload.
+    fn try_write(&self, head: [&[u8]; 2], payload: &Bytes) -> io::Result<usize>;
     /// Waits until something goes in.
     fn writable(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>>;
 }
 
 impl Sink for LocalWriter {
-    fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        LocalWriter::try_write(self, parts)
+    fn try_write(&self, head: [&[u8]; 2], payload: &Bytes) -> io::Result<usize> {
+        LocalWriter::try_write(self, &[head[0], head[1], &payload[..]].map(IoSlice::new))
     }
 
     fn writable(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
@@ -48,32 +48,34 @@ pub(crate) fn widen(socket: &UnixStream) {
 /// A frame of which some has been written.
 struct Rest {
     header: [u8; HEADER_BYTES],
+    header_written: usize,
     meta: Bytes,
     payload: Bytes,
-    written: usize,
 }
 
 impl Rest {
     fn of(frame: Frame) -> Rest {
-        Rest { header: frame.header(), meta: frame.meta, payload: frame.payload, written: 0 }
+        Rest { header: frame.header(), header_written: 0, meta: frame.meta, payload: frame.payload }
     }
 
     fn is_written(&self) -> bool {
-        self.written == HEADER_BYTES + self.meta.len() + self.payload.len()
+        self.header_written == HEADER_BYTES && self.meta.is_empty() && self.payload.is_empty()
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        let of_header = bytes.min(HEADER_BYTES - self.header_written);
+        let of_meta = (bytes - of_header).min(self.meta.len());
+        self.header_written += of_header;
+        self.meta.advance(of_meta);
+        self.payload.advance(bytes - of_header - of_meta);
     }
 
     /// Writes until all of it is written or no more goes in; whether all is.
     fn write(&mut self, sink: &dyn Sink) -> io::Result<bool> {
         while !self.is_written() {
-            let mut skip = self.written;
-            let parts = [&self.header[..], &self.meta, &self.payload].map(|part| {
-                let from = skip.min(part.len());
-                skip -= from;
-                IoSlice::new(&part[from..])
-            });
-            match sink.try_write(&parts) {
+            match sink.try_write([&self.header[self.header_written..], &self.meta[..]], &self.payload) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(written) => self.written += written,
+                Ok(written) => self.advance(written),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),

@@ -15,6 +15,7 @@ use crate::identity::{KeyCheck, key_fingerprint, node_of};
 use crate::outbox::greet;
 use crate::server::{HANDSHAKE, PAUSE, hello_limits, read_hello, serve_connection};
 use crate::source::Source;
+use crate::supplied::{Stream, buffered};
 use crate::tcp::Tcp;
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
 use bytes::Bytes;
@@ -25,7 +26,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
@@ -215,8 +215,8 @@ impl Port {
 
     /// Serves a connection of `node` over a [supplied network](crate::supplied), until it ends.
     #[env::boxed]
-    pub async fn serve_supplied(&self, stream: Box<dyn crate::supplied::Stream>, node: u32) {
-        let stream = crate::supplied::buffered(stream);
+    pub async fn serve_supplied(&self, stream: Box<dyn Stream>, node: u32) {
+        let stream = buffered(stream);
         self.0
             .serve_stream(stream, Peer::new(Who::Node(node)), None, Instant::now(), &AtomicBool::new(false))
             .await;
@@ -270,7 +270,7 @@ impl Inner {
         }
     }
 
-    async fn serve_tls<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn serve_tls<S: Stream + 'static>(
         &self,
         stream: S,
         address: SocketAddr,
@@ -306,14 +306,14 @@ impl Inner {
         let _tracked = node
             .zip(key)
             .map(|proven| self.identity.connections().track(stream.get_ref().1, proven, Some(peer.clone())));
-        self.serve_stream(stream, peer, key, process_epoch(), admitted).await;
+        self.serve_stream(Box::new(stream), peer, key, process_epoch(), admitted).await;
         Ok(())
     }
 
     /// Admits `peer` to the service that it names, and pumps the connection until it ends.
     async fn serve_stream(
         &self,
-        stream: impl AsyncRead + AsyncWrite,
+        stream: Box<dyn Stream>,
         peer: Peer,
         key: Option<[u8; 32]>,
         epoch: Instant,
@@ -321,7 +321,7 @@ impl Inner {
     ) {
         let node = peer.who.node();
         let mut membership = Membership { peer: peer.clone(), service: Weak::new(), ended_in_order: false };
-        let (from, to, pump) = channel(hello_limits());
+        let (from, to, pump) = channel(stream, hello_limits());
         let mut from = Source::Channel(from);
         let admission = async {
             let hello = timeout(HANDSHAKE, read_hello(&mut from)).await;
@@ -346,7 +346,7 @@ impl Inner {
         };
         // Until it is admitted, a removed node keeps its connection so that it can read the reason.
         let is_admitted = || !admitted.load(Ordering::Relaxed) || node.is_none_or(|node| (self.admits)(node));
-        let (ended_in_order, ()) = tokio::join!(pump.run(stream, epoch, is_admitted), admission);
+        let (ended_in_order, ()) = tokio::join!(pump.run(epoch, is_admitted), admission);
         membership.ended_in_order = ended_in_order;
     }
 

@@ -27,7 +27,7 @@ pub(crate) fn buffered(stream: Box<dyn Stream>) -> Box<dyn Stream> {
 }
 
 pub(crate) async fn connect(stream: Box<dyn Stream>, target: Target) -> Result<Wire, FabricError> {
-    let (from, to, pump) = channel(target.reply_limits.clone());
-    env::spawn(pump.run(buffered(stream), Instant::now(), || true));
+    let (from, to, pump) = channel(buffered(stream), target.reply_limits.clone());
+    env::spawn(pump.run(Instant::now(), || true));
     Wire::greet(Source::Channel(from), to, target).await
 }

@@ -4,6 +4,7 @@ use crate::channel::{SILENCE, channel, process_epoch};
 use crate::connection::Target;
 use crate::identity::{PROTOCOL, key_fingerprint, node_of};
 use crate::source::Source;
+use crate::supplied::Stream;
 use crate::tcp::Tcp;
 use crate::wire::Wire;
 use crate::{FabricError, Identity, Trust, anchor, over_rdma};
@@ -157,17 +158,17 @@ pub(crate) async fn connect(
                 "{address} cannot prove that it is still a node of the cluster: its key is revoked, or its configuration is out of date"
             )));
         }
-        let (from, to, pump) = channel(target.reply_limits.clone());
         let for_rdma = handshaker.clone();
         let rdma = over_rdma::connect(address, move |rdma| for_rdma.run(rdma)).await;
-        let pump = if let Some((rdma, true)) = rdma {
+        let own = handshaker.caller.identity();
+        let (is_open, stream) = if let Some((rdma, true)) = rdma {
             drop(stream);
-            let is_open = track(handshaker.caller.identity(), rdma.get_ref().1);
-            env::spawn(pump.run(rdma, process_epoch(), is_open))
+            (track(own, rdma.get_ref().1), Box::new(rdma) as Box<dyn Stream>)
         } else {
-            let is_open = track(handshaker.caller.identity(), stream.get_ref().1);
-            env::spawn(pump.run(stream, process_epoch(), is_open))
+            (track(own, stream.get_ref().1), Box::new(stream) as Box<dyn Stream>)
         };
+        let (from, to, pump) = channel(stream, target.reply_limits.clone());
+        let pump = env::spawn(pump.run(process_epoch(), is_open));
         env::spawn(handshaker.refresh_anchor(address, pump));
         Wire::greet(Source::Channel(from), to, target).await
     };

@@ -3,14 +3,15 @@
 use super::*;
 use crate::frame::Kind;
 use crate::outbox::greet;
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{sleep, timeout};
 
 /// A channel with its pump running, and the peer's end of the stream, which buffers `capacity` bytes.
 fn open(capacity: usize) -> (Reader, Writer, DuplexStream) {
     let (here, there) = duplex(capacity);
-    let (from, to, pump) = channel(Limits { payload_bytes: 2 * WINDOW as u32, ..Limits::default() });
-    env::spawn(pump.run(here, Instant::now(), || true));
+    let (from, to, pump) =
+        channel(Box::new(here), Limits { payload_bytes: 2 * WINDOW as u32, ..Limits::default() });
+    env::spawn(pump.run(Instant::now(), || true));
     (from, to, there)
 }
 
@@ -108,4 +109,28 @@ async fn a_frame_over_the_limits_fails_the_reader_and_leaves_the_writer() {
     assert!(from.read().await.unwrap().is_none());
     greet(&to, request(4, 0)).await.unwrap();
     assert_eq!(drain(&mut peer).await.1, bytes_of(&request(4, 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_payload_is_queued_by_reference_and_counts_against_the_window() {
+    let (_from, to, mut peer) = open(1 << 16);
+    let (small, large) = (request(1, 100), request(2, WINDOW + 100_000));
+    let (expected, payload) =
+        ([bytes_of(&small), bytes_of(&large), bytes_of(&small)].concat(), large.payload.clone());
+    greet(&to, request(1, 100)).await.unwrap();
+    let queued = to.try_write([&large.header()[..], &large.meta[..]], &payload).unwrap();
+    assert_eq!(small.wire_bytes() + queued, WINDOW);
+    assert_eq!(to.try_write([&[], &[]], &payload).unwrap_err().kind(), ErrorKind::WouldBlock);
+    let sent = payload.len() - (large.wire_bytes() - queued);
+    drop(large);
+    assert!(!payload.is_unique());
+    let mut received = drain(&mut peer).await.1;
+    assert!(received.len() == WINDOW && payload.is_unique());
+
+    write_record(&mut peer, WINDOW, &[]).await;
+    to.writable().await.unwrap();
+    assert_eq!(to.try_write([&[], &[]], &payload.slice(sent..)).unwrap(), payload.len() - sent);
+    greet(&to, small).await.unwrap();
+    received.extend_from_slice(&drain(&mut peer).await.1);
+    assert!(received == expected);
 }

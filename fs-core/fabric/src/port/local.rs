@@ -51,8 +51,8 @@ impl LocalRoute {
         let stream = stream.into_std()?;
         let target = target.clone();
         let connecting = async move {
-            let (from, to, pump) = channel(target.reply_limits.clone());
-            env::spawn(pump.run(Socket::attach(stream)?, process_epoch(), || true));
+            let (from, to, pump) = channel(Box::new(Socket::attach(stream)?), target.reply_limits.clone());
+            env::spawn(pump.run(process_epoch(), || true));
             Wire::greet(Source::Channel(from), to, target).await
         };
         let connecting = tls::next_runtime()?.spawn_boxed(connecting);
@@ -109,7 +109,7 @@ impl Port {
         let connection = async move {
             let Ok(stream) = Socket::attach(stream) else { return };
             let peer = Peer::new(Who::Mount(port.identity.node()));
-            port.serve_stream(stream, peer, None, process_epoch(), &AtomicBool::new(false)).await;
+            port.serve_stream(Box::new(stream), peer, None, process_epoch(), &AtomicBool::new(false)).await;
         };
         connections.spawn_on(connection, &tls::next_runtime()?);
         Ok(())
