@@ -1,9 +1,10 @@
 //! A stream of frames with flow control and keep-alives, on top of a TLS connection.
 //!
-//! A pump task owns the connection. [`Reader`] and [`Writer`] share only buffers with it, so they work on
-//! any runtime. The pump exchanges records: credit (`u32`), length (`u32`), both little endian, then that many
-//! bytes. A sender has at most [`WINDOW`] bytes outstanding that the receiver has not credited back. The pump
-//! can therefore always read, and sees keep-alives (records without data) however far the reader lags.
+//! A pump task reads the connection. [`Writer`] sends a small message on its caller's thread, and leaves the pump only
+//! bulk data and what would block. It and [`Reader`] work on any runtime. The two ends exchange records: credit
+//! (`u32`), length (`u32`), both little endian, then that many bytes. A sender has at most [`WINDOW`] bytes outstanding
+//! that the receiver has not credited back. The pump can therefore always read, and sees keep-alives (records without
+//! data) however far the reader lags.
 //!
 //! The pump reads the data straight into the buffers of their frames. It credits the bytes of the oldest frame that the
 //! reader has not taken, so a frame may be larger than the window, and at most the window and one frame are held.
@@ -43,6 +44,8 @@ const LINGER: Duration = Duration::from_secs(1);
 const WINDOW: usize = 4 << 20;
 /// After so many bytes in one direction, the pump lets the other direction and other connections run.
 const TURN_BYTES: usize = 256 << 10;
+/// The pump sends a larger record, so that a caller's chunks for several nodes are encrypted in parallel.
+const SEND_HERE_BYTES: usize = 64 << 10;
 /// The size of a read whose bytes are discarded.
 const DISCARD_BYTES: usize = 16 << 10;
 
@@ -212,6 +215,24 @@ impl State {
     }
 }
 
+impl Writer {
+    /// Sends the next record on this thread, without waiting. Returns false if the pump has to go on with it.
+    fn send_here(&self) -> bool {
+        let Ok(mut guard) = self.0.transport.try_lock() else { return false };
+        // The stream keeps one waker for writing. While a record is under way, that must remain the pump's.
+        let Some(transport) = guard.as_mut().filter(|transport| !transport.is_busy) else { return false };
+        self.0.state().begin_record(transport);
+        match transport.poll_send(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(())) => true,
+            Poll::Ready(Err(error)) => {
+                transport.fail(error);
+                false
+            }
+            Poll::Pending => false,
+        }
+    }
+}
+
 impl Sink for Writer {
     fn try_write(&self, head: [&[u8]; 2], payload: &Bytes) -> io::Result<usize> {
         let mut state = self.0.state();
@@ -221,8 +242,12 @@ impl Sink for Writer {
         }
         state.outbound.append(head, payload, bytes);
         state.send_credit -= bytes;
+        // Behind queued data the pump has been woken already, and sends both in one record.
+        let is_alone = state.outbound.data_bytes() == bytes;
         drop(state);
-        self.0.sendable.notify_one();
+        if !(is_alone && bytes <= SEND_HERE_BYTES && self.send_here()) {
+            self.0.sendable.notify_one();
+        }
         Ok(bytes)
     }
 

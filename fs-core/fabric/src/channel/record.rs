@@ -68,11 +68,13 @@ pub(super) struct Transport {
     written: usize,
     /// A record has begun, and has not been flushed.
     pub(super) is_busy: bool,
+    /// The error of a write outside the pump, until the pump has seen it.
+    error: Option<io::Error>,
 }
 
 impl Transport {
     pub(super) fn new(stream: Box<dyn Stream>) -> Transport {
-        Transport { stream, pieces: VecDeque::new(), written: 0, is_busy: false }
+        Transport { stream, pieces: VecDeque::new(), written: 0, is_busy: false, error: None }
     }
 
     /// Completes the header of `record`, which may have no data, and takes its pieces.
@@ -89,8 +91,16 @@ impl Transport {
         self.is_busy = true;
     }
 
+    /// Makes the next [`Transport::poll_send`] return `error`, so that a failed write is not repeated.
+    pub(super) fn fail(&mut self, error: io::Error) {
+        (self.is_busy, self.error) = (true, Some(error));
+    }
+
     /// Writes and flushes the record that has begun.
     pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(error) = self.error.take() {
+            return Poll::Ready(Err(error));
+        }
         let mut in_turn = 0;
         while !self.pieces.is_empty() {
             if in_turn >= TURN_BYTES {

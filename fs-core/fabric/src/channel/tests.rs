@@ -134,3 +134,31 @@ async fn a_large_payload_is_queued_by_reference_and_counts_against_the_window() 
     received.extend_from_slice(&drain(&mut peer).await.1);
     assert!(received == expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_small_frame_is_sent_without_the_pump() {
+    let (here, mut peer) = duplex(1 << 16);
+    let (_from, to, _pump) = channel(Box::new(here), Limits::default());
+    greet(&to, request(1, 4096)).await.unwrap();
+    assert_eq!(drain(&mut peer).await, (0, bytes_of(&request(1, 4096))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pump_continues_a_write_that_would_block_and_keeps_the_order() {
+    let (_from, to, mut peer) = open(50);
+    let mut expected = Vec::new();
+    for id in 0..10 {
+        expected.extend_from_slice(&bytes_of(&request(id, 100)));
+        greet(&to, request(id, 100)).await.unwrap();
+        if id % 3 == 2 {
+            yield_now().await;
+        }
+    }
+    drop(to);
+    let mut received = Vec::new();
+    while received.len() < expected.len() {
+        received.extend_from_slice(&read_record(&mut peer).await.1);
+    }
+    assert_eq!(received, expected);
+    assert_eq!(peer.read(&mut [0]).await.unwrap(), 0);
+}
