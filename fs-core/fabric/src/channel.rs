@@ -32,9 +32,6 @@ use tokio::time::{Instant, sleep_until};
 /// A peer that sends nothing for this long is disconnected.
 pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// A record that was sent less than this before a keep-alive is due takes its place. The peer then waits at most half
-/// of [`SILENCE`] for the next one.
-const RECENT: Duration = Duration::from_millis(500);
 /// A timer that fires later than this shows that this process was paused or starved.
 const LATE: Duration = Duration::from_millis(250);
 /// The time the pump gets to read what has arrived before the peer counts as silent.
@@ -64,7 +61,6 @@ struct State {
     /// Bytes that the writer may still add.
     send_credit: usize,
     keep_alive_due: bool,
-    last_sent: Option<Instant>,
     /// When the writer was dropped or sending failed.
     finished: Option<Instant>,
     /// Of the frames that the peer may send.
@@ -126,7 +122,6 @@ pub(crate) fn channel(stream: Box<dyn Stream>, limits: Limits) -> (Reader, Write
         outbound: Record::default(),
         send_credit: WINDOW,
         keep_alive_due: false,
-        last_sent: None,
         finished: None,
         limits,
         inbound: VecDeque::new(),
@@ -211,7 +206,7 @@ impl State {
         }
         transport.begin(&mut self.outbound, self.consumed);
         self.receive_credit += std::mem::take(&mut self.consumed);
-        (self.keep_alive_due, self.last_sent) = (false, Some(Instant::now()));
+        self.keep_alive_due = false;
     }
 }
 
@@ -406,7 +401,7 @@ impl Pump {
                 if !admitted() {
                     return Err(io::Error::new(ErrorKind::PermissionDenied, "the peer has been removed"));
                 }
-                self.request_keep_alive(now);
+                self.request_keep_alive();
             }
             let state = self.0.state();
             if state.finished.is_some_and(|finished| now >= finished + LINGER) {
@@ -429,10 +424,9 @@ impl Pump {
         }
     }
 
-    fn request_keep_alive(&self, now: Instant) {
+    fn request_keep_alive(&self) {
         let mut state = self.0.state();
-        let has_traffic = state.last_sent.is_some_and(|sent| (sent..sent + RECENT).contains(&now));
-        state.keep_alive_due = state.finished.is_none() && !has_traffic;
+        state.keep_alive_due = state.finished.is_none();
         if state.inbound.is_empty() {
             // An idle connection holds no receive buffer.
             state.inbound = VecDeque::new();

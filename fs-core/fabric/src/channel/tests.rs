@@ -4,7 +4,7 @@ use super::*;
 use crate::frame::Kind;
 use crate::outbox::greet;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// A channel with its pump running, and the peer's end of the stream, which buffers `capacity` bytes.
 fn open(capacity: usize) -> (Reader, Writer, DuplexStream) {
@@ -46,23 +46,6 @@ async fn drain(peer: &mut DuplexStream) -> (usize, Vec<u8>) {
         all.1.extend_from_slice(&data);
     }
     all
-}
-
-#[tokio::test(start_paused = true)]
-async fn keep_alives_are_sent_only_without_traffic() {
-    let (_from, to, mut peer) = open(1 << 16);
-    for id in 0..20 {
-        write_record(&mut peer, 0, &[]).await;
-        sleep(Duration::from_millis(290)).await;
-        greet(&to, Frame::bare(Kind::Cancel, id)).await.unwrap();
-        assert!(!read_record(&mut peer).await.1.is_empty(), "a keep-alive before frame {id}");
-    }
-    for _ in 0..3 {
-        let last = Instant::now();
-        write_record(&mut peer, 0, &[]).await;
-        assert_eq!(read_record(&mut peer).await, (0, Vec::new()));
-        assert!(last.elapsed() <= SILENCE / 2);
-    }
 }
 
 #[tokio::test(start_paused = true)]
