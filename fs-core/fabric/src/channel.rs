@@ -11,7 +11,7 @@
 
 mod record;
 
-use self::record::{Record, Transport};
+use self::record::{HEADER_BYTES, Record, Transport};
 use crate::frame::{Assembler, Frame};
 use crate::outbox::Sink;
 use crate::supplied::Stream;
@@ -319,6 +319,8 @@ impl Pump {
         let mut from = Incoming(self.0.clone());
         let (mut assembler, mut discarded, mut in_turn) = (Assembler::default(), Vec::new(), 0);
         loop {
+            // Records without data count too.
+            take_turns(&mut in_turn, HEADER_BYTES).await;
             let credit = match from.read_u32_le().await {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
                 credit => credit? as usize,
@@ -338,7 +340,7 @@ impl Pump {
             }
             while left > 0 {
                 let space = if discarded.is_empty() { assembler.space() } else { &mut discarded[..] };
-                let wanted = left.min(space.len());
+                let wanted = left.min(space.len()).min(TURN_BYTES);
                 let bytes = from.read(&mut space[..wanted]).await?;
                 if bytes == 0 {
                     return Err(ErrorKind::UnexpectedEof.into());
@@ -347,11 +349,7 @@ impl Pump {
                 if !self.deliver(&mut assembler, bytes) {
                     discarded.resize(DISCARD_BYTES, 0_u8);
                 }
-                in_turn += bytes;
-                if in_turn >= TURN_BYTES {
-                    in_turn = 0;
-                    yield_now().await;
-                }
+                take_turns(&mut in_turn, bytes).await;
             }
         }
     }
@@ -448,6 +446,15 @@ impl Drop for Pump {
             reader.wake();
         }
         self.0.writable.notify_waiters();
+    }
+}
+
+/// Adds `bytes` to those that were read in this turn, and yields when the turn is over.
+async fn take_turns(in_turn: &mut usize, bytes: usize) {
+    *in_turn += bytes;
+    if *in_turn >= TURN_BYTES {
+        *in_turn = 0;
+        yield_now().await;
     }
 }
 

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 
-const HEADER_BYTES: usize = 8;
+pub(super) const HEADER_BYTES: usize = 8;
 /// A payload of this size is queued by reference. A smaller one is copied, so that many share one vector of a write.
 const SHARED_FROM: usize = 16 << 10;
 const VECTORS_MAX: usize = 16;

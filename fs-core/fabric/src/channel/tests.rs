@@ -145,3 +145,12 @@ async fn the_pump_continues_a_write_that_would_block_and_keeps_the_order() {
     assert_eq!(received, expected);
     assert_eq!(peer.read(&mut [0]).await.unwrap(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_pump_yields_among_records_without_data() {
+    let stream = tokio::io::join(io::Cursor::new(vec![0_u8; 2 * TURN_BYTES]), tokio::io::sink());
+    let (_from, _to, pump) = channel(Box::new(stream), Limits::default());
+    let mut running = std::pin::pin!(pump.run(Instant::now(), || true));
+    assert!(poll_fn(|cx| Poll::Ready(running.as_mut().poll(cx).is_pending())).await);
+    assert!(running.await);
+}
