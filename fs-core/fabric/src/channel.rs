@@ -439,9 +439,11 @@ impl Drop for Pump {
         let transport = self.0.transport().take();
         drop(transport);
         let mut state = self.0.state();
-        (state.ended, state.outbound) = (true, Record::default());
-        let reader = state.reader.take();
+        state.ended = true;
+        let (unsent, reader) = (std::mem::take(&mut state.outbound), state.reader.take());
         drop(state);
+        // Not under the lock: a payload may own a permit, whose release wakes other tasks.
+        drop(unsent);
         if let Some(reader) = reader {
             reader.wake();
         }
