@@ -104,7 +104,9 @@ mod tests {
         let mut near = Tcp::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap()).unwrap();
         let mut far = Tcp::new(listener.accept().await.unwrap().0).unwrap();
         let bulk: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(200);
-        for (sent, is_large) in [(&bulk[..2 * SMALL_BYTES], true), (&bulk[..30], true), (&bulk[..1], false)] {
+        for (sent, is_large) in
+            [(&bulk[..SMALL_BYTES + 1000], true), (&bulk[..30], true), (&bulk[..1], false)]
+        {
             let mut received = vec![0; sent.len()];
             tokio::try_join!(near.write_all(sent), far.read_exact(&mut received)).unwrap();
             assert!(received == sent);

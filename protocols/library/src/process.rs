@@ -47,8 +47,8 @@ pub(crate) fn block_on<T>(call: impl Future<Output = io::Result<T>>) -> io::Resu
     runtime()?.block_on(call)
 }
 
-/// Starts the runtime, if necessary, with all signals blocked in its threads. They do all I/O, and a write to a dead
-/// node raises `SIGPIPE`, which would end a C program.
+/// Starts the runtime, if necessary, with all signals blocked in its threads. A write to a dead node can raise
+/// `SIGPIPE` there, which would end a C program. The fabric's writes on the caller's thread raise none.
 fn runtime() -> io::Result<Handle> {
     // SAFETY: zeros are a valid signal set, and both sets outlive the calls.
     unsafe {

@@ -363,6 +363,27 @@ async fn a_mount_prefers_the_socket_and_is_no_node_there() {
 }
 
 #[tokio::test]
+async fn an_open_connection_needs_no_io_driver_in_its_caller() {
+    let (node, dir) = (Fixture::new().await, tempfile::tempdir().unwrap());
+    let _service = node.register(Access::Mounts, Limits::default());
+    let socket = dir.path().join("socket");
+    tokio::spawn(node.port.clone().serve_mounts(tokio::net::UnixListener::bind(&socket).unwrap()));
+    let identity = node.authority.identity(1).with_socket(socket);
+    for address in [node.as_node(2), Address::Node { address: node.address, node: 1, identity }] {
+        let client = connect(&address).await.unwrap();
+        let calls = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+            for bytes in [100, 60_000, 1 << 20] {
+                let payload = Bytes::from(vec![7; bytes]);
+                let call = client.call(Request::Echo, payload.clone(), Some(Duration::from_secs(60)));
+                assert!(runtime.block_on(call).unwrap().1 == payload);
+            }
+        };
+        tokio::task::spawn_blocking(calls).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn either_end_can_close_and_so_does_the_port() {
     let node = Fixture::new().await;
     let (echo, _service) = node.register(Access::Nodes, Limits::default());
