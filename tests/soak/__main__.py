@@ -3,6 +3,7 @@
 import argparse
 import itertools
 import json
+import os
 import random
 import signal
 import subprocess
@@ -111,6 +112,7 @@ def replay(options: argparse.Namespace) -> bool:
 def main() -> int:
     options = parse()
     options.output.mkdir(parents=True, exist_ok=True)
+    os.environ["XDG_STATE_HOME"] = str(options.output.resolve() / "client-state")
     harness.isolate_network()
     # libfaketime leaves a file there for each daemon that is killed.
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)

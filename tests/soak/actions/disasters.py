@@ -1,9 +1,11 @@
 """Faults beyond the protection: a site that is put back from an older copy, and data that are damaged for good."""
 
 import copy
+import os
 import random
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from .. import faults, judge
 from ..model import Volume
@@ -59,6 +61,9 @@ def put_site_back(step: Step) -> None:
     with faults.stopped(site, site.nodes):
         for node in site.nodes:
             node.return_to_copy()
+    # A client that has seen a later revocation refuses the copy, so the manual says to delete its anchor.
+    for anchor in Path(os.environ["XDG_STATE_HOME"]).glob("plexus-client/*.anchor"):
+        anchor.unlink()
     world.volumes = {it.name: it for it in world.volumes_at(world.other(site)) + saved.volumes}
     site.accounts = saved.accounts
     site.wait_until_healthy()
