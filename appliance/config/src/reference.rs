@@ -10,22 +10,39 @@ use std::fmt::Write as _;
 #[must_use]
 pub fn describe(config: &Config) -> String {
     let mut text = String::new();
-    let mut group = "";
-    for spec in OPTIONS {
-        let (of, key) = spec.key.split_once('.').unwrap_or(("", spec.key));
-        if of != group {
-            group = of;
-            let _ = writeln!(text, "[{group}]\n");
-        }
-        let _ = writeln!(text, "# {}", spec.meaning);
-        let _ = writeln!(text, "# {}", details(spec));
-        let _ = writeln!(text, "{key} = {}\n", (spec.show)(config));
-    }
+    sections(&mut text, OPTIONS, config);
     each(&mut text, "s3.webhook", WEBHOOK_OPTIONS, &config.s3_webhooks);
     each(&mut text, "export", EXPORT_OPTIONS, &config.exports);
     text.truncate(text.trim_end().len());
     text.push('\n');
     text
+}
+
+/// Writes the options without a section, and then each section once, in the order of their first options.
+fn sections<T>(text: &mut String, specs: &[OptionSpec<T>], values: &T) {
+    let mut names = vec![""];
+    for (section, _) in specs.iter().map(section_and_key) {
+        if !names.contains(&section) {
+            names.push(section);
+        }
+    }
+    for name in names {
+        if !name.is_empty() {
+            let _ = writeln!(text, "[{name}]\n");
+        }
+        for spec in specs {
+            let (section, key) = section_and_key(spec);
+            if section == name {
+                let _ = writeln!(text, "# {}", spec.meaning);
+                let _ = writeln!(text, "# {}", details(spec));
+                let _ = writeln!(text, "{key} = {}\n", (spec.show)(values));
+            }
+        }
+    }
+}
+
+fn section_and_key<T>(spec: &OptionSpec<T>) -> (&'static str, &'static str) {
+    spec.key.split_once('.').unwrap_or(("", spec.key))
 }
 
 /// Tables of one name, the first with the meaning of its options.
@@ -142,5 +159,30 @@ fn table<T>(page: &mut String, specs: &[OptionSpec<T>]) {
             spec.fits,
             spec.reload.meaning()
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_section_is_printed_once_whatever_the_order_of_the_options() {
+        let specs = ["b.x", "a.x", "top", "b.y"].map(|key| OptionSpec::<()> {
+            key,
+            flag: None,
+            default: "",
+            unit: "",
+            meaning: "",
+            fits: "",
+            reload: crate::Reload::Cold,
+            read: |_, _| None,
+            show: |_| "1".to_owned(),
+        });
+        let mut text = String::new();
+        sections(&mut text, &specs, &());
+        let lines: Vec<&str> =
+            text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        assert_eq!(lines, ["top = 1", "[b]", "x = 1", "y = 1", "[a]", "x = 1"]);
     }
 }
