@@ -56,7 +56,8 @@ pub trait Listener {
 /// nothing is timed.
 ///
 /// # Errors
-/// When it does not start, or the run is interrupted; a row that fails is told to the listener.
+/// When it does not start, a remount fails, a row times out, or the run is interrupted. Other failures of rows go
+/// to the listener.
 pub fn run(
     run: &Run,
     kind: Kind,
@@ -110,7 +111,7 @@ fn with_client(
     let root = if client.is_guest() { PathBuf::from("/tmp/mnt") } else { folder.join(MOUNT) };
     // Dropped in this order: the system is unmounted while its client still lives.
     let load = if counter.is_some() { run.counted } else { run.load };
-    let mut session = Session { system, client, root, run, load, kind };
+    let mut session = Session { system, client, root, run, load, kind, is_remounting: false };
     session.system.mount(&mut session.client, &session.root)?;
     if session.client.is_guest() {
         session.keep_archive()?;
@@ -131,6 +132,8 @@ struct Session<'a> {
     run: &'a Run,
     load: Load,
     kind: Kind,
+    /// Stays set if a remount fails.
+    is_remounting: bool,
 }
 
 impl Session<'_> {
@@ -158,6 +161,8 @@ impl Session<'_> {
             };
             match done {
                 Err(BenchError::Interrupted) => return Err(BenchError::Interrupted),
+                // Later rows would measure the bare mount point, or take the late answer for their own.
+                Err(err) if self.is_remounting || matches!(err, BenchError::Late { .. }) => return Err(err),
                 Err(err) => listener.failure(row, &err),
                 Ok(()) => {}
             }
@@ -196,7 +201,9 @@ impl Session<'_> {
     fn prepare(&mut self, row: Row, disks: &mut Disks) -> Result<(), BenchError> {
         row.prepare(&mut self.client, &self.root, &self.load)?;
         if row.is_cold() {
+            self.is_remounting = true;
             self.remount(disks)?;
+            self.is_remounting = false;
         }
         disks.settle()?;
         Ok(())
