@@ -1,11 +1,11 @@
 //! The proofs of the opens of a mount with a token; see [`token_mount::OpenProof`].
 
 use crate::links::Member;
-use crate::session::{Exchanged, Shared, unpack};
+use crate::session::{Exchanged, Shared, once_locating};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rpc::token_mount::{self, OpenProof};
-use rpc::wire::{Answer, Call};
+use rpc::wire::Answer;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -57,8 +57,5 @@ pub(crate) async fn open(shared: &Shared, member: &Member, ctx: Ctx, request: Op
         OpenTarget::Entry { .. } => None,
     };
     let payload = proof.map_or_else(Bytes::new, |proof| Bytes::copy_from_slice(&proof.to_le_bytes()));
-    let (call, asked) = (Call::Request { ctx, request: request.into(), remark: None }, Instant::now());
-    let (answer, mut payload) = member.call(call, payload, None).await?;
-    take(shared, &answer, &mut payload);
-    unpack(asked, (answer, payload))
+    once_locating(shared, member, ctx, (request.into(), payload), None).await
 }

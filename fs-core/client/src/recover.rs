@@ -284,11 +284,12 @@ pub(crate) async fn data(Recovery { shared, client, scope, .. }: Recovery<'_>) -
         if !scope.has(file) {
             continue;
         }
-        let (mut has_unused_proof, mut held) = (shared.proofs.of(file).is_some(), None);
-        while !replay(shared, client, file, begun, has_unused_proof).await? {
-            has_unused_proof = false;
-            held = open_for_replay(shared, client, file).await?;
+        let has_proof = shared.proofs.of(file).is_some();
+        if replay(shared, client, file, begun, has_proof).await? {
+            continue;
         }
+        let held = open_for_replay(shared, client, file).await?;
+        replay(shared, client, file, begun, false).await?;
         if let Some(open) = held {
             close(client, shared.options.client(), open).await?;
         }

@@ -15,7 +15,7 @@ mod uploads;
 mod writes;
 
 pub(crate) use direct_io::WriteRun;
-pub(crate) use requests::{Exchanged, exchange, once, unpack};
+pub(crate) use requests::{Exchanged, exchange, once, once_locating};
 pub(crate) use writes::again;
 
 use crate::attr_cache::AttrCache;

@@ -88,7 +88,7 @@ impl Shared {
             let known = if is_repeated { skip_applied(&client, ctx, &mut request).await } else { Ok(None) };
             let answer = match known.transpose() {
                 Some(known) => known.map(|outcome| (outcome, None)),
-                None => once_locating(self, &client, ctx.clone(), request, remark).await,
+                None => once_locating(self, &client, ctx.clone(), wire::split_request(request), remark).await,
             };
             match answer {
                 Ok((Err(FsError::Delay | FsError::Grace | FsError::Uncertain), _))
@@ -231,16 +231,17 @@ pub(crate) async fn once(
     exchange(client, Call::Request { ctx, request, remark }, data).await
 }
 
-/// Like [`once`], and records the owners and the proof in a reply to a mount with a token. Call with a recovery guard.
-async fn once_locating(
+/// Like [`once`], for a request with its payload. Records the owners and the proof in a reply to a mount with a token.
+/// Call with a recovery guard, or during a recovery.
+pub(crate) async fn once_locating(
     shared: &Shared,
     client: &Member,
     ctx: Ctx,
-    request: Request,
+    (request, payload): (Request, Bytes),
     remark: Option<RequestNote>,
 ) -> Exchanged {
-    let ((request, data), asked) = (wire::split_request(request), Instant::now());
-    let (answer, mut data) = client.call(Call::Request { ctx, request, remark }, data, None).await?;
+    let asked = Instant::now();
+    let (answer, mut data) = client.call(Call::Request { ctx, request, remark }, payload, None).await?;
     if !data.is_empty() {
         crate::open_proofs::take(shared, &answer, &mut data);
         let (links, files) = (&shared.links, rpc::token_mount::introduced(&answer));
@@ -255,7 +256,7 @@ pub(crate) async fn exchange(client: &Member, call: Call, data: Bytes) -> Exchan
     unpack(asked, client.call(call, data, None).await?)
 }
 
-pub(crate) fn unpack(asked: Instant, answer: (Answer, Bytes)) -> Exchanged {
+fn unpack(asked: Instant, answer: (Answer, Bytes)) -> Exchanged {
     match answer {
         (Answer::Done(reply, beside), data) => {
             let reply = callbacks::since(asked, wire::join_reply(reply, data));
