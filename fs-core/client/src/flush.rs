@@ -62,6 +62,13 @@ pub(crate) async fn send(shared: Arc<Shared>) {
     }
 }
 
+/// Keeps the loss of a mount's writes for the file's next fsync(2), if no writer is left to get the error.
+pub(crate) fn mark_if_closed(shared: &Shared, file: FileId, error: FsError) {
+    if shared.head.is_none() && !shared.opens.is_open_for_writing(file) {
+        shared.trees.mark_loss(file, error);
+    }
+}
+
 impl Shared {
     /// Flushes `file`. On return, each earlier write has reached the daemon or has its failure recorded for
     /// the writer.
@@ -113,6 +120,7 @@ impl Shared {
             if let Err(error) = &outcome {
                 tracing::error!(%error, %file, "flush failed: buffered writes are lost");
                 self.opens.note_loss(file, *error);
+                mark_if_closed(self, file, *error);
                 failed = true;
             }
             self.behind.sent(file, run.number, outcome);
@@ -211,6 +219,7 @@ impl Shared {
             if given.is_none() && self.behind.order(file).is_some() {
                 tracing::error!(%file, "delegation not reclaimed: buffered writes are lost");
                 self.opens.note_loss(file, FsError::Io);
+                mark_if_closed(self, file, FsError::Io);
             }
             self.behind.claimed(file, given);
         }

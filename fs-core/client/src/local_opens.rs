@@ -45,7 +45,17 @@ impl LocalOpen {
     fn record(&self, there: Option<OpenId>) -> OpenFile {
         let (file, client, access, deny) =
             (self.file, self.ctx.client, self.request.access, self.request.deny);
-        OpenFile { file, client, access, deny, there, is_lost: false, loss: None, handle: None }
+        OpenFile {
+            file,
+            client,
+            access,
+            deny,
+            there,
+            is_lost: false,
+            is_closing: false,
+            loss: None,
+            handle: None,
+        }
     }
 }
 

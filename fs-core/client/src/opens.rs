@@ -20,6 +20,8 @@ pub(crate) struct OpenFile {
     pub(crate) there: Option<OpenId>,
     /// A write or lock that was acknowledged through this open is lost.
     pub(crate) is_lost: bool,
+    /// The caller has closed this open, but the close is queued or waits for the daemon.
+    pub(crate) is_closing: bool,
     /// Why a write to the file, through any open, failed since this open's last fsync(2).
     pub(crate) loss: Option<FsError>,
     /// Set if the open is a handle.
@@ -55,6 +57,14 @@ impl Opens {
 
     pub(crate) fn client(&self, id: OpenId) -> Option<ClientId> {
         self.table.lock().opens.get(&id).map(|open| open.client)
+    }
+
+    /// Records that no error can reach the caller of this open any more, and returns its file.
+    pub(crate) fn begin_close(&self, id: OpenId) -> Option<FileId> {
+        let mut table = self.table.lock();
+        let open = table.opens.get_mut(&id)?;
+        open.is_closing = true;
+        Some(open.file)
     }
 
     pub(crate) fn remove(&self, id: OpenId) -> FsResult<OpenFile> {
@@ -159,6 +169,14 @@ impl Opens {
         let opens =
             table.opens.values_mut().filter(|open| clients.contains(&open.client) && scope.has(open.file));
         opens.filter_map(|open| open.there.take().map(|_| open.client)).collect()
+    }
+
+    pub(crate) fn is_open_for_writing(&self, file: FileId) -> bool {
+        self.table
+            .lock()
+            .opens
+            .values()
+            .any(|open| open.file == file && open.access.write && !open.is_closing)
     }
 
     /// Whether any open of the file is lost.

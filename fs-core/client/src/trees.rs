@@ -195,6 +195,11 @@ impl Trees {
         self.state.lock().losses.latest().map_or(Ok(()), |(_, error)| Err(error))
     }
 
+    /// Makes the next [`Self::take_loss`] of `file` fail, also on a mount that buffers no trees.
+    pub(crate) fn mark_loss(&self, file: FileId, error: FsError) {
+        self.state.lock().losses.mark(file, error);
+    }
+
     /// Fails once after a change of `file` has been lost.
     pub(crate) fn take_loss(&self, file: FileId) -> Result<(), FsError> {
         self.state.lock().losses.take(file)

@@ -70,6 +70,7 @@ fn record(shared: &Shared, ctx: &Ctx, request: OpenHandle, reply: OpenHandleRepl
         deny: OpenAccess::default(),
         there: Some(reply.open),
         is_lost: false,
+        is_closing: false,
         loss: None,
         handle: Some(Box::new(HandleRecord { handle, name: reply.name.clone(), locks, cache })),
     });

@@ -97,6 +97,7 @@ impl Shared {
             deny: OpenAccess::default(),
             there: Some(reply.open),
             is_lost: false,
+            is_closing: false,
             loss: None,
             handle: None,
         });

@@ -157,6 +157,7 @@ impl Shared {
 
     /// Records that a retained write could not be replayed.
     pub(crate) fn lose_data(&self, file: FileId) {
+        crate::flush::mark_if_closed(self, file, FsError::Io);
         let Some(head) = &self.head else { return self.opens.lose(file) };
         // Kept clients notice the verifier and write again.
         head.change_verifier(file);

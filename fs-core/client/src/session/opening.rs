@@ -60,8 +60,17 @@ impl Shared {
         }
         let there = Some(reply.open);
         let (client, is_lost, loss) = (ctx.client, false, None);
-        let open =
-            self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss, handle: None });
+        let open = self.opens.add(OpenFile {
+            file,
+            client,
+            access,
+            deny,
+            there,
+            is_lost,
+            is_closing: false,
+            loss,
+            handle: None,
+        });
         if let Some(grant) = noting.delegated {
             // The reply to a resent create has no lease, and its delegation may have been recalled long ago.
             let recalls = (!reply.trust.is_zero()).then_some(recalls);
@@ -88,7 +97,7 @@ impl Shared {
         {
             return Ok(());
         }
-        let file = self.opens.file(request.open).ok_or(FsError::BadOpen)?;
+        let file = self.opens.begin_close(request.open).ok_or(FsError::BadOpen)?;
         if let Some(is_due) = self.behind.queue_close(file, request.open) {
             if is_due {
                 Box::pin(super::closes::send(self, file)).await;

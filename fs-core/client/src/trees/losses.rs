@@ -90,6 +90,11 @@ impl Losses {
         self.is_unreported = true;
     }
 
+    /// Marks a file outside any tree.
+    pub(super) fn mark(&mut self, file: FileId, error: FsError) {
+        self.inodes.set(file, Some(error));
+    }
+
     /// Differs after each loss.
     pub(super) fn latest(&self) -> Option<(u64, FsError)> {
         self.latest

@@ -48,7 +48,17 @@ impl Shared {
             request;
         let register = |file| {
             let (client, there, is_lost, loss) = (ctx.client, None, false, None);
-            self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss, handle: None })
+            self.opens.add(OpenFile {
+                file,
+                client,
+                access,
+                deny,
+                there,
+                is_lost,
+                is_closing: false,
+                loss,
+                handle: None,
+            })
         };
         self.locally(at, |state| state.open(ctx, request, register)).await
     }

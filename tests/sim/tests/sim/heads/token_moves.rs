@@ -133,13 +133,25 @@ async fn a_refused_replay_fails_the_next_close_and_fsync() {
     vfs.write(&user(9), writing(file, Some(open))).await.unwrap();
     vfs.settle(file, open).await.unwrap();
     move_out(&cluster, inside, "moved").await;
+    let real_closed = cluster.file(inside, "closed", (9, 9), 0o644).await;
+    let closed = vfs.lookup(&user(9), Lookup { dir: root, name: name("closed") }).await.unwrap().attr.file;
+    let writer = vfs.open(&user(9), opening(closed, READ_WRITE)).await.unwrap().open;
+    vfs.write(&user(9), writing(closed, Some(writer))).await.unwrap();
+    vfs.settle(closed, writer).await.unwrap();
+    vfs.close(&user(9), Close { open: writer }).await.unwrap();
     // A proof does not stand in for permissions.
-    let set = SetAttr { uid: Some(0), ..SetAttr::default() };
-    cluster.files().setattr(&ctx, SetAttrOf { file: real, open: None, set, if_ctime: None }).await.unwrap();
+    for file in [real, real_closed] {
+        let set = SetAttr { uid: Some(0), ..SetAttr::default() };
+        cluster.files().setattr(&ctx, SetAttrOf { file, open: None, set, if_ctime: None }).await.unwrap();
+    }
 
     cluster.fail_over().await;
     vfs.statfs(&user(9), StatFs { fs: root.fs, at: None }).await.unwrap();
     eventually("the grace period ends", async || !cluster.files().may_claim(None)).await;
     assert_eq!(vfs.settle(file, open).await, Err(FsError::Io));
     assert_eq!(vfs.take_loss(file, open), Err(FsError::Io));
+    let reading = OpenAccess { write: false, ..READ_WRITE };
+    let later = vfs.open(&user(9), opening(closed, reading)).await.unwrap().open;
+    assert_eq!(vfs.take_loss(closed, later), Err(FsError::Io));
+    assert_eq!(vfs.take_loss(closed, later), Ok(()));
 }
