@@ -80,3 +80,18 @@ fn the_entries_of_a_mode_become_that_mode_on_another_file() {
     assert!(entries(&ordinary.object()).iter().all(|ace| ace.allow));
     assert_ne!(rights(&Cred::user(OWNER, 1), &ordinary.object()) & right::WRITE_ACL, 0);
 }
+
+#[test]
+fn a_copy_of_the_posix_view_keeps_a_denied_user_out() {
+    let list = vec![
+        Ace::deny(Who::User(2), right::ALL),
+        Ace::deny(Who::Group(12), right::ALL),
+        Ace::allow(Who::Group(11), MODIFY),
+        Ace::allow(Who::Everyone, right::READ_DATA),
+    ];
+    let view = posix_acl(&with_entries(FileKind::File, list, 0).object(), PosixKind::Access);
+    let copy = Inode::plain(FileKind::File, 0o600);
+    let copy = copy.with(set_posix_acl(&copy.object(), PosixKind::Access, view.as_ref()));
+    let reads = |uid, gid| rights(&Cred::user(uid, gid), &copy.object()) & right::READ_DATA != 0;
+    assert_eq!([reads(2, 11), reads(3, 12), reads(3, 11), reads(3, 13)], [false, false, true, true]);
+}
