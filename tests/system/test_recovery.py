@@ -4,6 +4,7 @@ import json
 import os
 import random
 import shutil
+import signal
 import struct
 import subprocess
 import threading
@@ -334,6 +335,38 @@ class CopyOfTheOnlyVoter(RecoveryCase):
         self.create_filesystem(first, "later")
         wait_for("the recovery", lambda: status(self.nodes[1]).get("cluster", {}).get("recovery_unconfirmed"))
         self.assertNotIn("lost", first.plexus("filesystem", "list"))
+
+    @long_run("recovery")
+    def test_a_copy_that_has_outgrown_its_original_stops(self):
+        first = self.found("--nodes", 3)
+        self.join()
+        second = self.nodes[1]
+        wait_for("the other node", lambda: has_owner(second))
+        # After the changes that follow a join, the original changes no setting and does not restart.
+        time.sleep(10)
+        first.process.send_signal(signal.SIGSTOP)
+        copy(first.data, self.scratch / "copy")
+        first.process.send_signal(signal.SIGCONT)
+        self.create_filesystem(first, "lost")
+        # The other node learns of that within three seconds, and saves it.
+        time.sleep(6)
+        second.kill()
+        first.kill()
+        copy(self.scratch / "copy", first.data)
+        for run in range(6):
+            first.kill()
+            first.start()
+            for number in range(4):
+                self.create_filesystem(first, f"fork-{run}-{number}")
+        second.start()
+        self.assertEqual(first.process.wait(TIMEOUT_SECONDS), 1)
+        self.assertIn("plexusd accept-loss", first.refusal())
+        subprocess.run([*first.command(), "accept-loss"], capture_output=True, check=True)
+        for run in range(2):
+            first.kill()
+            first.start()
+            wait_for("the recovery", lambda: status(second).get("cluster", {}).get("recovery_unconfirmed"))
+            self.create_filesystem(second, f"later-{run}")
 
     @long_run("recovery")
     def test_a_copy_stops_if_only_a_node_that_it_does_not_know_is_up(self):

@@ -7,6 +7,7 @@
 //! proves that it is a copy, whatever it has written since. If no other voter is known, the file holds a recovery,
 //! which `plexusd accept-loss` puts in force. Otherwise the file is empty.
 
+pub(super) mod history;
 pub(super) mod notice;
 #[cfg(test)]
 mod tests;
@@ -32,7 +33,7 @@ use types::ShardId;
 
 const FILE: &str = "outdated";
 /// Much longer than a copy takes to become the owner, to compare its documents with a node's, and to stop.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When this node was first and last offered documents that lack one of its changes.
 #[derive(Default)]
@@ -43,11 +44,11 @@ impl Doubt {
     fn has_lasted(&self, now: Instant) -> bool {
         let mut offers = self.0.lock();
         let first = match *offers {
-            Some((first, last)) if now.duration_since(last) < PATIENCE => first,
+            Some((first, last)) if now.duration_since(last) < DOUBT_TIMEOUT => first,
             _ => now,
         };
         *offers = Some((first, now));
-        now.duration_since(first) >= PATIENCE
+        now.duration_since(first) >= DOUBT_TIMEOUT
     }
 }
 
@@ -178,7 +179,8 @@ fn lacks(later: &Snapshot, earlier: &Snapshot) -> bool {
     let is_contradicted = earlier.documents.iter().any(|(name, old)| {
         later.documents.get(name).is_none_or(|new| new.version <= earlier.revision && new != old)
     });
-    // A copy may have written those documents again, but these counters never fall.
+    // A majority, or a copy of an older release, records no tenure. It may have written those documents again, but
+    // these counters never fall.
     let epoch = |it: &Snapshot| it.record::<u32>(EPOCH_DOCUMENT).ok().flatten();
     let counters = |it: Topology| {
         let (map, voters) = it.layout.as_ref().map_or((0, 0), |it| (it.map.epoch, it.replacements));
@@ -189,6 +191,7 @@ fn lacks(later: &Snapshot, earlier: &Snapshot) -> bool {
         _ => false,
     };
     is_contradicted
+        || history::has_forked(later, earlier)
         || epoch(later) < epoch(earlier)
         || (later.documents.get(topology::DOCUMENT) != earlier.documents.get(topology::DOCUMENT)
             && has_fallen())

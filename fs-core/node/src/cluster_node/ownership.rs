@@ -5,6 +5,7 @@ mod storage;
 
 use super::claims::Registrar;
 use super::documents::{ControlStore, put_topology};
+use super::outdated::history;
 use super::owner_links::{Links, Phase, Service};
 use super::tenure_start::{self, Started};
 use super::wire::{DriveReport, NodeReport};
@@ -335,7 +336,12 @@ impl Ownership {
         }
         let (node, tenure, mut phase) = (&*self.node, &self.tenure, self.phase.subscribe());
         let asked = async { drop(phase.wait_for(|phase| *phase != Phase::Serving).await) };
-        let upkeep = async { tokio::join!(self.repair(), self.follow_voters()) };
+        let publishing = async {
+            if let Some(registrar) = &self.registrar {
+                history::publish_progress(node, &registrar.control).await;
+            }
+        };
+        let upkeep = async { tokio::join!(self.repair(), self.follow_voters(), publishing) };
         let regrouping = || {
             self.registrar
                 .as_ref()

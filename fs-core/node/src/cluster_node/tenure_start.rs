@@ -1,6 +1,7 @@
 //! The start of a group's tenure: its epoch, its links to the other owners, and the recovery of its shards.
 
 use super::claims::{Claim, Registrar};
+use super::outdated::history;
 use super::owner_links::Links;
 use super::{ClusterNode, NodeError, fitness, group_reports, groups, splits};
 use crate::lost_records;
@@ -46,6 +47,10 @@ pub(super) async fn start(
 ) -> Result<Started, NodeError> {
     let (generation, group, voter) = (tenure.generation(), tenure.group(), tenure.voter());
     let registrar = if group == 0 { Some(Arc::new(Registrar::open(node, tenure).await?)) } else { None };
+    let is_recorded = match &registrar {
+        Some(registrar) => history::record_tenure(node, &registrar.control).await?,
+        None => false,
+    };
     let mut table = groups::table(node);
     if table.generation != generation || pass_to_intended_owner(node, tenure, &table).await {
         return Err(make_way(tenure).await);
@@ -65,6 +70,10 @@ pub(super) async fn start(
     let rank = (tenure.anchor_term(), node.tenures.claims.fetch_add(1, Ordering::Relaxed));
     let epoch = links.claim(registrar.as_deref(), Claim { generation, group, voter, rank }).await?;
     owners.note_epoch(owners.own(), epoch);
+    // `keep_saved` pauses after it has saved the history, and an only voter that loses its log needs the epoch.
+    if is_recorded && let Err(error) = node.save(|_| {}).await {
+        tracing::warn!(%error, "cannot save the cluster's configuration on this node; will retry");
+    }
 
     if node.topology().groups.is_some() {
         let own = &table.groups[group].shards;

@@ -49,6 +49,61 @@ fn a_copy_lacks_the_later_changes_also_after_it_has_overtaken_them() {
     }
 }
 
+/// A tenure without an `id` is one of a release that records none.
+fn restarted(base: &Snapshot, id: Option<u64>) -> Snapshot {
+    let mut next = base.clone();
+    if let Some(id) = id {
+        next.set(history::DOCUMENT, history::extended(base, id).unwrap()).unwrap();
+    }
+    let epoch = base.record::<u32>(EPOCH_DOCUMENT).unwrap().unwrap_or(0);
+    with(&next, EPOCH_DOCUMENT, &encode(&(epoch + 1)), 1)
+}
+
+#[test]
+fn a_copy_that_has_passed_every_counter_has_another_history() {
+    let written = |base: &Snapshot| with(base, history::PROGRESS_DOCUMENT, &encode(&base.revision), 1);
+    for first in [None, Some(1)] {
+        let common = restarted(&Snapshot::default(), first);
+        let copy = (10..15).fold(common.clone(), |copy, id| written(&restarted(&copy, Some(id))));
+        assert!(!lacks(&copy, &common));
+        assert!(lacks(&copy, &restarted(&common, Some(2))), "the original has restarted");
+        assert!(lacks(&copy, &restarted(&common, None)), "with an older release");
+        assert!(lacks(&copy, &written(&common)), "the original has only changed files");
+    }
+}
+
+#[test]
+fn unrecorded_and_forgotten_tenures_prove_nothing() {
+    let count = history::TENURES_MAX as u64 - 3;
+    let tenures: Vec<(u64, u64)> = (1..=count).map(|revision| (revision, u64::MAX)).collect();
+    let base = Snapshot { revision: count, ..Snapshot::default() };
+    let mut states = vec![with(&base, history::DOCUMENT, &encode(&(tenures, 0_u64)), 1)];
+    for id in [Some(1), None, Some(2), Some(3), None, Some(4)] {
+        let next = restarted(states.last().unwrap(), id);
+        assert!(states.iter().all(|earlier| !lacks(&next, earlier)), "{id:?}");
+        states.push(next);
+    }
+    let last = states.last().unwrap();
+    let (kept, _) = last.record::<(Vec<(u64, u64)>, u64)>(history::DOCUMENT).unwrap().unwrap();
+    assert_eq!(kept.len() + 1, history::TENURES_MAX);
+    assert!(lacks(last, &restarted(&states[3], Some(9))), "a full history still shows a fork");
+}
+
+#[test]
+fn tenures_from_before_a_recovery_prove_nothing() {
+    let recovered = Snapshot { revision: control::recovery::REVISION_GAP + 5, ..Snapshot::default() };
+    let merged = Snapshot { revision: recovered.revision, ..restarted(&Snapshot::default(), Some(1)) };
+    let later = restarted(&merged, Some(2));
+    assert!(!lacks(&later, &recovered));
+    assert!(lacks(&restarted(&later, Some(3)), &restarted(&merged, Some(4))));
+}
+
+#[test]
+fn the_history_is_frozen() {
+    let first = restarted(&Snapshot::default(), Some(7));
+    assert_eq!(history::extended(&first, 8).unwrap(), b"\x01\x01\x01\x07\x08"[..]);
+}
+
 #[test]
 fn doubtful_documents_are_followed_only_if_their_sender_goes_on() {
     let (doubt, start) = (Doubt::default(), Instant::now());
