@@ -30,7 +30,7 @@ mod verify;
 mod workers;
 
 pub use open::DriveMap;
-pub use salvage::{DamagedStore, SALVAGED_MARK, damaged_stores};
+pub use salvage::{DOUBT_KEY, DamagedStore, SALVAGED_MARK, damaged_stores, keys_in_doubt};
 pub use scrub::StoreTable;
 pub use sealing::unencrypted_stores;
 pub use shard::{MARK_KEY, MapSnapshot, ShardMap};

@@ -7,11 +7,13 @@
 #![forbid(unsafe_code)]
 
 mod error;
+mod key_ranges;
 mod memory;
 mod reads;
 mod write_set;
 
 pub use error::{Locked, MapError};
+pub use key_ranges::{KeyRanges, key_after};
 pub use memory::MemoryMap;
 pub use reads::{Peek, RangeRead, Reads, Recorder};
 pub use write_set::{Change, Overlay, WriteSet};
@@ -61,6 +63,15 @@ pub trait OrderedMapMut: OrderedMap {
     fn delete(&mut self, key: &[u8]);
 }
 
+/// What a command can change, whatever it reads.
+pub struct Reach {
+    /// The slots in which it may write. It writes no [shared](Machine::is_shared) key.
+    pub slots: Vec<types::Slot>,
+    /// Whether it names its target by a number, and assigns no such number and no name. Lost records then cannot lead
+    /// it, or a later command, to another target.
+    pub has_fixed_target: bool,
+}
+
 /// A deterministic state machine: the same commands in the same order give the same map and the
 /// same replies, everywhere and always. No clock, no randomness, no I/O beyond the map.
 ///
@@ -97,6 +108,11 @@ pub trait Machine: Send + Sync + 'static {
     /// missing. They have no effect on the result.
     fn likely_reads(&self, _command: &Bytes) -> Vec<Vec<u8>> {
         Vec::new()
+    }
+
+    /// What `command` can change; `None` if that may be anything. The replay on a salvaged store asks this.
+    fn reach(&self, _command: &Bytes) -> Option<Reach> {
+        None
     }
 
     /// Whether a write of `key` counts against the limit on the keys of one command. The machine must bound the

@@ -10,6 +10,7 @@ mod guard;
 mod oldest_waiter;
 mod participant;
 mod pending;
+pub(crate) mod replay;
 pub(crate) mod salvage;
 pub mod split;
 mod stored;
@@ -184,7 +185,7 @@ impl Host {
             Kind::Record => {
                 let record = Record::decode(&command.bytes).map_err(|e| MapError::Broken(e.to_string()))?;
                 let answer = match record {
-                    Record::Prepare(prepare) => self.prepare(stored, prepare)?,
+                    Record::Prepare(prepare) => self.prepare(stored, prepare, true)?,
                     Record::Commit(commit) => self.commit(stored, commit)?,
                     Record::Resolve { tx } => self.resolve(stored, tx),
                     Record::Finish { tx, commit, floor } => self.finish(stored, tx, commit, floor),

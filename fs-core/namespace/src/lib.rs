@@ -26,6 +26,7 @@ mod outcome;
 mod permissions;
 pub mod queries;
 pub mod quotas;
+mod reach;
 pub mod records;
 pub mod recycle;
 pub mod repair;

@@ -237,6 +237,10 @@ impl Machine for Namespace {
         }
     }
 
+    fn reach(&self, command: &Bytes) -> Option<map::Reach> {
+        crate::reach::of(&Command::decode(command)?)
+    }
+
     fn is_counted(&self, key: &[u8]) -> bool {
         !snapshots::keys::is_of_copy(key)
             && !clones::keys::is_whiteout(key)

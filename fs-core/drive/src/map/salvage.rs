@@ -4,8 +4,11 @@
 //! are copied as they are stored, so an encrypted store needs no key.
 
 mod blocks;
+mod doubt;
 #[cfg(test)]
 mod tests;
+
+pub use doubt::{DOUBT_KEY, keys_in_doubt};
 
 use super::tables::name_of;
 use super::tree::{self, TABLES};
@@ -110,8 +113,8 @@ fn copy_records(dir: &Path, store: &ShardMap) -> io::Result<bool> {
     let listed = listed_tables(dir)?;
     // Without the list, a table may be missing, unfinished or obsolete.
     let has_lost = Cell::new(listed.is_none());
-    let paths = match listed {
-        Some(tables) => tables.into_iter().map(|(path, _)| path).collect(),
+    let paths: Vec<PathBuf> = match &listed {
+        Some(tables) => tables.iter().map(|(path, _)| path.clone()).collect(),
         None => children(&dir.join(TABLES))?,
     };
     let mut tables = Vec::new();
@@ -145,6 +148,8 @@ fn copy_records(dir: &Path, store: &ShardMap) -> io::Result<bool> {
     let has_lost = has_lost.get() || mark.is_empty();
     if has_lost {
         mark = [SALVAGED_MARK, mark.as_slice()].concat();
+        let listed = if listed.is_some() { listed } else { matching_list(dir)? };
+        changes.record(DOUBT_KEY, listed.as_deref().map(doubt::find).transpose()?);
     }
     store.commit(&changes, &mark).and_then(|()| store.persist()).map_err(io::Error::other)?;
     Ok(has_lost)
@@ -170,9 +175,31 @@ fn listed_tables(dir: &Path) -> io::Result<Option<Vec<(PathBuf, u128)>>> {
     if checksum(&path)? != Some(expected) {
         return Ok(None);
     }
-    let (section, list) = (blocks::section(&File::open(&path)?, b"tables"), fs::read(&path)?);
-    let tables = section.and_then(|at| parse_list(dir, list.get(usize::try_from(at.start).ok()?..)?));
+    let tables = read_list(dir, &path)?;
     tables.map(Some).ok_or_else(|| io::Error::other(format!("{} has an unknown format", path.display())))
+}
+
+/// A table list that names exactly the tables in `dir`, with their checksums. It needs no checksum of its own.
+fn matching_list(dir: &Path) -> io::Result<Option<Vec<(PathBuf, u128)>>> {
+    let mut present = Vec::new();
+    for path in children(&dir.join(TABLES))? {
+        let Some(sum) = checksum(&path)? else { return Ok(None) };
+        present.push((path, sum));
+    }
+    for path in children(dir)?.into_iter().filter(|path| path.is_file()) {
+        if let Some(tables) = unless_lost(read_list(dir, &path))?.flatten()
+            && tables.len() == present.len()
+            && present.iter().all(|table| tables.contains(table))
+        {
+            return Ok(Some(tables));
+        }
+    }
+    Ok(None)
+}
+
+fn read_list(dir: &Path, path: &Path) -> io::Result<Option<Vec<(PathBuf, u128)>>> {
+    let (section, list) = (blocks::section(&File::open(path)?, b"tables"), fs::read(path)?);
+    Ok(section.and_then(|at| parse_list(dir, list.get(usize::try_from(at.start).ok()?..)?)))
 }
 
 /// The list has levels, a level has runs, and a run has tables. Each of the three begins with its count.

@@ -24,12 +24,12 @@ const CLUSTER_VERSION_KEY: &[u8] = b"\0v";
 const MACHINE: u8 = 1;
 const KIND_AT: usize = 11;
 /// Sorts after every key.
-const END: &[u8] = &[0xff; 2];
+pub(super) const END: &[u8] = &[0xff; 2];
 /// Keys that one step of the conversion examines.
 const STEP_KEYS: usize = 1024;
 
 /// The prefix of the group that `key` belongs to, if it ends in a name (docs/formats/keys.md).
-fn group_of(key: &[u8]) -> Option<&[u8]> {
+pub(super) fn group_of(key: &[u8]) -> Option<&[u8]> {
     let mut at = KIND_AT;
     if key.first() != Some(&MACHINE) {
         return None;
@@ -49,7 +49,7 @@ fn group_of(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// The first key after all that begin with `prefix`.
-fn behind(prefix: &[u8]) -> Vec<u8> {
+pub(super) fn behind(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while end.pop_if(|last| *last == 0xff).is_some() {}
     match end.last_mut() {

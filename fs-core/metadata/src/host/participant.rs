@@ -52,6 +52,7 @@ impl Host {
         &mut self,
         map: &mut dyn OrderedMapMut,
         mut prepare: Prepare,
+        validates_reads: bool,
     ) -> Result<Answer, MapError> {
         let (tx, age) = (prepare.tx, prepare.age);
         if let Some(ended) = self.executors.ended(tx) {
@@ -86,7 +87,7 @@ impl Host {
         if is_new && self.pending.prepared.len() >= PREPARED_MAX {
             return Ok(Answer::Full);
         }
-        let whole = self.is_unchanged(&stored::OfMachine(map), &prepare)?;
+        let whole = !validates_reads || self.is_unchanged(&stored::OfMachine(map), &prepare)?;
         // Nothing fails from here on.
         oldest_waiter::passed(&mut self.oldest_waiter, map, age);
         let Prepare { round, coordinator, writes, .. } = prepare;

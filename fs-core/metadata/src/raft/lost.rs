@@ -4,18 +4,23 @@ use super::encode;
 use super::mark::{Mark as Marker, Progress};
 use super::types::{LogId, Membership, StoredMembership, Vote, log_id};
 use crate::error::stopped;
+use crate::host::replay::Replay;
 use crate::host::salvage::undecodable_keys;
 use crate::log_replicas::complete_mark;
 use crate::{LogReplica, MetadataError, ShardConfig, StoreReplica};
 use bytes::Bytes;
 use drive::log::{LogWrite, Mark};
-use drive::map::{DriveMap, SALVAGED_MARK};
-use map::WriteSet;
+use drive::map::{DOUBT_KEY, DriveMap, SALVAGED_MARK, ShardMap, keys_in_doubt};
+use map::{Overlay, WriteSet};
+use openraft::EntryPayload;
 use std::sync::Arc;
 use types::ShardId;
 
+/// The size of one read of the log.
+const READ_BYTES: usize = 1 << 20;
+
 /// Makes the salvaged stores of a single node's closed `shards` usable. A complete log rebuilds its store. Any other log
-/// is not replayed, since a command that meets a lost counter would give out an id again. The caller must skip the ids
+/// is replayed as far as the lost records allow. Skipped commands may have given out ids, so the caller must skip the ids
 /// before it serves. Repeating it changes nothing. Blocks on the disk.
 ///
 /// # Errors
@@ -35,15 +40,58 @@ pub fn adopt_salvaged_stores(shards: &[ShardConfig]) -> Result<(), MetadataError
             }
             tracing::error!(shard = config.id.0, "using a salvaged metadata store; run `plexus fsck`");
             map.rebuild_pages(&mark)?;
+            let mut changes = replay_tail(config, &map, known)?;
+            changes.record(DOUBT_KEY, None);
             let applied = Some(purged.max(last).max(known).unwrap_or(log_id(1, 0)));
             let voters = Membership::new_with_defaults(vec![[config.voter].into()], []);
             let progress = Progress { applied, membership: Arc::new(StoredMembership::new(applied, voters)) };
             let marker = Marker { incarnation: store.incarnation, is_whole: true, progress };
-            map.commit(&WriteSet::default(), &marker.encode()?)?;
+            map.commit(&changes, &marker.encode()?)?;
             map.persist()?;
         }
     }
     Ok(())
+}
+
+/// The changes of the entries after `known`, the mark of the salvaged store `map`. They are committed at once, so a crash
+/// repeats the whole replay. The shard's replay budget bounds them.
+fn replay_tail(
+    config: &ShardConfig,
+    map: &ShardMap,
+    known: Option<LogId>,
+) -> Result<WriteSet, MetadataError> {
+    let shard = config.id.0;
+    let (Some(known), Some(mut doubt), [replica]) = (known, keys_in_doubt(map)?, &config.log_replicas[..])
+    else {
+        tracing::error!(
+            shard,
+            "a salvaged store has lost its place in the log; changes only in the log are lost"
+        );
+        return Ok(WriteSet::default());
+    };
+    let mut undecodable = WriteSet::default();
+    for key in undecodable_keys(map)? {
+        doubt.insert(&key, &map::key_after(&key));
+        undecodable.record(&key, None);
+    }
+    let host = config.hosting().over(&Overlay::new(map, &mut undecodable))?;
+    let (mut replay, mut next) = (Replay::new(host, map, doubt), known.index + 1);
+    let end = replica.log.bounds().filter(|bounds| bounds.first <= next).map_or(0, |bounds| bounds.last + 1);
+    while next < end {
+        let records = replica.log.read(next, end, READ_BYTES)?;
+        if records.first().is_none_or(|record| record.index != next) {
+            break;
+        }
+        for record in records {
+            next = record.index + 1;
+            if let EntryPayload::Normal(batch) = encode::entry(record)?.payload {
+                batch.0.iter().try_for_each(|command| replay.apply(command))?;
+            }
+        }
+    }
+    let (entries, commands_in_doubt) = (next - known.index - 1, replay.affected);
+    tracing::warn!(shard, entries, commands_in_doubt, "replayed the log on a salvaged metadata store");
+    Ok(replay.changes)
 }
 
 /// The last entry that any of `replicas` has purged, and the last entry that any has.

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use types::{Cred, Name, XattrName};
+use types::{Cred, FileId, Name, XattrName};
 use vfs::*;
 
 const FILES: usize = 5;
@@ -402,13 +402,44 @@ fn the_only_store_is_salvaged_once_its_loss_is_accepted() {
         file
     });
     assert!(daemon.stop().unwrap().success());
+
+    // These changes are only in the log.
+    daemon.revive().unwrap();
+    let label = XattrName::new("user.label".to_owned()).unwrap();
+    let labelled = run(async {
+        let (vfs, dir) = attach(&data).await.unwrap();
+        let set = |file: FileId, text: &'static str| SetXattr {
+            file,
+            name: label.clone(),
+            value: text.as_bytes().to_vec().into(),
+            how: SetXattrHow::Either,
+        };
+        let early = make(&vfs, dir, "early").await.unwrap();
+        // This command reads the block that will be lost, so the replay cannot be exact from here on.
+        vfs.setxattr(&ctx, set(file, "large")).await.unwrap();
+        vfs.setxattr(&ctx, set(early, "early")).await.unwrap();
+        let late = make(&vfs, dir, "late").await.unwrap();
+        vfs.setxattr(&ctx, set(late, "late")).await.unwrap();
+        [("early", early), ("large", file), ("late", late)]
+    });
+    daemon.kill().unwrap();
     let table = largest_table(&data).1;
     flip(&table, fs::read(&table).unwrap().windows(32).position(|it| it == &large[..32]).unwrap() as u64);
     must_be_salvaged(&mut daemon, "may have lost records");
     daemon.kill().unwrap();
     daemon.revive().unwrap();
     run(async {
-        let (vfs, _) = attach(&data).await.unwrap();
+        let (vfs, dir) = attach(&data).await.unwrap();
+        let new = make(&vfs, dir, "new").await.unwrap();
+        for (text, file) in labelled {
+            assert_ne!(file, new);
+            let found = vfs.lookup(&ctx, Lookup { dir, name: Name::new(text.to_owned()).unwrap() }).await;
+            assert!(found.is_ok() || text == "late", "{text} is lost: {}", daemon.log());
+            if found.is_ok() {
+                let got = vfs.getxattr(&ctx, GetXattr { file, name: label.clone() }).await.unwrap();
+                assert_eq!(&got.value[..], text.as_bytes());
+            }
+        }
         for (name, value) in values {
             let get = GetXattr { file, name: XattrName::new(name.to_owned()).unwrap() };
             let is_there = vfs.getxattr(&ctx, get).await.is_ok_and(|got| got.value == value);

@@ -50,6 +50,16 @@ pub(super) fn records(file: File, has_lost: &Cell<bool>) -> impl Iterator<Item =
     std::iter::from_fn(next_block).flatten()
 }
 
+/// The range `from..to` of a table's keys, if the block of its properties is readable.
+pub(super) fn key_range(file: &File) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (_, handle) =
+        header_at(file, section(file, b"meta")?.start).filter(|it| it.0.block_type == BlockType::Meta)?;
+    let properties = read_block(file, handle, CompressionType::None)?;
+    let value =
+        |name: &[u8]| properties.iter().find(|it| *it.key.user_key == *name).map(|it| it.value.to_vec());
+    Some((value(b"key#min")?, map::key_after(&value(b"key#max")?)))
+}
+
 fn read_block(file: &File, handle: BlockHandle, compression: CompressionType) -> Option<Vec<InternalValue>> {
     let block = DataBlock::new(Block::from_file(file, handle, compression).ok()?);
     let parse =

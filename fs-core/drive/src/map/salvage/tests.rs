@@ -93,6 +93,27 @@ fn a_bad_data_block_costs_only_its_own_records() {
     assert_eq!(salvaged(|_, table| fs::remove_file(table).unwrap()).0.len(), usize::from(KEYS));
 }
 
+/// The keys in doubt after `damage`, of the store's keys and the next one.
+fn in_doubt(damage: impl FnOnce(&Path, &Path)) -> Option<Vec<u8>> {
+    let dir = tempfile::tempdir().unwrap();
+    let map_dir = dir.path().join("map");
+    let (tree, table) = filled(&map_dir);
+    damage(&tree, &table);
+    damaged_stores(&map_dir).unwrap()[0].salvage().unwrap();
+    let stores = DriveMap::open(&map_dir, &MapOptions::default()).unwrap();
+    let doubt = keys_in_doubt(&stores.newest(SHARD).unwrap().unwrap()).unwrap();
+    stores.release();
+    doubt.map(|doubt| (1..=KEYS + 1).filter(|key| doubt.contains(&[*key])).collect())
+}
+
+#[test]
+fn only_the_keys_that_a_lost_block_may_have_held_are_in_doubt() {
+    assert_eq!(in_doubt(|_, table| flip(table, block_of(table, 7) + 1000)), Some(vec![7, 8]));
+    assert_eq!(in_doubt(|_, table| flip(table, block_of(table, KEYS) + 1000)), Some(vec![KEYS]));
+    assert_eq!(in_doubt(|tree, _| flip(&tree.join(CURRENT_VERSION_FILE), 10)), Some(Vec::new()));
+    assert_eq!(in_doubt(|_, table| flip(table, 0)), None, "the mark is lost");
+}
+
 #[test]
 fn without_the_table_list_all_tables_are_read() {
     let doubtful = (Vec::<u8>::new(), b"\xffmark".to_vec());
