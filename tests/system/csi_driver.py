@@ -142,8 +142,8 @@ class Driver:
         self.call("NodePublishVolume", request | {8: pairs(self.parameters)})
         return target
 
-    def mount(self, volume: str, *flags: str) -> Path:
-        context = self.publish_contexts[volume] = self.attach(volume)
+    def mount(self, volume: str, *flags: str, access: Message = MANY) -> Path:
+        context = self.publish_contexts[volume] = self.attach(volume, access=access)
         request = {1: volume, 2: context, 3: self.directory / volume, 4: MANY | {2: {2: list(flags)}}}
         self.call("NodeStageVolume", request | {6: pairs(self.parameters)})
         return self.publish(volume)

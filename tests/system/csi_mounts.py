@@ -48,9 +48,9 @@ def check_size(case: unittest.TestCase, driver: Driver) -> None:
     driver.unmount(volume)
 
 
-def check_fencing(case: unittest.TestCase, driver: Driver) -> None:
-    volume = driver.create("fenced")
-    descriptor = os.open(driver.mount(volume) / "file", os.O_CREAT | os.O_WRONLY | os.O_SYNC)
+def check_fencing(case: unittest.TestCase, driver: Driver, name: str = "fenced") -> None:
+    volume = driver.create(name)
+    descriptor = os.open(driver.mount(volume, access=ONCE) / "file", os.O_CREAT | os.O_WRONLY | os.O_SYNC)
     os.write(descriptor, b"before")
     case.assertRaisesRegex(Refused, "^precondition", driver.attach, volume, OTHER_NODE, ONCE)
     case.assertRaisesRegex(Refused, "^precondition", driver.delete, volume)
@@ -82,6 +82,8 @@ class Nfs(unittest.TestCase):
             check_restart(self, driver, part)
         check_size(self, driver)
         check_fencing(self, driver)
+        driver.parameters["clients"] = "127.0.0.0/24"
+        check_fencing(self, driver, "network")
 
 
 if __name__ == "__main__":

@@ -98,6 +98,25 @@ class Volumes(DriverCase):
         write(driver.publish(volume) / "file", 1)
         driver.unmount(volume)
 
+    def test_a_single_writer_in_a_network_of_clients_has_its_own_export(self) -> None:
+        def exports() -> list[str]:
+            return [it["path"] for it in self.node.get("/v1/exports?tenant=acme")["exports"] if volume in it["path"]]
+
+        driver = self.driver
+        volume = driver.create("volume", protocol="nfs", address="127.0.0.1", clients="127.0.0.0/24")
+        # An older driver has attached every machine in this way, and its mount must go on.
+        self.assertEqual(driver.attach(volume), [])
+        first = decode(driver.attach(volume, access=ONCE)[0])[2].decode()
+        self.assertCountEqual(exports(), [f"/{volume}", f"/{first}:/{volume}"])
+        driver.detach(volume)
+        second = decode(driver.attach(volume, OTHER_NODE, ONCE)[0])[2].decode()
+        self.assertNotEqual(first, second)
+        driver.detach(volume)
+        self.assertEqual(exports(), [f"/{second}:/{volume}"])
+        driver.detach(volume, "")
+        driver.delete(volume)
+        self.assert_nothing_is_left()
+
     def test_snapshots_and_clones_outlive_their_volume(self) -> None:
         driver = self.driver
         volume = driver.create("origin")

@@ -13,6 +13,9 @@ use serde_json::json;
 use std::path::Path;
 use tonic::{Result, Status};
 
+/// The entry of the publish context that has the [`names::export_tag`], if the node has an export of its own.
+pub(crate) const EXPORT_TAG: &str = "export-tag";
+
 /// The directory of records that has a file for each attached node.
 pub(crate) fn directory(volume: &str) -> String {
     format!("nodes-{volume}")
@@ -68,9 +71,14 @@ pub(crate) async fn attach(
             .await?
             .ok_or_else(|| Status::aborted("the node was detached meanwhile"))?;
         sealing::seal(key_file, id, token)?
+    } else if access.single_node && !class.clients.is_empty() {
+        // Addresses do not tell these nodes apart. File handles do, because each names its export.
+        export(api, id, &names::own_export(id, name), &class.clients).await?;
+        Map::from([(EXPORT_TAG.to_owned(), names::export_tag(id, name))])
     } else {
         nodes.push(node.into());
-        export(api, id, class, &nodes).await?;
+        let clients = if class.clients.is_empty() { addresses(&nodes) } else { class.clients };
+        export(api, id, &format!("/{id}"), &clients).await?;
         Map::new()
     };
     Ok(ControllerPublishResponse { publish_context })
@@ -90,15 +98,23 @@ pub(crate) async fn detach(request: ControllerUnpublishRequest) -> Result<()> {
         .await?
         .into_iter()
         .partition(|it| name.is_empty() || node_name(it) == name);
-    if !class.fuse {
-        // The filesystem may have been deleted by hand.
-        found(export(api, id, class, &staying).await)?;
-    } else if name.is_empty() {
-        for node in &leaving {
-            revoke(api, id, node_name(node)).await?;
+    let detached: Vec<&str> =
+        if name.is_empty() { leaving.iter().map(|it| node_name(it)).collect() } else { vec![name] };
+    if class.fuse {
+        for name in detached {
+            revoke(api, id, name).await?;
         }
+    } else if class.clients.is_empty() {
+        // The filesystem may have been deleted by hand.
+        found(export(api, id, &format!("/{id}"), &addresses(&staying)).await)?;
     } else {
-        revoke(api, id, name).await?;
+        // First, because deleting the shared export briefly creates it, and the tenant may be at its limit.
+        delete_own_exports(api, id, &detached).await?;
+        if staying.is_empty() {
+            export(api, id, &format!("/{id}"), &[]).await?;
+            // The node of Plexus may have received them only with that change.
+            delete_own_exports(api, id, &detached).await?;
+        }
     }
     fence(api, id).await?;
     // Only now may another node become the single writer.
@@ -132,16 +148,23 @@ async fn new_token(api: &Api, volume: &str, node_name: &str) -> Result<String> {
     api.post("mount-tokens", body).await?["token"].as_str().map(str::to_owned).ok_or_else(|| lacks("token"))
 }
 
-async fn export(api: &Api, volume: &str, class: Class, nodes: &[String]) -> Result<()> {
-    let path = format!("/{volume}");
-    if nodes.is_empty() {
+async fn delete_own_exports(api: &Api, volume: &str, node_names: &[&str]) -> Result<()> {
+    for name in node_names {
+        api.delete(&format!("exports?path={}", names::own_export(volume, name))).await?;
+    }
+    Ok(())
+}
+
+fn addresses(nodes: &[String]) -> Vec<String> {
+    nodes.iter().filter_map(|it| Some(names::node(it)?.1.to_string())).collect()
+}
+
+/// Without `clients`, it deletes the export.
+async fn export(api: &Api, volume: &str, path: &str, clients: &[String]) -> Result<()> {
+    if clients.is_empty() {
         // A node of Plexus that has yet to receive the export would not delete it. A change makes it catch up.
         found(api.put("exports", json!({ "path": path, "filesystem": volume, "clients": [] })).await)?;
         return api.delete(&format!("exports?path={path}")).await;
-    }
-    let mut clients = class.clients;
-    if clients.is_empty() {
-        clients.extend(nodes.iter().filter_map(|it| Some(names::node(it)?.1.to_string())));
     }
     let body = json!({
         "path": path, "filesystem": volume, "clients": clients, "squash": "none", "ports": "privileged",

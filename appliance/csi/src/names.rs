@@ -58,3 +58,13 @@ pub(crate) fn node(id: &str) -> Option<(&str, IpAddr)> {
 pub(crate) fn mount_token(volume: &str, node_name: &str) -> String {
     format!("csi-{}", hash(&format!("{volume}@{node_name}")))
 }
+
+pub(crate) fn export_tag(volume: &str, node_name: &str) -> String {
+    hash(&format!("{volume}@{node_name}"))
+}
+
+/// The path of an export for one node. It has a colon because mounters of all releases, which an upgrade does not
+/// restart, mount and recognise only a source that ends in `:/VOLUME`.
+pub(crate) fn own_export(volume: &str, node_name: &str) -> String {
+    format!("/{}:/{volume}", export_tag(volume, node_name))
+}

@@ -6,7 +6,7 @@ use crate::class::Class;
 use crate::mounter::{self, Action, Request};
 use crate::mounts::{self, failed};
 use crate::wire::{NodePublishRequest, NodeStageRequest, PathRequest, VolumeStats, VolumeUsage};
-use crate::{names, sealing};
+use crate::{attachments, names, sealing};
 use rustix::mount::MountFlags;
 use std::path::PathBuf;
 use tonic::{Result, Status};
@@ -33,6 +33,10 @@ impl Node {
         let action = if fuse {
             let token = sealing::open(self.key_file.as_deref(), &volume, &request.publish_context)?;
             Action::Fuse { address, options, token }
+        } else if let Some(tag) = request.publish_context.get(attachments::EXPORT_TAG) {
+            hex::decode(tag).map_err(|_| Status::invalid_argument("the export's tag is not hexadecimal"))?;
+            // The mounter appends the rest of `names::own_export`.
+            Action::Nfs { address: format!("{address}:/{tag}"), options }
         } else {
             Action::Nfs { address, options }
         };
