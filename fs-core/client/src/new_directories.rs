@@ -2,14 +2,14 @@
 //!
 //! The mount records every name that it tries to add, and follows the directory's change attribute through the replies
 //! to its changes. A lease on attributes with that very value shows that there is no other name, and that the daemon
-//! will announce the next one.
+//! will announce the next one. A split directory reports no exact values, so there the mount counts its changes.
 
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{Attr, Cred, FileId, Leased, Name, SNAPSHOTS_NAME};
-use vfs::{DirChange, Reply, Target};
+use vfs::{DirChange, OpenReply, Reply, Target};
 
 /// Beyond this many directories, or names in all of them, the mount forgets all.
 const DIRECTORIES_MAX: usize = 1 << 12;
@@ -33,6 +33,8 @@ struct Directory {
     created: Instant,
     /// The change attribute, if only this mount has changed the directory.
     change: u64,
+    /// When a change was last counted. In older attributes, another client's change could pass for that one.
+    counted: Option<Instant>,
     leased_until: Instant,
 }
 
@@ -50,10 +52,14 @@ impl State {
         }
     }
 
-    fn follow(&mut self, dir: FileId, change: &DirChange) {
-        if let Some(dir) = self.dirs.get_mut(&dir).filter(|dir| change.atomic && dir.change == change.before)
-        {
+    /// Never adds more than the change has added, so that another client's change always leaves a difference.
+    fn follow(&mut self, dir: FileId, change: &DirChange, may_count: bool) {
+        let Some(dir) = self.dirs.get_mut(&dir) else { return };
+        if change.atomic && dir.change == change.before {
             dir.change = change.after;
+        } else if may_count && change.before < change.after {
+            // A change adds one in a part, and at least one elsewhere.
+            (dir.change, dir.counted) = (dir.change.saturating_add(1), Some(Instant::now()));
         }
     }
 }
@@ -81,7 +87,10 @@ impl NewDirectories {
         state.add_names(targets);
         let dirs =
             targets.iter().filter_map(|it| if let Target::Directory(dir) = it { Some(*dir) } else { None });
-        dirs.zip(changes.into_iter().flatten()).for_each(|(dir, change)| state.follow(dir, change));
+        // A rename may report one change twice, and an open may have changed nothing.
+        let may_count = !matches!(reply, Reply::Rename(_) | Reply::Open(OpenReply { created: false, .. }));
+        dirs.zip(changes.into_iter().flatten())
+            .for_each(|(dir, change)| state.follow(dir, change, may_count));
         if let Reply::Mkdir(made) = reply
             && made.attr.size == 0
             && made.attr.acl.is_none()
@@ -92,6 +101,7 @@ impl NewDirectories {
                 creator: cred.clone(),
                 created: now,
                 change: made.attr.change,
+                counted: None,
                 leased_until: now,
             };
             state.dirs.insert(made.attr.file, dir);
@@ -103,6 +113,7 @@ impl NewDirectories {
         if let Some(dir) = self.0.lock().dirs.get_mut(&attr.file)
             && dir.change == attr.change
             && dir.created <= asked
+            && dir.counted < Some(asked)
         {
             dir.leased_until = dir.leased_until.max(asked + ttl);
         }
@@ -119,5 +130,31 @@ impl NewDirectories {
         state.dirs.get(&dir).is_some_and(|dir| dir.creator == *cred && Instant::now() < dir.leased_until)
             && !state.names.contains(&Leased::missing(dir, name))
             && !VIRTUAL_NAMES.iter().any(|it| it.as_bytes() == name.as_bytes())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+    use rpc::example;
+    use types::{FsId, Mode};
+    use vfs::CreateReply;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_mounts_own_changes_of_a_split_directory_keep_its_names_known() {
+        let (dirs, cred, dir) = (NewDirectories::default(), Cred::root(), FileId::root(FsId(1)));
+        let attr = |change| Attr { change, size: 0, acl: None, mode: Mode(0o755), ..example::attr(dir) };
+        let made = CreateReply { attr: attr(1), dir: DirChange { before: 7, after: 8, atomic: false } };
+        dirs.changed(&cred, &[], &Reply::Mkdir(made.clone()));
+        let (earlier, name) = (Instant::now(), Name::new("missing").unwrap());
+        dirs.changed(&cred, &[Target::Directory(dir)], &Reply::Mknod(made));
+        tokio::time::advance(Duration::from_millis(1)).await;
+        for (asked, change, is_known) in
+            [(earlier, 2, false), (Instant::now(), 3, false), (Instant::now(), 2, true)]
+        {
+            dirs.leased(asked, &attr(change), Duration::from_secs(1));
+            assert_eq!(dirs.lacks(&cred, dir, &name), is_known, "{change}");
+        }
     }
 }

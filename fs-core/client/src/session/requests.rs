@@ -101,11 +101,6 @@ impl Shared {
                         // The name may have been removed since the file was created.
                         opened.trust = Duration::ZERO;
                     }
-                    if let Ok(reply) = &reply
-                        && self.is_default_mount()
-                    {
-                        self.new_dirs.changed(&ctx.cred, places, reply);
-                    }
                     match beside {
                         Some(Piggyback::Directory(folder, renamed)) => {
                             if let Some((name, attr)) = renamed.map(|renamed| *renamed) {
@@ -125,6 +120,13 @@ impl Shared {
                         Some(Piggyback::Written(turn)) => noting.written = turn,
                         Some(Piggyback::ExtendedLease) => noting.lasts = true,
                         Some(Piggyback::Outdated) | None => {}
+                    }
+                    // Attributes from before the change must be gone when it is counted.
+                    drop(changing);
+                    if let Ok(reply) = &reply
+                        && self.is_default_mount()
+                    {
+                        self.new_dirs.changed(&ctx.cred, places, reply);
                     }
                     return reply.map(|reply| (reply, noting));
                 }
