@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedRwLockReadGuard, RwLock, watch};
 use tokio::time::Instant;
 use types::{FileId, FsError};
-use vfs::{FsResult, OwnerId, OwnerMap};
+use vfs::{FsResult, OpenId, OwnerId, OwnerMap};
 
 /// Beyond this many inodes, a mount with a token forgets the owners of all. Each then costs one call again.
 const LOCATIONS_MAX: usize = 1 << 17;
@@ -55,6 +55,8 @@ pub(crate) struct Link {
     pub(crate) expiry: AtomicU64,
     /// Whether the latest connection accepts [`Call::CachesPages`]. Changes only under the recovery lock.
     pub(crate) notifies_changes: AtomicBool,
+    /// A forwarded open that the owner has confirmed on this connection. Set under the recovery lock.
+    pub(crate) confirmed_open: Mutex<Option<OpenId>>,
     /// Notified by each use, which resumes the link or keeps it from being suspended.
     pub(crate) wanted: Notify,
 }
@@ -290,6 +292,7 @@ impl Links {
             entry.member.iter().for_each(Member::close);
             entry.member = member.filter(|_| state.end.is_none()).ok_or_else(Instant::now);
             entry.is_suspended = false;
+            *entry.link.confirmed_open.lock() = None;
         });
     }
 

@@ -3,6 +3,8 @@
 //! That owner may have been replaced before the reply arrived, and the session may have recovered at its successor
 //! without the open. So the session asks the file's owner before it records the open, and opens the file again if
 //! necessary. The caller has not used the first open, so nothing is lost with it.
+//!
+//! A mount asks once for each connection: an owner that still has one open also has the later opens of that tenure.
 
 use super::{Backoff, Shared};
 use crate::connection::Address;
@@ -72,11 +74,22 @@ async fn confirm(
         return Ok(Some(guard));
     }
     drop(guard);
+    // The call also ties a head's client to its session, and a mount with a token sees encrypted IDs.
+    let asks_once = shared.head.is_none()
+        && client == shared.options.client()
+        && !matches!(shared.address, Address::Token(_));
     let mut pauses = Backoff::new();
     loop {
         let (owner, guard) = shared.links.enter(To::File(file)).await?;
+        let confirmed = *owner.link.confirmed_open.lock();
+        if asks_once && confirmed.is_some_and(|earlier| open.follows(earlier)) {
+            return Ok(Some(guard));
+        }
         match owner.member.call(Call::HasOpen { client, file, open }, Bytes::new(), None).await {
-            Ok((Answer::IsOurs(has_it), _)) => return Ok(has_it.then_some(guard)),
+            Ok((Answer::IsOurs(has_it), _)) => {
+                *owner.link.confirmed_open.lock() = (asks_once && has_it).then_some(open);
+                return Ok(has_it.then_some(guard));
+            }
             Err(FabricError::Closed | FabricError::TimedOut | FabricError::Busy) => drop(guard),
             _ => return Err(FsError::Io),
         }

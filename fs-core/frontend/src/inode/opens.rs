@@ -7,8 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use types::{FileId, FsError, FsId, RequestId};
 use vfs::{ClientId, OpenAccess, OpenId};
 
-/// An open's ID has its owner in the top byte, then twelve bits for the tenure, and a counter of this many bits.
-const COUNTER_BITS: u32 = 44;
 const TENURE_MASK: u64 = 0xfff;
 
 /// An open.
@@ -49,14 +47,14 @@ impl Opens {
     pub(crate) fn new(owners: &Owners, epoch: u32) -> Opens {
         // An ID can reach the wrong tenure by way of another owner, or of a head to which it was lent.
         let tenure = u64::from(epoch) % TENURE_MASK + 1;
-        let first = crate::owners::holds::first_id(owners.own()) | (tenure << COUNTER_BITS);
+        let first = crate::owners::holds::first_id(owners.own()) | (tenure << OpenId::COUNTER_BITS);
         Opens { next: AtomicU64::new(first + 1), table: Mutex::default(), forwarded: Mutex::default() }
     }
 
     /// Defers a request that names an open of a predecessor. Its client reclaims the open, and resends with the new ID.
     pub(crate) fn check_tenure(&self, id: OpenId) -> Result<(), FsError> {
         let own = OpenId(self.next.load(Ordering::Relaxed));
-        let tenure = |id: OpenId| (id.0 >> COUNTER_BITS) & TENURE_MASK;
+        let tenure = |id: OpenId| (id.0 >> OpenId::COUNTER_BITS) & TENURE_MASK;
         let is_former =
             vfs::owner_of_id(id.0) == vfs::owner_of_id(own.0) && ![0, tenure(own)].contains(&tenure(id));
         if is_former { Err(FsError::Delay) } else { Ok(()) }

@@ -10,6 +10,17 @@ use types::{Attr, FileId, Mode, Name, SetAttr};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct OpenId(pub u64);
 
+impl OpenId {
+    /// An owner's ID has the owner in the top byte, then twelve bits for the tenure, and a counter of this many bits.
+    pub const COUNTER_BITS: u32 = 44;
+
+    /// Whether the same tenure of an owner has given out this ID after `earlier`.
+    #[must_use]
+    pub fn follows(self, earlier: OpenId) -> bool {
+        self > earlier && (self.0 >> Self::COUNTER_BITS) == (earlier.0 >> Self::COUNTER_BITS)
+    }
+}
+
 /// What an open may do, or denies to others (NFSv4 share reservations).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct OpenAccess {
