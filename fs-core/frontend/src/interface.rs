@@ -44,6 +44,16 @@ async fn run<O: Operation>(
     result
 }
 
+/// Runs an open with [`CreateHow::Guarded`], for a caller that has recalled nothing of a file at that name.
+///
+/// # Errors
+/// Those of the open, and [`FsError::NotDone`] if an earlier attempt has created the file. Other clients may be using
+/// that file, so it is not opened.
+#[env::boxed]
+pub async fn open_new(frontend: &Frontend, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+    run(frontend, ctx, request, |this, ctx, request| Box::pin(ops::open_new(this, ctx, request))).await
+}
+
 macro_rules! implement {
     ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
         #[env::boxed]

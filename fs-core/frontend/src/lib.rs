@@ -59,6 +59,7 @@ pub use archive_restore::{ArchiveReader, ArchiveRestore, ArchivedRuns, ArrivalEr
 pub use data_plane::{AskRoom, DataPlane, placed, stripe_place};
 pub use encoding::{Compressed, Encodings};
 pub use inode::name_locks::{NameGuard, NameLocks};
+pub use interface::open_new;
 pub use maintenance::Unreferenced;
 pub use maintenance::{Background, Check, Checks, JobFailure, Maintenance, OnDrives, ScrubReport, Taken};
 pub use namespace::DirectoryParts;

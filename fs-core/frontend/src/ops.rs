@@ -69,7 +69,7 @@ pub(crate) use lookup::{find, has_entry, lookup, lookup_parent, resolve};
 pub(crate) use lookup_folded::{lookup_folded, lookup_path};
 pub(crate) use name_handle::name_handle;
 pub(crate) use note_read::note_read;
-pub(crate) use open::{open, reopen};
+pub(crate) use open::{open, open_new, reopen};
 pub(crate) use open_handle::{open_handle, stat_handle};
 pub(crate) use progress::query_progress;
 pub(crate) use put::put;

@@ -8,7 +8,7 @@ use metadata::Locking;
 use namespace::queries::route::{Route, route};
 use namespace::queries::{Answer, QueryError, inode};
 use namespace::{Action, Command, Create, DirChange, DirectoryParts, Outcome, Place, Reply};
-use types::{Attr, Cred, FileId, FsError, InodeId, Name};
+use types::{Attr, Cred, FileId, FsError, InodeId, Name, Time};
 use vfs::OwnerId;
 
 /// The change attributes of a command's directories, for those that are split and can be read without
@@ -34,6 +34,10 @@ impl Frontend {
             Some(owner) => Box::pin(crate::owners::holds::submit_at(self, owner, &command)).await?,
             None => self.submit(&command, again).await?,
         };
+        if let Ok(Reply::Created { attr, dir, created: true }) = &mut outcome {
+            // A new inode has the time of the command that created it.
+            dir.is_replayed = command.request.is_some() && attr.ctime != command.now;
+        }
         if let Ok(reply) = &mut outcome
             && route.places != [Place::Whole; 2]
         {
@@ -80,7 +84,7 @@ impl Frontend {
 
 /// The attributes of `dir`, if only the entries `changed` have changed since `known` was read. Also returns the
 /// parts that a later call can build on. Each shard is read once, so the caller must discard the result if the
-/// directory has changed meanwhile.
+/// directory has changed meanwhile. See [`inode::after_change`] for `created`.
 ///
 /// # Errors
 /// [`FsError::Stale`] if the directory is gone, and [`FsError::Delay`] if a shard cannot be read.
@@ -90,11 +94,12 @@ pub async fn directory_after_change(
     dir: FileId,
     known: &DirectoryParts,
     changed: &[Name],
+    created: Option<Time>,
 ) -> Result<(Attr, DirectoryParts), FsError> {
     // A removal may also add the recycle bin, to any part.
     let (none, has_bins) = (DirectoryParts::default(), fe.recycle_bins().apply_to(dir.fs));
     let known = if has_bins { &none } else { known };
-    let look = |map: &dyn OrderedMap| inode::after_change(map, dir, known, changed);
+    let look = |map: &dyn OrderedMap| inode::after_change(map, dir, known, changed, created);
     let (found, parts) = fe.unlocked(|| fe.query_each_shard(Locking::AllOthers(None), look)).await?;
     Ok((fe.with_dirty_data(inode::attr_of(dir, &found)), parts))
 }
@@ -160,7 +165,7 @@ fn of_whole(reply: &mut Reply, command: &Command, [before, after]: [Changes; 2],
         // The read omits what a transaction has not written yet; never report more than the true value. If
         // nothing changed, both values are equal: Linux uses that to tell whether an open created the file.
         let before = before[at].filter(|_| own > 0).unwrap_or(after).min(after.saturating_sub(own));
-        *change = DirChange { before, after, with_others };
+        *change = DirChange { before, after, with_others, ..*change };
     };
     match (reply, &command.action) {
         (Reply::Created { dir, .. } | Reply::Removed { dir, .. }, _) => whole(0, grown(dir), dir),

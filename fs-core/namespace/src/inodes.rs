@@ -223,7 +223,7 @@ impl Inode {
     }
 
     /// Entries of this directory, or part of one, changed.
-    fn modify_entries(&mut self, holder: InodeId, now: Time) -> DirChange {
+    pub(crate) fn modify_entries(&mut self, holder: InodeId, now: Time) -> DirChange {
         let before = self.change;
         self.modify(now);
         if let Body::Directory(Directory { split: Some(split), .. }) = &mut self.body {

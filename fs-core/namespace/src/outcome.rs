@@ -39,11 +39,14 @@ pub struct DirChange {
     /// Other changes may lie between the two. Never so of what a command says, which is of one part where a directory is split.
     #[serde(skip)]
     pub with_others: bool,
+    /// The reply to a create is that of an earlier attempt. Only the proposer sets this.
+    #[serde(skip)]
+    pub is_replayed: bool,
 }
 
 impl DirChange {
     pub(crate) fn new(before: u64, after: u64) -> DirChange {
-        DirChange { before, after, with_others: false }
+        DirChange { before, after, with_others: false, is_replayed: false }
     }
 }
 

@@ -187,6 +187,7 @@ impl Reader<'_> {
         dir: InodeId,
         known: &DirectoryParts,
         changed: &[Name],
+        created: Option<Time>,
     ) -> Step<(Inode, DirectoryParts)> {
         let base = self.inode(dir)?;
         if base.split().is_none() {
@@ -195,9 +196,18 @@ impl Reader<'_> {
         let key = &base.as_directory()?.hash_key;
         let stale: Vec<InodeId> =
             changed.iter().map(|name| Place::Part(part_at(natural(key, name))).of(dir)).collect();
-        let read = |id: InodeId| match known.0.iter().find(|part| part.0 == id && !stale.contains(&id)) {
-            Some(part) => Ok(part.clone()),
-            None => self.part(id).map(|part| (id, part)),
+        let grown = match changed.first().zip(created) {
+            Some((name, time)) => Some((self.place(dir, &base, name)?.of(dir), time)),
+            None => None,
+        };
+        let read = |id: InodeId| match (known.0.iter().find(|part| part.0 == id), grown) {
+            (Some((_, part)), Some((holder, time))) if holder == id => {
+                let mut part = Inode { size: part.size.saturating_add(1), ..part.clone() };
+                part.modify_entries(id, time);
+                Ok((id, part))
+            }
+            (Some(part), _) if !stale.contains(&id) => Ok(part.clone()),
+            _ => self.part(id).map(|part| (id, part)),
         };
         // As in `parts`, all are asked for before an error counts.
         let asked: Vec<Step<(InodeId, Inode)>> = parts_from(dir, 0).map(read).collect();

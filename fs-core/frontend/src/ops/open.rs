@@ -20,6 +20,20 @@ use types::{AccessMask, Cred, FileId, FileKind, FsError, Leased};
 use vfs::{CreateHow, Ctx, DirChange, Open, OpenAccess, OpenReply, OpenTarget, Reopen};
 
 pub(crate) async fn open(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<OpenReply, FsError> {
+    find_and_open(fe, ctx, request, false).await
+}
+
+/// See [`crate::open_new`].
+pub(crate) async fn open_new(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<OpenReply, FsError> {
+    find_and_open(fe, ctx, request, true).await
+}
+
+async fn find_and_open(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: Open,
+    only_new: bool,
+) -> Result<OpenReply, FsError> {
     if matches!(request.target, OpenTarget::File(_)) && request.create.is_some() {
         return Err(FsError::Invalid);
     }
@@ -34,7 +48,7 @@ pub(crate) async fn open(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<Open
         _ => None,
     };
     for _ in 0..TRIES {
-        let found = find(fe, &ctx, &request).await?;
+        let found = find(fe, &ctx, &request, only_new).await?;
         must_be_file(found.kind)?;
         let opened = match fe.holds.foreign(found.file) {
             Some(owner) => {
@@ -161,7 +175,7 @@ pub(crate) struct Found {
     created: bool,
 }
 
-async fn find(fe: &Frontend, ctx: &Ctx, request: &Open) -> Result<Found, FsError> {
+async fn find(fe: &Frontend, ctx: &Ctx, request: &Open, only_new: bool) -> Result<Found, FsError> {
     if ctx.again && request.create.is_none() && !request.truncate {
         return Err(FsError::NotDone);
     }
@@ -211,6 +225,7 @@ async fn find(fe: &Frontend, ctx: &Ctx, request: &Open) -> Result<Found, FsError
         return there_is().await.map_err(|_| FsError::NotDone);
     }
     match outcome? {
+        Reply::Created { dir, .. } if only_new && dir.is_replayed => Err(FsError::NotDone),
         Reply::Created { attr, dir, created } => {
             Ok(Found { file: attr.file, kind: attr.kind, dir: Some(change(dir)), created })
         }

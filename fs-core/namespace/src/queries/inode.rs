@@ -20,7 +20,8 @@ pub fn inode(map: &dyn OrderedMap, file: FileId) -> Answer<Inode> {
 }
 
 /// Like [`inode`], for a directory in which only the entries `changed` have changed since `known` was read. It
-/// reads only the parts that hold those names or are not known, and also returns all parts.
+/// reads only the parts that hold those names or are not known, and also returns all parts. If the only change
+/// is a file that was `created` at a known time, its part is computed instead.
 ///
 /// # Errors
 /// [`FsError::Stale`] when it is gone.
@@ -29,8 +30,9 @@ pub fn after_change(
     dir: FileId,
     known: &DirectoryParts,
     changed: &[Name],
+    created: Option<Time>,
 ) -> Answer<(Inode, DirectoryParts)> {
-    Ok(reader(map, dir.fs).whole_after(dir.ino, known, changed)?)
+    Ok(reader(map, dir.fs).whole_after(dir.ino, known, changed, created)?)
 }
 
 /// Like [`inode`], without the parts of a split directory. It reads one shard.

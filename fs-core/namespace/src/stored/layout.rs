@@ -389,8 +389,8 @@ enums! {
 
 impl Stored for DirChange {
     fn write(&self, out: &mut Vec<u8>) {
-        // `with_others` is never set in a command's reply.
-        let DirChange { before, after, with_others: _ } = self;
+        // The flags are never set in a command's reply.
+        let DirChange { before, after, with_others: _, is_replayed: _ } = self;
         (*before, *after).write(out);
     }
 

@@ -2,7 +2,7 @@
 //! recalled.
 
 use super::smb_leases::cache_use;
-use super::{Coherent, open_leases, page_caches, recycle, replacements};
+use super::{Coherent, new_files, open_leases, page_caches, recycle, replacements};
 use locking::{Ends, Need};
 use types::{Attr, ByteRange, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
 use vfs::*;
@@ -425,9 +425,16 @@ operations! {
             self.delegating.see(ctx, file, Need::Look).await?;
         }
         let size = request.size();
-        let mut alone = self.alone(ctx, request.effects()).await?;
-        let reply = alone.make(|| self.inner.open(ctx, request)).await?;
-        alone.replaced(ctx).await;
+        let created = new_files::open_exclusive(self, ctx, &request).await?;
+        let (reply, _alone) = match created {
+            Some(reply) => (reply, None),
+            None => {
+                let mut alone = self.alone(ctx, request.effects()).await?;
+                let reply = alone.make(|| self.inner.open(ctx, request)).await?;
+                alone.replaced(ctx).await;
+                (reply, Some(alone))
+            }
+        };
         self.page_caches.note_read(ctx.client, reply.attr.file);
         // A delegation may have been granted just before the open. This fails only when the owner stops.
         let _ = page_caches::end_write_behind(self, ctx, reply.attr.file).await;

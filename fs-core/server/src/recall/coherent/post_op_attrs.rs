@@ -3,6 +3,7 @@
 //! The attributes of a split directory are a sum over its 16 parts, most of them at other owners. The directory's
 //! owner caches the parts from one change to the next, and reads only those that hold the changed names. The lease
 //! table counts every change of the directory, so it shows whether another change has come in between.
+//! After an exclusive create, the new file shows how its part has changed, and no part is read.
 
 use super::Coherent;
 use frontend::{DirectoryParts, directory_after_change};
@@ -11,14 +12,32 @@ use parking_lot::Mutex;
 use rpc::callback::LEASE_TTL;
 use std::collections::HashMap;
 use tokio::time::Instant;
-use types::{Attr, FileId, Leased, Name};
+use types::{Attr, FileId, Leased, Name, Time};
 use vfs::{CacheUse, ClientId, Ctx, Effects, GetAttr, Target};
 
 /// Beyond this many split directories, the cache is cleared.
 const DIRECTORIES_MAX: usize = 256;
 
 #[derive(Default)]
-pub(super) struct PartsCache(Mutex<HashMap<FileId, CachedParts>>);
+pub(super) struct PartsCache {
+    parts: Mutex<HashMap<FileId, CachedParts>>,
+    /// The time of an exclusive create in each directory since [`PostOpAttrs::prepare`].
+    creates: Mutex<HashMap<FileId, Time>>,
+}
+
+impl PartsCache {
+    /// Records that the change of `dir` in progress has created `file`.
+    pub(super) fn note_create(&self, dir: FileId, file: &Attr) {
+        let mut creates = self.creates.lock();
+        if creates.len() >= DIRECTORIES_MAX {
+            creates.clear();
+        }
+        // Otherwise one of the two is no longer the time of the command.
+        if file.ctime == file.btime {
+            creates.insert(dir, file.ctime);
+        }
+    }
+}
 
 struct CachedParts {
     parts: DirectoryParts,
@@ -46,7 +65,8 @@ impl<'a> PostOpAttrs<'a> {
     #[must_use]
     pub fn prepare(coherent: &'a Coherent, effects: &Effects) -> Option<PostOpAttrs<'a>> {
         let dir = effects.directory?;
-        let cached = coherent.known_parts.0.lock().remove(&dir);
+        let cached = coherent.known_parts.parts.lock().remove(&dir);
+        coherent.known_parts.creates.lock().remove(&dir);
         // The one change that `read` allows for must be that of this request.
         let is_counted = effects.targets.iter().any(|it| matches!(it, Target::Directory(of) if *of == dir));
         let cached =
@@ -86,12 +106,13 @@ impl<'a> PostOpAttrs<'a> {
             }
             _ => (DirectoryParts::default(), Vec::new(), now + LEASE_TTL),
         };
-        let (attr, parts) = directory_after_change(frontend, dir, &known, &names).await.ok()?;
+        let created = coherent.known_parts.creates.lock().remove(&dir);
+        let (attr, parts) = directory_after_change(frontend, dir, &known, &names, created).await.ok()?;
         if changes_since(coherent, dir, mark) != Some(0) {
             return None;
         }
         if !parts.is_empty() {
-            let mut cache = coherent.known_parts.0.lock();
+            let mut cache = coherent.known_parts.parts.lock();
             if cache.len() >= DIRECTORIES_MAX {
                 cache.clear();
             }

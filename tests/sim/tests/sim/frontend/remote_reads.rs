@@ -1,11 +1,14 @@
 //! Counts the round trips to other owners' shards before the reply to a request.
 
-use crate::frontend::rig::{Rig, asking, attr, directory, file, name, root, unlink};
+use crate::frontend::rig::{BOTH, NONE, Rig, asking, attr, directory, file, name, root, unlink};
 use server::PostOpAttrs;
 use sim::weather::Weather;
 use std::time::Duration;
-use types::{Mode, RequestId, SetAttr};
-use vfs::{Find, FindReply, Link, Mknod, NodeKind, Operation, Rename, RenameHow, Rmdir, Vfs};
+use types::{FsError, Mode, RequestId, SetAttr};
+use vfs::{
+    Create, CreateHow, Find, FindReply, Link, Mknod, NodeKind, Open, OpenTarget, Operation, Rename,
+    RenameHow, Rmdir, Vfs,
+};
 
 #[tokio::test(start_paused = true)]
 async fn changes_of_names_read_little_from_other_owners() {
@@ -96,7 +99,7 @@ async fn a_lookup_reads_a_remote_part_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_create_in_a_large_directory_leaves_the_search_for_an_earlier_reply_to_its_part() {
+async fn a_create_in_a_large_directory_reads_nothing_from_other_owners() {
     let mut rig = Rig::for_owners(0, 4096, &Weather::default());
     rig.options.split_entries = 1024;
     let tenure = rig.start_owners(3).await;
@@ -120,6 +123,37 @@ async fn a_create_in_a_large_directory_leaves_the_search_for_an_earlier_reply_to
     for (channel, created) in (0..48).zip(files) {
         assert_eq!(create(channel).await, created, "a resent create gets its first reply");
     }
+
+    // Returns the reply, the reads of remote shards, and the other calls between owners.
+    let open = async |channel: u32, number: u32| {
+        let ctx = asking(RequestId { client: 8, channel, sequence: 1, step: 0 });
+        let target = OpenTarget::Entry { dir, name: name(&format!("h{number}")) };
+        let create = Some(Create { how: CreateHow::Guarded, mode: Mode(0o644), set: SetAttr::default() });
+        let (truncate, reclaim, for_execution) = (false, false, false);
+        let request = Open { target, access: BOTH, deny: NONE, create, truncate, reclaim, for_execution };
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let (reads, calls) = (rig.shards.far_calls(), tenure.file_calls());
+        let attrs = PostOpAttrs::prepare(&tenure.shared[0], &request.effects()).unwrap();
+        let reply = vfs.open(&ctx, request).await?;
+        let after = attrs.read(&ctx).await.unwrap().0;
+        let (reads, calls) = (rig.shards.far_calls() - reads, tenure.file_calls() - calls);
+        assert_eq!(after, attr(vfs, dir).await.unwrap(), "{number}");
+        Ok::<_, FsError>((reply, reads, calls))
+    };
+    let mut costs = Vec::new();
+    for number in 0..32 {
+        let (first, reads, calls) = open(number, number).await.unwrap();
+        let (resent, _, resent_calls) = open(number, number).await.unwrap();
+        assert!(resent.created && resent.attr.file == first.attr.file);
+        if tenure.owner_of(first.attr.file) != tenure.owner_of(dir) {
+            assert_eq!((calls, resent.open), (2, first.open), "the command and the open");
+            assert!(resent_calls > 3, "a resent create recalls its file");
+            costs.push(reads);
+        }
+    }
+    // A client's first opens and the expiry of the cached parts do read.
+    assert!(2 * costs.iter().filter(|reads| **reads == 0).count() > costs.len(), "{costs:?}");
+    assert_eq!(open(32, 0).await.err(), Some(FsError::Exists));
 }
 
 #[tokio::test(start_paused = true)]
