@@ -6,9 +6,11 @@
 //! - `walk`: lists and purges entries.
 //! - `space`: when entries must yield.
 //! - `readers`: which entries must not.
+//! - `relief`: what their purge frees.
 
 mod directory;
 mod readers;
+mod relief;
 mod space;
 mod walk;
 

@@ -198,7 +198,7 @@ impl BinSweeper {
         failures.pop().map_or(Ok(()), Err)
     }
 
-    /// What the purge of an entry would free; `None` if this shortage must not purge it.
+    /// What the purge of an entry would free by its attributes; `None` if this shortage must not purge it.
     fn gain(&self, shortage: Shortage, entry: &BinEntry) -> Option<u64> {
         let attr = &entry.attr;
         let is_linked = attr.kind != FileKind::Directory && attr.links > 1;
@@ -213,16 +213,33 @@ impl BinSweeper {
         }
     }
 
-    /// The next entry that `snapshot` does not have.
-    async fn next_unshared(&self, walk: &mut BinWalk, snapshot: Option<FsId>) -> FsResult<Option<BinEntry>> {
+    /// [`Self::gain`] without what `snapshot`, clones and the object tier hold.
+    async fn relief(
+        &self,
+        shortage: Shortage,
+        entry: &BinEntry,
+        snapshot: Option<FsId>,
+    ) -> FsResult<Option<u64>> {
+        let Some(gain) = self.gain(shortage, entry) else { return Ok(None) };
         let bins = self.files.recycle_bins();
-        while let Some(entry) = next_readable(walk, &mut Vec::new()).await? {
-            let Some(snapshot) = snapshot else { return Ok(Some(entry)) };
-            if !bins.is_in_snapshot(&entry, snapshot).await? {
-                return Ok(Some(entry));
+        let found = match shortage {
+            // A quota counts a file wherever its data are.
+            Shortage::Quota { .. } => Ok(Some(gain)),
+            Shortage::Metadata => {
+                bins.frees_metadata(entry, snapshot).await.map(|frees| frees.then_some(gain))
             }
+            Shortage::Data { .. } if entry.attr.links > 1 || entry.attr.flags.has(Flags::PROTECTING) => {
+                Ok(None)
+            }
+            Shortage::Data { .. } => {
+                bins.freed_bytes(entry, snapshot).await.map(|bytes| (bytes > 0).then_some(bytes))
+            }
+        };
+        match found {
+            // An entry that is gone or damaged does not end the pass.
+            Err(FsError::Stale | FsError::Io) => Ok(None),
+            found => found,
         }
-        Ok(None)
     }
 
     /// The directories from whose bins a client may be copying entries that this shortage would purge.
@@ -317,20 +334,18 @@ impl BinSweeper {
                 filesystems.push(fs);
             }
         }
-        let gain_of =
-            |entry: &BinEntry| self.gain(shortage, entry).filter(|_| !spared.contains(&entry.origin));
-        // Quotas do not count what only snapshots hold.
-        let snapshot_of = |fs: FsId| {
-            bins.newest_snapshot(fs, |it| Some(it) > ignored)
-                .filter(|_| !matches!(shortage, Shortage::Quota { .. }))
-        };
+        let snapshot_of = |fs: FsId| bins.newest_snapshot(fs, |it| Some(it) > ignored);
         let mut by_age = BTreeMap::<u64, u64>::new();
         for fs in filesystems.clone() {
             let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
             let snapshot = snapshot_of(fs);
-            while let Some(Some(entry)) = logged(self.next_unshared(&mut walk, snapshot).await) {
+            while let Some(Some(entry)) = logged(next_readable(&mut walk, &mut Vec::new()).await) {
+                if spared.contains(&entry.origin) {
+                    continue;
+                }
+                let Some(gain) = logged(self.relief(shortage, &entry, snapshot).await) else { break };
                 let sum = by_age.entry(age_class(now, entry.deleted)).or_default();
-                *sum = sum.saturating_add(gain_of(&entry).unwrap_or(0));
+                *sum = sum.saturating_add(gain.unwrap_or(0));
             }
         }
         if by_age.values().copied().fold(0, u64::saturating_add) < least {
@@ -348,10 +363,14 @@ impl BinSweeper {
             let mut failures = Vec::new();
             let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
             let snapshot = snapshot_of(fs);
-            while let Some(Some(entry)) = logged(self.next_unshared(&mut walk, snapshot).await) {
+            while let Some(Some(entry)) = logged(next_readable(&mut walk, &mut Vec::new()).await) {
                 let age = age_class(now, entry.deleted);
                 let is_due = age > youngest || (age == youngest && wanted > 0);
-                let Some(gain) = gain_of(&entry).filter(|_| is_due) else { continue };
+                if !is_due || spared.contains(&entry.origin) {
+                    continue;
+                }
+                let Some(gain) = logged(self.relief(shortage, &entry, snapshot).await) else { break };
+                let Some(gain) = gain else { continue };
                 let Some(is_purged) = logged(self.try_purge(&entry, &mut failures).await) else { break };
                 purged += u64::from(is_purged && !entry.is_bin);
                 let sum = gained.entry(fs).or_default();

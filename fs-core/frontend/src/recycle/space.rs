@@ -1,11 +1,10 @@
 //! Decides when the entries of recycle bins must yield their space.
 
-use super::{BinEntry, RecycleBins};
+use super::RecycleBins;
 use crate::{Room, Space};
-use namespace::queries::inode::inode;
 use namespace::quotas::records::Target;
 use std::sync::atomic::Ordering;
-use types::{FileId, FileKind, FsError, FsId};
+use types::{FsError, FsId};
 
 /// On small drives 5 % would be less than a few writes, so the threshold is this, or an eighth of them.
 const THRESHOLD_BYTES_MIN: u64 = 32 << 20;
@@ -113,20 +112,6 @@ impl RecycleBins<'_> {
         }
         pinned.remove(&(fs, holder));
         0
-    }
-
-    /// Whether a snapshot has an entry with the same content, so that its purge would free no space.
-    ///
-    /// # Errors
-    /// Any error from reading the metadata.
-    #[env::boxed]
-    pub async fn is_in_snapshot(&self, entry: &BinEntry, snapshot: FsId) -> Result<bool, FsError> {
-        let file = FileId { fs: snapshot, ..entry.attr.file };
-        match self.core.unlocked(|| self.core.query_across(|map| inode(map, file))).await {
-            Ok(kept) => Ok(kept.kind != FileKind::File || kept.content == entry.attr.content),
-            Err(FsError::Stale) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Records that a write has waited for space in vain. The remaining entries may all be in snapshots.

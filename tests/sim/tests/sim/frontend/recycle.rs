@@ -1,8 +1,14 @@
-//! Who reaches the entries of a recycle bin after a change above its directory.
+//! The recycle bin: who reaches its entries, what they keep, and which of them a shortage purges.
 
-use super::rig::{Real, Rig, file, name, root};
-use frontend::BinSettings;
-use types::{AccessMask, Cred, FileId, Mode, SetAttr};
+use super::rig::{Real, Rig, commit, file, name, root, truncate, write};
+use env::SeededRandom;
+use frontend::{BinSettings, TierJobKind, TierPolicy};
+use objects::Store;
+use server::{BinSweeper, Coherent};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use types::{AccessMask, Cred, FileId, Mode, SetAttr, StripeId};
 use vfs::audit::{Origin, Protocol};
 use vfs::{Access, Ctx, Lookup, Mkdir, Rename, RenameHow, Rmdir, SetAttrOf, Unlink, Vfs};
 
@@ -100,4 +106,67 @@ async fn an_entry_needs_the_permissions_that_were_above_it() {
         }
     }
     rig.audit().await;
+}
+
+async fn fill(real: &Real, file: FileId, offset: u64) {
+    write(real, file, offset, &vec![7; 1 << 17]).await.unwrap();
+    commit(real, file).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_drives_purge_only_entries_that_free_space() {
+    const TOTAL: usize = 8 << 20;
+    let mut rig = Rig::new(8192);
+    rig.fold_at_once();
+    rig.stripes = rig.stripes.clone().of_size(TOTAL as u64).holding_back(8192);
+    let (real, top) = rig.start().await;
+    let (bins, member) = (real.recycle_bins(), user(0, 0));
+    let cold = FileId::root(real.make_filesystem("cold", &SeededRandom::new(9)).await.unwrap());
+    for dir in [top, cold] {
+        bins.set(dir.fs, BinSettings { enabled: true, keep_seconds: 86_400 }).await.unwrap();
+    }
+    real.tier().object_stores().replace([("cold".to_owned(), Store::in_memory(Arc::default()))].into());
+    let policy = TierPolicy { store: "cold".into(), age_seconds: None, full_percent: 80, capacity: 1 << 40 };
+    real.tier().set_tier_policy(cold.fs, Some(policy)).await.unwrap();
+    fill(&real, file(&real, cold, "tiered").await, 0).await;
+    real.tier().start_tier_job(TierJobKind::Release, cold, String::new()).unwrap();
+    while real.tier().tier_jobs().iter().any(|job| job.result.is_none()) {
+        sleep(Duration::from_millis(50)).await;
+    }
+    real.unlink(&member, Unlink { dir: cold, name: name("tiered") }).await.unwrap();
+
+    for text in ["shared", "truncated", "grown"] {
+        fill(&real, file(&real, top, text).await, 0).await;
+    }
+    real.snapshots().create_snapshot(top.fs, "base", None, None).await.unwrap();
+    let clone = FileId::root(real.snapshots().clone_filesystem(top.fs, "base", "clone").await.unwrap());
+    real.snapshots().delete_snapshot(top.fs, "base").await.unwrap();
+    for dir in [top, clone] {
+        truncate(&real, walk(&real, &member, dir, "truncated").await.unwrap(), 1 << 16).await.unwrap();
+        fill(&real, walk(&real, &member, dir, "grown").await.unwrap(), 1 << 17).await;
+        fill(&real, file(&real, dir, "own").await, 0).await;
+        for text in ["shared", "truncated", "grown", "own"] {
+            real.unlink(&member, Unlink { dir, name: name(text) }).await.unwrap();
+        }
+    }
+
+    // No purge ends this shortage.
+    rig.stripes.plant(StripeId(u64::MAX), vec![0; TOTAL].into());
+    let files = Arc::new(real.clone());
+    let shared = Arc::new(Coherent::new(files.clone(), std::time::Instant::now()));
+    let sweeper = BinSweeper { files, shared };
+    sweeper.start();
+    sleep(Duration::from_secs(30)).await;
+    let shared = [("shared", false), ("truncated", true)];
+    for (dir, expected) in [(top, &shared[..]), (clone, &shared[..]), (cold, &[("tiered", true)][..])] {
+        let (mut entries, mut kept) = (bins.walk(dir.fs).await.unwrap(), Vec::new());
+        while let Some(entry) = entries.next_entry().await.unwrap() {
+            if !entry.is_bin {
+                kept.push((entry.name.to_string(), bins.frees_metadata(&entry, None).await.unwrap()));
+            }
+        }
+        let kept: Vec<_> = kept.iter().map(|(text, frees)| (text.as_str(), *frees)).collect();
+        assert_eq!(kept, expected, "{dir}");
+    }
 }
