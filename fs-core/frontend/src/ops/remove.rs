@@ -87,6 +87,7 @@ async fn remove(
             recycling,
             Some((_, Disposal::Keep { bin: None } | Disposal::KeepSealing { bin: None, .. }))
         );
+        let recycled_from = (purge.is_none() && recycling.is_some()).then_some(dir);
         let victim = Victim::hold(fe, (dir, &name), seen.as_ref()).await?;
         let (ino, keep) = (seen.as_ref().map_or(NO_INODE, |attr| attr.file.ino), victim.keeps(fe));
         let action = match recycling {
@@ -114,7 +115,13 @@ async fn remove(
                 // `.recycle-bin` may have appeared, so an NFS client must drop its negative entries.
                 dir.with_others |= may_make_bin;
                 victim.gone(fe, &removed).await;
-                return Ok(RemoveReply { dir: change(dir), gone: gone_directory(seen, &removed) });
+                let gone = gone_directory(seen, &removed);
+                if let (Some(parent), Some(attr)) = (recycled_from, &gone)
+                    && let Err(error) = Box::pin(fe.recycle_bins().keep_mtime(parent, &name, attr)).await
+                {
+                    tracing::debug!(%error, file = %attr.file, "a deleted directory loses its modification time");
+                }
+                return Ok(RemoveReply { dir: change(dir), gone });
             }
             Ok(reply) => return Err(unexpected(&reply)),
             Err(Failure::Moved) => {}

@@ -6,7 +6,9 @@ use map::OrderedMap;
 use namespace::queries::{Answer, directory, inode};
 use namespace::recycle::barriers::{self, Ascent, Barrier};
 use namespace::{Action, Exists, recycle};
-use types::{AccessMask, Attr, Cred, Feature, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME};
+use types::{
+    AccessMask, Attr, Cred, Feature, FileId, FsError, FsId, InodeId, Name, RECYCLE_BIN_NAME, SetAttr, SetTime,
+};
 use vfs::{Ctx, Open, OpenTarget};
 
 const DEPTH_MAX: usize = 65_536;
@@ -58,6 +60,21 @@ impl RecycleBins<'_> {
         let Some(bin) = self.bin_of(dir).await? else { return Ok(None) };
         let older = self.core.unlocked(|| self.core.query(|map| directory::named(map, bin, name))).await?;
         older.map(|(ino, _)| recycle::displaced_name(name, ino.0)).transpose()
+    }
+
+    /// Gives the modification time of the directory `removed`, which had `name` in `dir`, to the entry that stands
+    /// for it. The deletion's command does not, and its effect is part of the format.
+    pub(crate) async fn keep_mtime(self, dir: FileId, name: &Name, removed: &Attr) -> Result<(), FsError> {
+        let Some(bin) = self.bin_of(dir).await? else { return Ok(()) };
+        let look = |map: &dyn OrderedMap| -> Answer<Option<InodeId>> {
+            let Some((ino, heir)) = directory::named(map, bin, name)? else { return Ok(None) };
+            let is_heir = recycle::directory_of(map, FileId { ino, ..bin })? == Some(removed.file);
+            Ok((is_heir && heir.mtime != removed.mtime).then_some(ino))
+        };
+        let Some(ino) = self.core.unlocked(|| self.core.query(look)).await? else { return Ok(()) };
+        let set = SetAttr { mtime: Some(SetTime::At(removed.mtime)), ..SetAttr::default() };
+        let action = Action::SetAttr { ino, set, may_write: false, if_ctime: None };
+        self.core.propose_as(Cred::root(), dir.fs, action).await.map(drop)
     }
 
     /// The barriers above `dir`, and those above its subdirectories. They are not cached, since a deletion may follow

@@ -1,6 +1,6 @@
 //! The recycle bin: who reaches its entries, what they keep, and which of them a shortage purges.
 
-use super::rig::{Real, Rig, commit, file, name, root, truncate, write};
+use super::rig::{Real, Rig, attr, commit, file, name, root, truncate, write};
 use env::SeededRandom;
 use frontend::{BinSettings, TierJobKind, TierPolicy};
 use objects::Store;
@@ -169,4 +169,18 @@ async fn full_drives_purge_only_entries_that_free_space() {
         let kept: Vec<_> = kept.iter().map(|(text, frees)| (text.as_str(), *frees)).collect();
         assert_eq!(kept, expected, "{dir}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_directory_has_its_modification_time() {
+    let mut rig = Rig::new(4096);
+    let (real, top) = rig.start().await;
+    real.recycle_bins().set(top.fs, BinSettings { enabled: true, keep_seconds: 86_400 }).await.unwrap();
+    let (dir, member) = (mkdir(&real, top, "old", 0o777).await, user(0, 0));
+    let before = attr(&real, dir).await.unwrap().mtime;
+    sleep(Duration::from_secs(2)).await;
+    real.rmdir(&member, Rmdir { dir: top, name: name("old") }).await.unwrap();
+    rename(&real, &member, walk(&real, &member, top, ".recycle-bin").await.unwrap(), top, "old").await;
+    let restored = walk(&real, &member, top, "old").await.unwrap();
+    assert_eq!(attr(&real, restored).await.unwrap().mtime, before);
 }
