@@ -12,7 +12,7 @@ from harness import Case, form_cluster, long_run, wait_for, wait_for_cluster
 from test_synced_writes import commands
 
 MIB = 1 << 20
-# The caches that the harness configures, and the daemon itself as in docs/guide/planning.md.
+# The caches that the harness configures, and the daemon itself with a million files.
 MEMORY_MAX = (16 + 32 + 16 + 488) * MIB
 
 
