@@ -197,7 +197,12 @@ impl Trees {
 
     /// Makes the next [`Self::take_loss`] of `file` fail, also on a mount that buffers no trees.
     pub(crate) fn mark_loss(&self, file: FileId, error: FsError) {
-        self.state.lock().losses.mark(file, error);
+        self.state.lock().losses.mark(file, Some(error));
+    }
+
+    /// Undoes [`Self::mark_loss`] for a file that has been truncated to nothing.
+    pub(crate) fn clear_loss(&self, file: FileId) {
+        self.state.lock().losses.mark(file, None);
     }
 
     /// Fails once after a change of `file` has been lost.

@@ -57,6 +57,9 @@ impl Shared {
         let file = reply.attr.file;
         if let Some(offset) = size.filter(|_| !reply.created) {
             self.retained.cut(file, ByteRange { offset, end: u64::MAX });
+            if offset == 0 {
+                self.trees.clear_loss(file);
+            }
         }
         let there = Some(reply.open);
         let (client, is_lost, loss) = (ctx.client, false, None);

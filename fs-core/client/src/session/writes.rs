@@ -79,6 +79,9 @@ impl Shared {
         let _alone = gate.write().await;
         let (reply, _noting) = self.change(ctx, request).await?;
         self.retained.cut(file, gone);
+        if gone == ByteRange::ALL {
+            self.trees.clear_loss(file);
+        }
         Ok(reply)
     }
 

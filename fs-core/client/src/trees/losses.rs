@@ -60,6 +60,8 @@ impl Marks {
 pub(super) struct Losses {
     /// The files with lost changes and all directories of their trees, until an fsync(2) of each has reported it.
     inodes: Marks,
+    /// The files outside any tree that have lost writes after their close. Only fsync(2) reports these.
+    closed: Marks,
     /// The roots of those trees, by directory entry. When this is full, their parents are marked instead.
     roots: HashMap<(FileId, Name), FileId>,
     /// Whether no call has failed since the latest loss.
@@ -90,9 +92,9 @@ impl Losses {
         self.is_unreported = true;
     }
 
-    /// Marks a file outside any tree.
-    pub(super) fn mark(&mut self, file: FileId, error: FsError) {
-        self.inodes.set(file, Some(error));
+    /// Sets or clears the mark of a file outside any tree.
+    pub(super) fn mark(&mut self, file: FileId, mark: Option<FsError>) {
+        self.closed.set(file, mark);
     }
 
     /// Differs after each loss.
@@ -106,7 +108,9 @@ impl Losses {
 
     /// For fsync(2).
     pub(super) fn take(&mut self, file: FileId) -> FsResult<()> {
-        let Some(error) = self.inodes.get(file) else { return Ok(()) };
+        let closed = self.closed.get(file);
+        self.closed.set(file, None);
+        let Some(error) = self.inodes.get(file) else { return closed.map_or(Ok(()), Err) };
         self.inodes.set(file, None);
         self.is_unreported = false;
         Err(error)
@@ -170,6 +174,19 @@ mod tests {
             assert!(losses.inodes.exact.len() <= INODES_MAX);
         }
         assert!((end + 1..end + 1000).all(|number| !losses.is_marked(file(number))));
+    }
+
+    #[test]
+    fn a_mark_outside_a_tree_fails_only_fsync() {
+        let mut losses = Losses::default();
+        losses.add((None, file(2)), std::iter::empty(), FsError::NoSpace);
+        losses.mark(file(3), Some(FsError::Io));
+        let (from_name, to_name, how) = (name(3), name(0), RenameHow::Replace);
+        let rename = Request::Rename(Rename { from_dir: file(1), from_name, to_dir: file(1), to_name, how });
+        let before = losses.latest();
+        assert_eq!(losses.admit((&rename, &[][..]), &[file(3)], before), Ok(()));
+        assert_eq!((losses.take(file(3)), losses.take(file(3))), (Err(FsError::Io), Ok(())));
+        assert!(losses.is_unreported, "the loss of the tree is yet to be reported");
     }
 
     #[test]
