@@ -425,21 +425,26 @@ class Failures(BufferedCase):
 
     def test_a_refused_batch_is_reported(self):
         daemon = self.daemon(size="512M")
-        top = self.buffered(daemon)
-        tree = self.tree([daemon], top)
+        top, other = self.buffered(daemon), self.fuse(daemon)
         (top / "good").write_bytes(b"good")
+        tree = self.tree([daemon], top)
         (tree / "sub").mkdir()
         (tree / "sub/new").touch()
-        daemon.plexus("quota", "set", "default", "--bytes", "100K")
-        quotas(daemon)
-        with self.assertRaises(OSError) as caught:
-            with open(tree / "sub/new", "ab") as file:
-                file.write(bytes(900_000))
-            (tree / "sub/new").rename(top / "good")
-        self.assertIn(caught.exception.errno, [errno.EDQUOT, errno.EIO])
-        self.assertEqual((top / "good").read_bytes(), b"good")
-        # On a slow machine the tree may have ended, so that the write itself has failed.
-        if counter(daemon, "write_behind_refused"):
+        sync(tree)
+        with open(tree / "sub/new", "ab") as file:
+            file.write(b"new")
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            # This waits until the recall of the tree expires.
+            arrived = (other / tree.name / "sub/new").read_bytes()
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+        # On a slow machine the batch may have been sent before the mount stopped.
+        if not arrived:
+            with self.assertRaises(OSError) as caught:
+                (tree / "sub/new").rename(top / "good")
+            self.assertEqual(caught.exception.errno, errno.EIO)
+            self.assertEqual((top / "good").read_bytes(), b"good")
             self.assertRaises(OSError, (tree / "sub/new").rename, top / "good")
             self.assertRaises(OSError, tree.rename, top / "renamed")
             self.assertRaises(OSError, sync, tree)

@@ -218,8 +218,8 @@ impl Quotas<'_> {
         if need.is_empty() {
             return Ok(None);
         }
-        if let Action::Batch { root, .. } = command.action
-            && let Some(mut drawn) = self.draw_credit(FileId { fs: command.fs, ino: root }, &mut need)
+        if let Action::Batch { root, steps } = &command.action
+            && let Some(mut drawn) = self.draw_credit(FileId { fs: command.fs, ino: *root }, steps, &mut need)
         {
             drawn.merge(self.reserve_quota(need).await?);
             return Ok(Some(drawn));

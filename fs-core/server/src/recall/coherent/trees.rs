@@ -24,7 +24,7 @@ use vfs::*;
 
 /// Batches of one client in progress. A mount sends one at a time, and again after losing its connection.
 const BATCHES_MAX: usize = 4;
-/// How often a tree under a quota is checked for its end, and for requests that need its credit.
+/// How often a tree is checked for its end, and for requests that need its credit.
 const CREDIT_POLL: Duration = Duration::from_millis(100);
 
 /// The replay record that holds a tree's reservation: a client and one of its channels.

@@ -411,6 +411,32 @@ async fn a_tree_under_a_quota_survives_a_fail_over_and_a_lower_limit() {
 }
 
 #[tokio::test]
+async fn a_new_quota_admits_what_a_tree_has_buffered() {
+    let (cluster, link, ctx) = (Cluster::start().await, watch::Sender::new(Link::Up), user(0));
+    let (fs, hard) = (cluster.root.fs, QuotaLimit { hard: Some(1), soft: None });
+    let limits = QuotaLimits { files: hard, ..QuotaLimits::default() };
+    let vfs = connect(&cluster, &link).await;
+    vfs.buffer_metadata().await.unwrap();
+    let root = delegated(&vfs, &ctx, cluster.root).await;
+    cluster.files().quotas().set_quota(fs, QuotaTarget::Filesystem, limits).await.unwrap();
+    let is_counted = async || !cluster.files().quotas().list(fs, None).await.unwrap().counting;
+    eventually("the files are counted", is_counted).await;
+    let mut acknowledged = Vec::new();
+    for text in ["a", "b", "c"] {
+        // On a slow machine the tree has ended, and the quota refuses the call itself.
+        match vfs.mkdir(&ctx, making(root, text)).await {
+            Ok(_) => acknowledged.push(text),
+            Err(error) => assert_eq!(error, FsError::QuotaExceeded),
+        }
+    }
+    vfs.flush().await.unwrap();
+    for text in acknowledged {
+        cluster.files().lookup(&ctx, Lookup { dir: root, name: name(text) }).await.unwrap();
+    }
+    assert_eq!(vfs.mkdir(&ctx, making(root, "d")).await.err(), Some(FsError::QuotaExceeded));
+}
+
+#[tokio::test]
 async fn the_directory_of_a_token_is_buffered_over_a_fail_over() {
     let mut cluster = Cluster::of_three_owners().await;
     let dir = cluster.directory(cluster.root, "shared").await;
