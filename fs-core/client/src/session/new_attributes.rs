@@ -72,7 +72,6 @@ async fn with_flush(
         .next(file, last)
         .filter(|run| run.number == last && run.data.len() < IO_BYTES_MAX)
         .ok_or(APART)?;
-    shared.make_room(file, run.data.len() as u64).await.or(Err(APART))?;
     let gate = shared.retained.gate(file);
     let _together = gate.read().await;
     let _in_flight =

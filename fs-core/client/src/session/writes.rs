@@ -89,6 +89,9 @@ impl Shared {
         if self.is_revoked() {
             return Err(FsError::AccessDenied);
         }
+        // A flush waits for no commit, because the delegation may be recalled and expire meanwhile. So it can exceed
+        // the limit by what was buffered, and the next writer waits instead.
+        self.make_room(request.file, 0).await?;
         loop {
             match self.behind.keep(ctx, &request)? {
                 KeptBehind::Yes(reply) => return Ok(reply),
@@ -108,10 +111,8 @@ impl Shared {
     /// Sends a write to the daemon. `late`: the mount has already acknowledged it.
     pub(crate) async fn write_now(&self, ctx: &Ctx, request: Write, late: bool) -> FsResult<WriteReply> {
         let file = request.file;
-        match self.make_room(file, request.data.len() as u64).await {
-            // The write is already acknowledged; a failed commit of another file is no reason to lose it.
-            Err(error) if late => tracing::warn!(%error, %file, "retained writes exceed their limit"),
-            made => made?,
+        if !late {
+            self.make_room(file, request.data.len() as u64).await?;
         }
         let gate = self.retained.gate(file);
         let _together = gate.read().await;
@@ -146,7 +147,7 @@ impl Shared {
     }
 
     /// Commits files of the owner of `written` until `bytes` more can be retained.
-    pub(super) async fn make_room(&self, written: FileId, bytes: u64) -> FsResult<()> {
+    async fn make_room(&self, written: FileId, bytes: u64) -> FsResult<()> {
         let (max, owner) = (self.options.retained_bytes, self.links.owner_of(To::File(written)));
         let limits = (max, max / self.links.count() as u64);
         let is_near = |file| self.links.owner_of(To::File(file)) == owner;

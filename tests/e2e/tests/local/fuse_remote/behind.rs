@@ -80,6 +80,30 @@ async fn others_see_what_is_written_behind_and_leave_it_so_until_they_change_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_flush_waits_for_no_commit_but_the_next_writer_does() {
+    static DATA: [u8; 2000] = [1; 2000];
+    for writes_again in [false, true] {
+        let (daemon, commit_after) = (Daemon::start(), Duration::from_secs(3600));
+        let options = ClientOptions { retained_bytes: 3000, commit_after, ..ClientOptions::new(1) };
+        let one = VfsClient::connect(daemon.address(), options).await.unwrap();
+        one.listen(|_| async {});
+        let (two, root) = (listening(&daemon, 2).await, daemon.model.root());
+        let (older, opened) = (create(&one, root, "older").await, create(&one, root, "f").await);
+        write(&one, &older, WriteOffset::At(0), &DATA).await;
+        let written = append_behind(&daemon, &one, &opened).await;
+        write(&one, &opened, WriteOffset::End, &DATA).await;
+        assert_eq!(size(&two, 2, opened.attr.file).await, written + DATA.len());
+        if writes_again {
+            write(&one, &opened, WriteOffset::End, b"x").await;
+        }
+        // Only committed data outlast this.
+        daemon.model.restart();
+        daemon.model.end_grace();
+        assert_eq!(at_the_daemon(&daemon, older.attr.file).await == DATA, writes_again);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_written_behind_comes_by_itself_and_with_the_close() {
     let daemon = Daemon::start();
     let one = listening(&daemon, 1).await;
