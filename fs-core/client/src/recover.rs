@@ -177,15 +177,17 @@ pub(crate) async fn opens(Recovery { shared, client, scope, .. }: Recovery<'_>) 
     Ok(())
 }
 
-/// Reclaims an open without access to a closed file, which admits a replay if the file has left the token's directory.
+/// Reclaims an open with the file's proof. Any open admits a replay to a file that has left the token's directory, and
+/// one with `write` also stands in for permissions.
 async fn open_for_replay(
     shared: &Shared,
     client: &Member,
     file: FileId,
+    write: bool,
 ) -> Result<Option<OpenId>, FabricError> {
     let request = Open {
         target: OpenTarget::File(file),
-        access: OpenAccess::default(),
+        access: OpenAccess { read: false, write },
         deny: OpenAccess::default(),
         create: None,
         truncate: false,
@@ -197,7 +199,7 @@ async fn open_for_replay(
         // The file was removed.
         Ok(_) | Err(FsError::Stale) => None,
         Err(error) => {
-            tracing::error!(%error, %file, "written data is lost: the file has left the token's directory");
+            tracing::error!(%error, %file, "written data is lost: the token no longer admits the file");
             shared.lose_data(file);
             None
         }
@@ -284,28 +286,34 @@ pub(crate) async fn data(Recovery { shared, client, scope, .. }: Recovery<'_>) -
         if !scope.has(file) {
             continue;
         }
-        let has_proof = shared.proofs.of(file).is_some();
-        if replay(shared, client, file, begun, has_proof).await? {
-            continue;
+        let mut held = Vec::new();
+        let mut refusal = replay(shared, client, (file, None), begun, shared.proofs.has(file)).await?;
+        // First without access, which conflicts with no share mode.
+        if refusal == Some(FsError::Stale) {
+            held.extend(open_for_replay(shared, client, file, false).await?);
+            refusal = replay(shared, client, (file, None), begun, !held.is_empty()).await?;
         }
-        let held = open_for_replay(shared, client, file).await?;
-        replay(shared, client, file, begun, false).await?;
-        if let Some(open) = held {
+        if refusal.is_some() {
+            let open = open_for_replay(shared, client, file, true).await?;
+            held.extend(open);
+            replay(shared, client, (file, open), begun, false).await?;
+        }
+        for open in held {
             close(client, shared.options.client(), open).await?;
         }
     }
     Ok(())
 }
 
-/// Replays the retained writes of one file. With `stops_if_stale`, a stale file keeps its writes, and the result is
-/// `false`.
+/// Replays the retained writes of one file. With `may_retry`, a refusal that a proof can overcome is returned, and the
+/// file keeps its writes.
 async fn replay(
     shared: &Shared,
     client: &Member,
-    file: FileId,
+    (file, open): (FileId, Option<OpenId>),
     begun: Instant,
-    stops_if_stale: bool,
-) -> Result<bool, FabricError> {
+    may_retry: bool,
+) -> Result<Option<FsError>, FabricError> {
     discard_replaced(shared, client, file).await?;
     let root = shared.options.client();
     let is_pinned = shared.retained.is_mtime_pinned(file);
@@ -313,13 +321,15 @@ async fn replay(
     let stored = if is_pinned || seen.is_some() { attr_of(client, root, file).await? } else { None };
     shared.retained.flatten(file);
     for (place, kept) in shared.retained.of(file) {
-        match ask_for_all(client, restoring(root), again(file, &kept)).await? {
+        match ask_for_all(client, restoring(root), again(file, open, &kept)).await? {
             (Ok(Reply::Write(reply)), Some(Piggyback::Written(turn)))
                 if reply.durability == Durability::Unstable =>
             {
                 shared.retained.renewed(file, place, reply.verifier, turn);
             }
-            (Err(FsError::Stale), _) if stops_if_stale => return Ok(false),
+            (Err(error @ (FsError::Stale | FsError::AccessDenied)), _) if may_retry => {
+                return Ok(Some(error));
+            }
             // The write is durable, or the file was removed and its data is no longer needed.
             (Ok(Reply::Write(_)) | Err(FsError::Stale), _) => shared.retained.drop_all(file, &[place]),
             // The file has been put under retention since, which made the write durable.
@@ -333,7 +343,7 @@ async fn replay(
             }
         }
     }
-    let Some(stored) = stored else { return Ok(true) };
+    let Some(stored) = stored else { return Ok(None) };
     // If the replay has modified the file, it gets back the time that was set or seen.
     if attr_of(client, root, file).await?.is_none_or(|now| now.mtime != stored.mtime) {
         let mtime = seen.max(Some(stored.mtime)).map(SetTime::At);
@@ -343,5 +353,5 @@ async fn replay(
             tracing::warn!(%error, %file, "a modification time did not survive the restart");
         }
     }
-    Ok(true)
+    Ok(None)
 }

@@ -34,10 +34,26 @@ pub fn introduced(answer: &wire::Answer) -> Vec<FileId> {
 }
 
 /// An owner's signature that a mount has opened a file. With it, the mount can reclaim an open after a fail-over
-/// although the file has left the token's directory.
+/// although the file has left the token's directory, or its permissions have changed. The two lowest bits are the
+/// [`access_bits`] of the open.
 ///
 /// It is sent in little-endian order: at the end of the payload of the reply to an open, and as the payload of a reclaim.
 pub type OpenProof = u128;
+
+/// The bits of an [`OpenProof`] that state the access.
+pub const ACCESS_MASK: OpenProof = 3;
+
+/// The form of `access` in an [`OpenProof`].
+#[must_use]
+pub fn access_bits(access: vfs::OpenAccess) -> OpenProof {
+    OpenProof::from(access.read) | (OpenProof::from(access.write) << 1)
+}
+
+/// Whether `proof` is for an open with at least this access.
+#[must_use]
+pub fn covers(proof: OpenProof, access: vfs::OpenAccess) -> bool {
+    access_bits(access) & !proof == 0
+}
 
 /// The payload of [`wire::Call::Revision`] from a client that keeps [`OpenProof`]s. Release 0.12 ignores it.
 pub const KEEPS_PROOFS: &[u8] = b"proofs";

@@ -335,7 +335,7 @@ impl Gate {
             ctx.in_flight = Some(self.fences.enter(session.grant.root.fs));
             self.check_token(&session).then_some(())?;
         }
-        let entry = files::entry_of(session.grant.root, &call);
+        let (entry, access) = (files::entry_of(session.grant.root, &call), files::access_of(&call));
         let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
         if let Some(entry) = entry {
             self.seen.note_answer(session.grant.root, entry, &answer);
@@ -372,7 +372,7 @@ impl Gate {
         } else {
             payload
         };
-        let payload = session.append_proof(&answer, payload);
+        let payload = session.append_proof(&answer, access, payload);
         Some((session.seal_answer(answer), payload))
     }
 

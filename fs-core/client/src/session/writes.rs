@@ -223,10 +223,10 @@ impl Shared {
     }
 }
 
-pub(crate) fn again(file: FileId, kept: &RetainedWrite) -> Request {
+pub(crate) fn again(file: FileId, open: Option<OpenId>, kept: &RetainedWrite) -> Request {
     Write {
         file,
-        open: None,
+        open,
         offset: WriteOffset::At(kept.offset),
         data: kept.data.clone(),
         durability: Durability::Unstable,

@@ -102,7 +102,11 @@ pub(crate) async fn open_forwarded(
     // The first attempt may still be running. A regular file has no names that this lock could collide with.
     let _one = fe.folded_names.hold(vec![Leased::Missing(file, id.sequence)]).await;
     if let Some(open) = fe.opens.forwarded(id, file, ctx.client) {
-        return Ok(OpenReply { open, attr: fe.attr(file).await?, created, dir, trust: Duration::ZERO });
+        // A mount with a token gets a proof of the access that a successful request names.
+        if fe.opens.find(open).is_ok_and(|opened| opened.access == request.access) {
+            return Ok(OpenReply { open, attr: fe.attr(file).await?, created, dir, trust: Duration::ZERO });
+        }
+        return Err(FsError::Invalid);
     }
     let reply = Box::pin(open_found(fe, ctx, request, found, &mut None)).await?;
     fe.opens.note_forwarded(id, reply.open);

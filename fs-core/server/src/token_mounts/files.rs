@@ -5,20 +5,20 @@
 
 use super::sealing::open_proof;
 use super::subtree::is_whole_filesystem;
-use super::{Gate, Session};
+use super::{Gate, MountUser, Session};
 use crate::recall::coherent::open_leases::may_have_unreported_opens;
 use bytes::Bytes;
 use frontend::location::{self, Location};
 use quick_cache::sync::Cache;
 use rpc::token_mount;
-use rpc::wire::{Answer, Call};
+use rpc::wire::{Answer, Call, RequestNote};
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::Mutex;
 use types::{Cookie, Cred, Feature, FileId, FileKind, FsError, Name};
-use vfs::{Ctx, FindReply, FsResult, LookupParent, LookupReply, Reply, Request, Vfs};
+use vfs::{Ctx, FindReply, FsResult, LookupParent, LookupReply, OpenAccess, Reply, Request, Vfs};
 
 const CACHED_NAMES: usize = 65_536;
 const CACHED_ROOTS: usize = 1024;
@@ -91,14 +91,26 @@ pub(super) enum FileUse {
     Other,
 }
 
+/// The access of the open that a call makes if it succeeds.
+pub(super) fn access_of(call: &Call) -> OpenAccess {
+    let Call::Request { request, remark, .. } = call else { return OpenAccess::default() };
+    match (request, remark) {
+        (Request::Open(open), None | Some(RequestNote::Delegate)) => open.access,
+        // A reported open is for reading, whatever the request says.
+        (Request::Open(_), Some(RequestNote::Opened)) => OpenAccess { read: true, write: false },
+        (Request::Tmpfile(_), None) => OpenAccess { read: true, write: true },
+        _ => OpenAccess::default(),
+    }
+}
+
 impl Session {
-    /// Adds the proof to the payload of the reply to an open, if the file can leave the token's directory.
-    pub(super) fn append_proof(&self, answer: &Answer, payload: Bytes) -> Bytes {
+    /// Adds the proof to the payload of the reply to an open, if the token can lose its access to the file.
+    pub(super) fn append_proof(&self, answer: &Answer, access: OpenAccess, payload: Bytes) -> Bytes {
+        let is_confined = !is_whole_filesystem(self.grant.root) || self.grant.user != MountUser::Any;
         match token_mount::opened(answer) {
-            Some(file)
-                if !is_whole_filesystem(self.grant.root) && self.keeps_proofs.load(Ordering::Acquire) =>
-            {
-                let proof = open_proof(&self.grant.key, self.client, file).to_le_bytes();
+            Some(file) if is_confined && self.keeps_proofs.load(Ordering::Acquire) => {
+                let access = token_mount::access_bits(access);
+                let proof = open_proof(&self.grant.key, self.client, file, access).to_le_bytes();
                 Bytes::from([&payload[..], &proof[..]].concat())
             }
             _ => payload,

@@ -4,7 +4,7 @@ use super::files::FileUse;
 use super::sealing::{Kind, open_proof};
 use super::subtree::is_whole_filesystem;
 use super::{Gate, MountUser, Session};
-use rpc::token_mount::OpenProof;
+use rpc::token_mount::{ACCESS_MASK, OpenProof, covers};
 use std::sync::atomic::Ordering;
 use types::limits::GROUPS_MAX;
 use types::{AccessMask, Cred, FileId, FsError, SetAttr};
@@ -24,7 +24,7 @@ struct Unsealed {
 fn restored_file(request: &Request) -> Option<FileId> {
     match request {
         Request::Open(Open { target: OpenTarget::File(file), create: None, truncate: false, .. })
-        | Request::Write(Write { file, open: None, offset: WriteOffset::At(_), .. }) => Some(*file),
+        | Request::Write(Write { file, offset: WriteOffset::At(_), .. }) => Some(*file),
         Request::SetAttrOf(SetAttrOf { file, set, .. }) => {
             (*set == SetAttr { mtime: set.mtime, ..SetAttr::default() }).then_some(*file)
         }
@@ -55,10 +55,11 @@ pub(super) fn is_exempt(ctx: &Ctx, request: &Request) -> bool {
 impl Session {
     /// Whether the request only reclaims an open of the file that `proof` is for. The frontend admits a reclaim only
     /// during this client's grace period.
-    fn is_proven_reclaim(&self, request: &Request, proof: Option<OpenProof>) -> bool {
+    fn is_proven_reclaim(&self, request: &Request, proof: OpenProof) -> bool {
         matches!(request, Request::Open(Open { reclaim: true, .. }))
-            && restored_file(request)
-                .is_some_and(|file| proof == Some(open_proof(&self.grant.key, self.client, file)))
+            && restored_file(request).is_some_and(|file| {
+                proof == open_proof(&self.grant.key, self.client, file, proof & ACCESS_MASK)
+            })
     }
 
     /// Replaces the client and the credentials by those that the token allows.
@@ -98,8 +99,9 @@ impl Gate {
         for dir in dirs.into_iter().flatten() {
             self.subtrees.check(&*self.vfs, grant.root, dir).await?;
         }
+        let proof = proof.filter(|proof| session.is_proven_reclaim(request, *proof));
         if !is_whole_filesystem(grant.root)
-            && !session.is_proven_reclaim(request, proof)
+            && proof.is_none()
             && !self.is_replay_without_proofs(session, ctx, request)
         {
             for (file, open) in files.into_iter().zip(opens) {
@@ -127,7 +129,7 @@ impl Gate {
             }
             _ => {}
         }
-        self.admit_context(session, ctx, request).await
+        self.admit_context(session, ctx, request, proof).await
     }
 
     /// Whether a mount of release 0.12, which keeps no proofs, replays a write during its grace period. Any client can
@@ -196,7 +198,14 @@ impl Gate {
         })
     }
 
-    async fn admit_context(&self, session: &Session, ctx: &mut Ctx, request: &Request) -> FsResult<()> {
+    /// `proof` has passed [`Session::is_proven_reclaim`].
+    async fn admit_context(
+        &self,
+        session: &Session,
+        ctx: &mut Ctx,
+        request: &Request,
+        proof: Option<OpenProof>,
+    ) -> FsResult<()> {
         let user = session.grant.user;
         session.admit_caller(ctx)?;
         ctx.restores &= is_of_recovery(ctx, request);
@@ -207,6 +216,12 @@ impl Gate {
             // Otherwise the request is redirected.
             && self.vfs.owners().owns(file)
         {
+            // An open keeps the access that it was granted. Writes through it do not run as root, so they still
+            // clear the setuid bit.
+            if matches!((request, proof), (Request::Open(open), Some(proof)) if covers(proof, open.access)) {
+                ctx.cred = Cred::root();
+                return Ok(());
+            }
             let as_root = Ctx { cred: Cred::root(), ..ctx.clone() };
             ctx.cred = user.for_recovery(&Box::pin(self.vfs.getattr(&as_root, GetAttr { file })).await?.attr);
         }

@@ -10,7 +10,7 @@
 //! owners, one hands out the opens of another, so those depend only on the client.
 
 use super::MountGrant;
-use rpc::token_mount::OpenProof;
+use rpc::token_mount::{ACCESS_MASK, OpenProof};
 use siphasher::{sip, sip128};
 use types::{FileId, FsId, InodeId};
 use vfs::ClientId;
@@ -49,9 +49,11 @@ pub(super) fn client_id(key: &[u8; 16], claimed: ClientId) -> ClientId {
     ClientId(derive(key, &[b"client", &claimed.0.to_le_bytes()]))
 }
 
-/// The proof that `client` has opened `file`. Every owner computes the same.
-pub(super) fn open_proof(key: &[u8; 16], client: ClientId, file: FileId) -> OpenProof {
-    derive(key, &[b"proof", &client.0.to_le_bytes(), &file.fs.0.to_le_bytes(), &file.ino.0.to_le_bytes()])
+/// The proof that `client` has opened `file` with the access bits `access`. Every owner computes the same.
+pub(super) fn open_proof(key: &[u8; 16], client: ClientId, file: FileId, access: OpenProof) -> OpenProof {
+    let (fs, ino) = (file.fs.0.to_le_bytes(), file.ino.0.to_le_bytes());
+    let signature = derive(key, &[b"proof", &client.0.to_le_bytes(), &fs, &ino, &access.to_le_bytes()]);
+    (signature & !ACCESS_MASK) | access
 }
 
 /// Whether a decrypted file ID is most likely the result of a guess.

@@ -1,4 +1,4 @@
-//! Files that leave a token's directory while a mount writes them.
+//! Files that leave a token's directory, or get another owner, while a mount writes them.
 
 use crate::heads::cluster::Cluster;
 use crate::heads::requests::eventually;
@@ -7,13 +7,52 @@ use bytes::Bytes;
 use rpc::token_mount::{self, KEEPS_PROOFS};
 use rpc::wire::{self, Answer, Call, RequestNote};
 use server::MountUser::{Any, SquashRoot};
-use types::{Cred, FileId, FsError, SetAttr};
+use types::{Cred, FileId, FlagChange, Flags, FsError, SetAttr};
 use vfs::*;
 
 async fn move_out(cluster: &Cluster, from_dir: FileId, text: &str) {
     let (to_dir, how) = (cluster.root, RenameHow::Replace);
     let rename = Rename { from_dir, from_name: name(text), to_dir, to_name: name(text), how };
     cluster.files().rename(&Ctx::new(Cred::root()), rename).await.unwrap();
+}
+
+async fn give_to_root(cluster: &Cluster, file: FileId) {
+    let set = SetAttr { uid: Some(0), ..SetAttr::default() };
+    let request = SetAttrOf { file, open: None, set, if_ctime: None };
+    cluster.files().setattr(&Ctx::new(Cred::root()), request).await.unwrap();
+}
+
+#[tokio::test]
+async fn opens_and_unsynced_writes_survive_a_chown_and_a_fail_over() {
+    let (mut cluster, ctx) = (Cluster::start().await, Ctx::new(Cred::root()));
+    let (vfs, root) = cluster.mount(cluster.token(cluster.root, SquashRoot, false)).await;
+    let mut files = Vec::new();
+    for text in ["open", "closed"] {
+        let real = cluster.file(cluster.root, text, (9, 9), 0o600).await;
+        let file = vfs.lookup(&user(9), Lookup { dir: root, name: name(text) }).await.unwrap().attr.file;
+        let open = vfs.open(&user(9), opening(file, READ_WRITE)).await.unwrap().open;
+        // The proof of a later open for reading must not replace that of the writer.
+        let reading = opening(file, OpenAccess { write: false, ..READ_WRITE });
+        let reader = vfs.open(&user(9), reading).await.unwrap().open;
+        vfs.close(&user(9), Close { open: reader }).await.unwrap();
+        give_to_root(&cluster, real).await;
+        vfs.write(&user(9), writing(file, Some(open))).await.unwrap();
+        vfs.settle(file, open).await.unwrap();
+        files.push((real, file, open));
+    }
+    vfs.close(&user(9), Close { open: files[1].2 }).await.unwrap();
+
+    cluster.fail_over().await;
+    vfs.statfs(&user(9), StatFs { fs: root.fs, at: None }).await.unwrap();
+    eventually("the grace period ends", async || !cluster.files().may_claim(None)).await;
+    for &(real, file, _) in &files {
+        let read = cluster.files().read(&ctx, Read { file: real, open: None, offset: 0, length: 100 }).await;
+        assert_eq!(read.unwrap().data, "data");
+        assert_eq!(vfs.open(&user(9), opening(file, READ_WRITE)).await.err(), Some(FsError::AccessDenied));
+    }
+    let (_, file, open) = files[0];
+    vfs.write(&user(9), writing(file, Some(open))).await.unwrap();
+    vfs.settle(file, open).await.unwrap();
 }
 
 #[tokio::test]
@@ -42,6 +81,7 @@ async fn unsynced_writes_to_files_that_have_left_the_directory_survive_fail_over
         let found = cluster.files().lookup(&ctx, Lookup { dir: real_dir, name: name(text) }).await;
         real_files.push((text, found.unwrap().attr.file));
     }
+    give_to_root(&cluster, real_files[3].1).await;
     move_out(&cluster, inside, "moved").await;
     move_out(&cluster, inside, "sub").await;
     cluster.files().unlink(&ctx, Unlink { dir: inside, name: name("unlinked") }).await.unwrap();
@@ -83,7 +123,10 @@ async fn a_proof_admits_only_a_reclaim_of_its_own_file() {
     move_out(&cluster, inside, "seen").await;
 
     let reclaiming = |file| Open { reclaim: true, ..opening(file, READ_WRITE) };
+    let mut other_access = proof.to_vec();
+    other_access[0] ^= 2;
     for (request, remark, proof, error) in [
+        (reclaiming(file), None, Bytes::from(other_access), FsError::Stale),
         // This passes the token's check, but there is no grace period.
         (reclaiming(file), None, proof.clone(), FsError::NoGrace),
         (reclaiming(file), None, Bytes::new(), FsError::Stale),
@@ -139,9 +182,10 @@ async fn a_refused_replay_fails_the_next_close_and_fsync() {
     vfs.write(&user(9), writing(closed, Some(writer))).await.unwrap();
     vfs.settle(closed, writer).await.unwrap();
     vfs.close(&user(9), Close { open: writer }).await.unwrap();
-    // A proof does not stand in for permissions.
+    // A proof does not open an immutable file for writing.
     for file in [real, real_closed] {
-        let set = SetAttr { uid: Some(0), ..SetAttr::default() };
+        give_to_root(&cluster, file).await;
+        let set = SetAttr { flags: Some(FlagChange::of(Flags::IMMUTABLE, true)), ..SetAttr::default() };
         cluster.files().setattr(&ctx, SetAttrOf { file, open: None, set, if_ctime: None }).await.unwrap();
     }
 
