@@ -123,8 +123,10 @@ impl Drop for ChangeGuard<'_> {
         for (inode, turn) in &self.inodes {
             let Some(folder) = folders.get_mut(inode) else { continue };
             folder.under_way -= 1;
-            // Attributes piggybacked on another reply may predate this change.
-            folder.known.take_if(|_| folder.turn != *turn);
+            // Attributes piggybacked on another reply may predate this change, even if they arrive later.
+            if folder.turn != *turn {
+                folder.forget();
+            }
             if folder.under_way == 0 && folder.known.is_none() {
                 folders.remove(inode);
             }
@@ -171,6 +173,11 @@ mod tests {
         one.heard(reply(2));
         drop(one);
         assert_eq!(taken(&beside), None, "the order of the replies is unknown");
+        let (one, two) = (beside.change(vec![DIR], false), beside.change(vec![DIR], false));
+        drop(one);
+        two.heard(reply(3));
+        drop(two);
+        assert_eq!(taken(&beside), None, "the later change may have run first");
     }
 
     #[test]
