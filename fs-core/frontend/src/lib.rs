@@ -82,7 +82,9 @@ pub use reclaim::clients::grace_delays_clients;
 pub use reclaim::delegations::DelegationRecord;
 pub use reclaim::records::ClientRecords;
 pub use reclaim::sessions::SessionList;
-pub use recycle::{BinEntry, BinSettings, BinWalk, Holder, RECYCLE_BIN_NAME, RecycleBins, Shortage};
+pub use recycle::{
+    BinEntry, BinSettings, BinWalk, Holder, RECYCLE_BIN_NAME, RecycleBins, ReflinkTally, Shortage,
+};
 pub use removals::{FilesystemRemoval, Removals, RemoveError};
 pub use restripe::StripeTotals;
 pub use routing::directory_after_change;

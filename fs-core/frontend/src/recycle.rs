@@ -15,6 +15,7 @@ mod space;
 mod walk;
 
 pub use namespace::recycle::BinSettings;
+pub use relief::ReflinkTally;
 pub use space::{Holder, Shortage};
 pub use types::RECYCLE_BIN_NAME;
 pub use walk::{BinEntry, BinWalk};

@@ -3,7 +3,7 @@
 
 use crate::Coherent;
 use crate::recall::coherent::recycle;
-use frontend::{BinEntry, BinWalk, Frontend, Holder, Shortage};
+use frontend::{BinEntry, BinWalk, Frontend, Holder, ReflinkTally, Shortage};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -213,12 +213,13 @@ impl BinSweeper {
         }
     }
 
-    /// [`Self::gain`] without what `snapshot`, clones and the object tier hold.
+    /// [`Self::gain`] without what `snapshot`, clones, live reflinks and the object tier hold.
     async fn relief(
         &self,
         shortage: Shortage,
         entry: &BinEntry,
         snapshot: Option<FsId>,
+        tally: &mut ReflinkTally,
     ) -> FsResult<Option<u64>> {
         let Some(gain) = self.gain(shortage, entry) else { return Ok(None) };
         let bins = self.files.recycle_bins();
@@ -232,7 +233,7 @@ impl BinSweeper {
                 Ok(None)
             }
             Shortage::Data { .. } => {
-                bins.freed_bytes(entry, snapshot).await.map(|bytes| (bytes > 0).then_some(bytes))
+                bins.freed_bytes(entry, snapshot, tally).await.map(|bytes| (bytes > 0).then_some(bytes))
             }
         };
         match found {
@@ -335,6 +336,7 @@ impl BinSweeper {
             }
         }
         let snapshot_of = |fs: FsId| bins.newest_snapshot(fs, |it| Some(it) > ignored);
+        let mut tally = ReflinkTally::default();
         let mut by_age = BTreeMap::<u64, u64>::new();
         for fs in filesystems.clone() {
             let Some(mut walk) = logged(bins.walk(fs).await) else { continue };
@@ -343,7 +345,9 @@ impl BinSweeper {
                 if spared.contains(&entry.origin) {
                     continue;
                 }
-                let Some(gain) = logged(self.relief(shortage, &entry, snapshot).await) else { break };
+                let Some(gain) = logged(self.relief(shortage, &entry, snapshot, &mut tally).await) else {
+                    break;
+                };
                 let sum = by_age.entry(age_class(now, entry.deleted)).or_default();
                 *sum = sum.saturating_add(gain.unwrap_or(0));
             }
@@ -369,7 +373,9 @@ impl BinSweeper {
                 if !is_due || spared.contains(&entry.origin) {
                     continue;
                 }
-                let Some(gain) = logged(self.relief(shortage, &entry, snapshot).await) else { break };
+                let Some(gain) = logged(self.relief(shortage, &entry, snapshot, &mut tally).await) else {
+                    break;
+                };
                 let Some(gain) = gain else { continue };
                 let Some(is_purged) = logged(self.try_purge(&entry, &mut failures).await) else { break };
                 purged += u64::from(is_purged && !entry.is_bin);

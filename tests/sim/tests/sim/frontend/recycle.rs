@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use types::{AccessMask, Cred, FileId, Mode, SetAttr, StripeId};
 use vfs::audit::{Origin, Protocol};
-use vfs::{Access, Ctx, Lookup, Mkdir, Rename, RenameHow, Rmdir, SetAttrOf, Unlink, Vfs};
+use vfs::{Access, CloneRange, Ctx, Lookup, Mkdir, Rename, RenameHow, Rmdir, SetAttrOf, Unlink, Vfs};
 
 const TEAM: u32 = 50;
 
@@ -151,6 +151,22 @@ async fn full_drives_purge_only_entries_that_free_space() {
         }
     }
 
+    for (original, copy) in [("live", "reflinked"), ("twin", "other twin")] {
+        let (from, to) = (file(&real, top, original).await, file(&real, top, copy).await);
+        fill(&real, from, 0).await;
+        real.clone_range(&root(), CloneRange::whole(from, to)).await.unwrap();
+    }
+    // A file whose own piece has two references, and whose other data a live file holds.
+    let (from, to) = (walk(&real, &member, top, "live").await.unwrap(), file(&real, top, "split").await);
+    write(&real, to, 0, &[7; 8192]).await.unwrap();
+    commit(&real, to).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    let middle = CloneRange { to_offset: 100, length: 100, ..CloneRange::whole(from, to) };
+    real.clone_range(&root(), middle).await.unwrap();
+    for text in ["reflinked", "twin", "other twin", "split"] {
+        real.unlink(&member, Unlink { dir: top, name: name(text) }).await.unwrap();
+    }
+
     // No purge ends this shortage.
     rig.stripes.plant(StripeId(u64::MAX), vec![0; TOTAL].into());
     let files = Arc::new(real.clone());
@@ -158,14 +174,15 @@ async fn full_drives_purge_only_entries_that_free_space() {
     let sweeper = BinSweeper { files, shared };
     sweeper.start();
     sleep(Duration::from_secs(30)).await;
-    let shared = [("shared", false), ("truncated", true)];
-    for (dir, expected) in [(top, &shared[..]), (clone, &shared[..]), (cold, &[("tiered", true)][..])] {
+    let shared = [("reflinked", true), ("shared", false), ("truncated", true)];
+    for (dir, expected) in [(top, &shared[..]), (clone, &shared[1..]), (cold, &[("tiered", true)][..])] {
         let (mut entries, mut kept) = (bins.walk(dir.fs).await.unwrap(), Vec::new());
         while let Some(entry) = entries.next_entry().await.unwrap() {
             if !entry.is_bin {
                 kept.push((entry.name.to_string(), bins.frees_metadata(&entry, None).await.unwrap()));
             }
         }
+        kept.sort();
         let kept: Vec<_> = kept.iter().map(|(text, frees)| (text.as_str(), *frees)).collect();
         assert_eq!(kept, expected, "{dir}");
     }
