@@ -427,33 +427,36 @@ class Failures(BufferedCase):
         daemon = self.daemon(size="512M")
         top, other = self.buffered(daemon), self.fuse(daemon)
         (top / "good").write_bytes(b"good")
-        tree = self.tree([daemon], top)
-        (tree / "sub").mkdir()
-        (tree / "sub/new").touch()
-        sync(tree)
-        with open(tree / "sub/new", "ab") as file:
-            file.write(b"new")
-        self.process.send_signal(signal.SIGSTOP)
-        try:
-            # This waits until the recall of the tree expires.
-            arrived = (other / tree.name / "sub/new").read_bytes()
-        finally:
-            self.process.send_signal(signal.SIGCONT)
-        # On a slow machine the batch may have been sent before the mount stopped.
-        if not arrived:
-            with self.assertRaises(OSError) as caught:
-                (tree / "sub/new").rename(top / "good")
-            self.assertEqual(caught.exception.errno, errno.EIO)
-            self.assertEqual((top / "good").read_bytes(), b"good")
-            self.assertRaises(OSError, (tree / "sub/new").rename, top / "good")
-            self.assertRaises(OSError, tree.rename, top / "renamed")
-            self.assertRaises(OSError, sync, tree)
-            wait_for("the alert", lambda: "write_behind_lost" in daemon.alerts())
-            self.assertIn(f"default/{tree.name}", daemon.plexus("alert", "list"))
-            shutil.rmtree(tree)
-            self.assertIn("are lost", self.log.read_text())
-            run("umount", top)
-            self.assertNotEqual(self.process.wait(), 0)
+        # On a slow machine the batch may be sent before the mount stops.
+        for _ in range(10):
+            tree = self.tree([daemon], top)
+            (tree / "sub").mkdir()
+            (tree / "sub/new").touch()
+            sync(tree)
+            with open(tree / "sub/new", "ab") as file:
+                file.write(b"new")
+            self.process.send_signal(signal.SIGSTOP)
+            try:
+                # This waits until the recall of the tree expires.
+                arrived = (other / tree.name / "sub/new").read_bytes()
+            finally:
+                self.process.send_signal(signal.SIGCONT)
+            if not arrived:
+                break
+        self.assertEqual(arrived, b"", "no batch was left to refuse")
+        with self.assertRaises(OSError) as caught:
+            (tree / "sub/new").rename(top / "good")
+        self.assertEqual(caught.exception.errno, errno.EIO)
+        self.assertEqual((top / "good").read_bytes(), b"good")
+        self.assertRaises(OSError, (tree / "sub/new").rename, top / "good")
+        self.assertRaises(OSError, tree.rename, top / "renamed")
+        self.assertRaises(OSError, sync, tree)
+        wait_for("the alert", lambda: "write_behind_lost" in daemon.alerts())
+        self.assertIn(f"default/{tree.name}", daemon.plexus("alert", "list"))
+        shutil.rmtree(tree)
+        self.assertIn("are lost", self.log.read_text())
+        run("umount", top)
+        self.assertNotEqual(self.process.wait(), 0)
         daemon.plexus("fsck")
 
 
