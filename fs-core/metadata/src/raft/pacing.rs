@@ -11,10 +11,10 @@ use super::replica::is_quorum;
 use super::types::{Entry, LogId, TypeConfig};
 use futures_util::stream::{self, Fuse};
 use futures_util::{Stream, StreamExt};
-use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{EntryPayload, LogIdOptionExt};
 use parking_lot::Mutex;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -22,8 +22,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-/// How long a request is held at most.
-const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// How long a request is held at most. A client that works in 16 shards, as in a split directory, must return to each
+/// shard several times within this delay, or each of its entries costs three appends.
+const BATCH_DELAY: Duration = Duration::from_millis(250);
 
 /// How long an uncommitted entry is held at most.
 const HEDGE_DELAY: Duration = Duration::from_millis(5);
@@ -131,7 +132,9 @@ impl<S: Stream<Item = Request> + Send + Unpin + 'static> Pacer<S> {
         match self.announced {
             // The follower applies in batches. Another request follows when these entries are committed.
             Some((committed, at))
-                if exceeds(&request, request.leader_commit) && at.elapsed() < BATCH_DELAY =>
+                if exceeds(&request, request.leader_commit)
+                    && at.elapsed() < BATCH_DELAY
+                    && request.leader_commit.next_index() < committed.next_index() + BATCH_ENTRIES as u64 =>
             {
                 request.leader_commit = committed;
             }

@@ -36,7 +36,8 @@ fn messages(voters: u64) -> u64 {
     let before = cluster.network.lock().sent.0;
     let writing = write(&cluster, &owner);
     cluster.finish(writing);
-    cluster.wait(Duration::from_millis(100));
+    // The last batch is held for 250 ms.
+    cluster.wait(Duration::from_millis(330));
     let last = cluster.set(owner.0).progress()[0].last;
     assert!(last > COMMANDS);
     for voter in 1..=voters {
@@ -52,6 +53,21 @@ fn a_commit_takes_one_append_for_each_follower_of_a_quorum() {
         let sent = messages(voters);
         assert!(sent <= voters / 2 * COMMANDS * 14 / 10, "{sent} messages among {voters} voters");
     }
+}
+
+/// This is what each shard of a split directory sees of one client.
+#[test]
+fn commits_that_are_40_ms_apart_share_batches() {
+    let (mut cluster, (voter, tenure)) = started(3);
+    let (commands, before) = (50, cluster.network.lock().sent.0);
+    cluster.run(voter, async move {
+        for _ in 0..commands {
+            append(&tenure, 0, 0).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(40)).await;
+        }
+    });
+    let sent = cluster.network.lock().sent.0 - before;
+    assert!(sent <= 2 * commands, "{sent} messages, with the pings");
 }
 
 #[test]
