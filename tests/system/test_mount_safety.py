@@ -46,7 +46,8 @@ class Replacing(Case):
 
 class FailedWrites(Case):
     def test_a_download_beyond_a_quota_leaves_a_prefix(self):
-        node, content = self.daemon(), bytes(range(1, 251)) * 12_000
+        # More than the quota and the 32 MiB that a mount buffers at most, so a write must wait for the refused flush.
+        node, content = self.daemon(), bytes(range(1, 251)) * 200_000
         top = self.fuse(node)
         for mode, buffering in [("ab", 0), ("ab", 8192), ("wb", 0), ("wb", 8192)]:
             directory = top / f"{mode}{buffering}"
@@ -65,7 +66,7 @@ class FailedWrites(Case):
             with contextlib.suppress(OSError):
                 file.close()
             self.assertEqual(errors, [errno.EDQUOT] * 3, directory.name)
-            self.assertTrue(content.startswith((directory / "file").read_bytes()), directory.name)
+            self.assertTrue(content[:3_000_000].startswith((directory / "file").read_bytes()), directory.name)
 
 
 class TwoMounts(Case):
