@@ -12,6 +12,7 @@ import http.server
 import json
 import os
 import random
+import re
 import socket
 import socketserver
 import subprocess
@@ -122,6 +123,12 @@ class Reply:
         """The headers of further requests in the browser session that this reply began."""
         self.json()
         return {"Cookie": self.headers["Set-Cookie"].split(";")[0], "X-Plexus-Request": "1"}
+
+
+def skip_varint(data, at):
+    """Returns the number at `at`, and the position after it."""
+    digits = re.match(rb"[\x80-\xff]*[\x00-\x7f]", data[at:])[0]
+    return sum((digit & 0x7F) << 7 * place for place, digit in enumerate(digits)), at + len(digits)
 
 
 def bearer(token):

@@ -13,6 +13,7 @@ from harness import (
     TIMEOUT_SECONDS,
     form_cluster,
     isolate_network,
+    skip_varint,
     wait_for,
 )
 from test_scaling import Nodes, content, listens, settled, write
@@ -32,12 +33,6 @@ def is_ready(node):
 def accepts(host, port):
     with socket.socket() as probe:
         return probe.connect_ex((host, port)) == 0
-
-
-def skip_varint(data, at):
-    """Returns the number at `at`, and the position after it."""
-    digits = re.match(rb"[\x80-\xff]*[\x00-\x7f]", data[at:])[0]
-    return sum((digit & 0x7F) << 7 * place for place, digit in enumerate(digits)), at + len(digits)
 
 
 def secrets_of(node):

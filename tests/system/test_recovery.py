@@ -10,7 +10,15 @@ import subprocess
 import threading
 import time
 
-from harness import PROGRAMS, TIMEOUT_SECONDS, Case, isolate_network, long_run, wait_for
+from harness import (
+    PROGRAMS,
+    TIMEOUT_SECONDS,
+    Case,
+    isolate_network,
+    long_run,
+    skip_varint,
+    wait_for,
+)
 
 ABSTAINS = "it abstains until"
 CONTENT = random.Random(1).randbytes(1 << 20)
@@ -66,6 +74,12 @@ def is_marked(node):
     newest = max(node.data.glob("drive-0/**/*.raftlog"))
     mark = newest.with_name("synced").read_bytes()
     return bool(mark) and struct.unpack_from(">QQ", mark, 1) >= (int(newest.stem), len(newest.read_bytes().rstrip(b"\0")))
+
+
+def saved_progress(node):
+    """The version of the document `log-progress` in the file `node`, or 0."""
+    _, found, rest = (node.data / "node").read_bytes().partition(b"\x0clog-progress")
+    return skip_varint(rest, 0)[0] if found else 0
 
 
 def damage_last_record(node):
@@ -347,9 +361,13 @@ class CopyOfTheOnlyVoter(RecoveryCase):
         first.process.send_signal(signal.SIGSTOP)
         copy(first.data, self.scratch / "copy")
         first.process.send_signal(signal.SIGCONT)
-        self.create_filesystem(first, "lost")
-        # The other node learns of that within three seconds, and saves it.
-        time.sleep(6)
+        # The copy's log may have three of these versions: one was being saved, one was in memory, one was being committed.
+        for number in range(4):
+            before = saved_progress(first)
+            self.create_filesystem(first, f"lost-{number}")
+            wait_for("the original's progress", lambda before=before: saved_progress(first) > before)
+        latest = saved_progress(first)
+        wait_for("the other node to save the progress", lambda: saved_progress(second) >= latest)
         second.kill()
         first.kill()
         copy(self.scratch / "copy", first.data)
