@@ -11,6 +11,7 @@ mod ea;
 mod file_control;
 mod flush;
 mod ioctl;
+pub(crate) mod link_stream;
 mod lock;
 pub(crate) mod negotiate;
 pub(crate) mod opening;
@@ -159,6 +160,7 @@ async fn on_handle(call: &Call<'_>, id: HandleId, request: &HandleRequest) -> Sm
     let open = &match call.tree.handle(id)? {
         Handle::File(open) => open,
         Handle::Pipe(pipe) => return pipe::run(call, id, &pipe, request).await,
+        Handle::LinkStream(stream) => return link_stream::run(call, id, &stream, request),
     };
     match request {
         HandleRequest::Close { query_attributes } => {

@@ -2,6 +2,7 @@
 
 use crate::attrs::READ_ONLY_ACCESS;
 use crate::open::Open;
+use crate::ops::link_stream::LinkStream;
 use crate::ops::pipe::OpenPipe;
 use crate::server::Server;
 use parking_lot::Mutex;
@@ -49,6 +50,7 @@ fn can_change(open: &Open) -> bool {
 pub(crate) enum Handle {
     File(Arc<Open>),
     Pipe(Arc<OpenPipe>),
+    LinkStream(Arc<LinkStream>),
 }
 
 pub(crate) struct Tree {

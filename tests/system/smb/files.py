@@ -178,6 +178,31 @@ def links_are_the_same_as_for_fuse():
     assert os.listdir(MOUNT / "dir") == ["file"]
 
 
+def a_link_discards_apples_attributes():
+    (MOUNT / "file").write_bytes(b"data")
+    smbclient.symlink("file", unc("link"), **AS_ANN)
+    tree, path, reparse_point, overwrite_if = connect(), "link:com.apple.quarantine", 0x20_0000, 5
+    # The requests of a Mac's setxattr.
+    stream = create(tree, path, 0x102, overwrite_if, reparse_point)
+    assert stream.write(b"0081;") == 5
+    times = SMB2SetInfoRequest()
+    times["info_type"], times["file_info_class"], times["file_id"], times["buffer"] = 1, 4, stream.file_id, bytes(40)
+    exchange(tree, times)
+    stream.close()
+    assert os.readlink(MOUNT / "link") == "file" and (MOUNT / "file").read_bytes() == b"data"
+    for absent in [path, "file:com.apple.quarantine"]:
+        with refused(NOT_FOUND):
+            create(tree, absent, READ, OPEN, reparse_point)
+    plexus("share", "set", "archive", "--filesystem", "default", "--read-only")
+    for share, name in [(tree, "link:notes"), (connect("archive"), path)]:
+        with refused(DENIED):
+            create(share, name, 0x102, overwrite_if, reparse_point)
+    # A file keeps the same stream.
+    stream = create(tree, "file:com.apple.quarantine", options=reparse_point)
+    stream.write(b"0081;")
+    assert stream.read(0, 9) == b"0081;"
+
+
 def streams_have_the_permissions_and_the_life_of_their_file():
     tree, other, data = connect(), connect(user="bob"), os.urandom(60_000)
     stream = create(tree, "file:Zone.Identifier")

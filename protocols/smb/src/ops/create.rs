@@ -41,6 +41,13 @@ pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     let (request, entry, known) = path::resolve_create(call, root, request, stream.is_some()).await?;
     let (request, known) = (&*request, known.as_ref());
+    if let (Some(entry), Some(name)) = (&entry, stream)
+        && super::link_stream::is_discarded(request, name)
+        && let Some((entry, attr)) = Box::pin(path::find_with(call, entry, known)).await?
+        && attr.kind == FileKind::Symlink
+    {
+        return Box::pin(super::link_stream::create(call, &entry, &attr, permit)).await;
+    }
     let parent = entry.as_ref().map(|entry| entry.dir);
     let mut extra = crate::extra::Extra::default();
     let Opened { core, entry, access, action } = match (entry, stream) {

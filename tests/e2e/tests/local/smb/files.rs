@@ -36,6 +36,7 @@ macro_rules! cases {
 cases! {
     copies_and_extended_attributes_reach_fuse,
     links_are_the_same_as_for_fuse,
+    a_link_discards_apples_attributes,
     streams_have_the_permissions_and_the_life_of_their_file,
     changes_of_all_protocols_are_notified,
     shares_admit_only_whom_they_name,
