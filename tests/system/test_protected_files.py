@@ -198,6 +198,25 @@ class ProtectedCase(Share):
         self.assertEqual(((top / "backdated").read_text(), (top / "restricted").stat().st_mode & 0o777), ("old", 0o600))
         self.assertEqual(os.listdir(elsewhere), [])
 
+    def restore_of_a_taken_name(self):
+        private = self.mount / "office/private"
+        private.mkdir(0o700, parents=True)
+        (private / "salaries").write_text("secret")
+        self.node.plexus("snapshot", "create", "default", "office")
+        private.rename(self.mount / "office/former")
+        private.mkdir(0o700)
+        os.chown(private, 2001, 2001)
+
+        command = ["snapshot", "restore-files", "default", "office"]
+        self.assertIn("has taken its name", self.node.plexus(*command, "/office", status=1))
+        query = "path=default/.snapshots/office/office/private&to=default/office/private"
+        self.assertEqual(self.node.request("POST", f"/v1/files/restore?{query}").status, 409)
+        self.assertEqual(os.listdir(private), [])
+        private.rename(self.mount / "office/chosen")
+        self.assertIn("1 restored", self.node.plexus(*command, "/office/private", "--to", "/office/chosen"))
+        for restored in [2, 0]:
+            self.assertIn(f"{restored} restored", self.node.plexus(*command, "/office"))
+
     def replaced_file(self):
         file = self.mount / "replaced"
         file.write_text("old")
@@ -216,7 +235,8 @@ class ProtectedCase(Share):
 class OneNode(ProtectedCase):
     def test_guards_and_restores(self):
         opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
-        files = [self.whole_file, self.replaced_file, self.filtered_listing, self.restored_directory, self.restore_among_changes]
+        files = [self.whole_file, self.replaced_file, self.filtered_listing]
+        files += [self.restored_directory, self.restore_among_changes, self.restore_of_a_taken_name]
         self.run_parts(*opens, self.refused_deletes, *files, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):

@@ -28,6 +28,8 @@ struct TreeRestore {
     heads: Arc<Heads>,
     vfs: Arc<dyn Vfs>,
     replace: bool,
+    /// The destination has another name than the source, so the administrator has chosen who can read the files.
+    is_redirected: bool,
     /// The new directories above the current entry, outermost first.
     unfinished: Vec<NewDirectory>,
     report: RestoredFiles,
@@ -50,6 +52,7 @@ pub(super) async fn run(
         heads,
         vfs: vfs.clone(),
         replace,
+        is_redirected: from.names().last() != to.names().last(),
         unfinished: Vec::new(),
         report: RestoredFiles::default(),
     };
@@ -100,7 +103,13 @@ impl TreeRestore {
         depth: usize,
     ) -> Result<Option<Attr>, ControlError> {
         let found = path.lookup(&*self.vfs, dir, &name).await;
+        let is_chosen = depth == 0 && self.is_redirected;
         match found {
+            Ok(live) if !is_chosen && may_expose(source, &live) => {
+                let why = "another directory with other permissions has taken its name; \
+                           rename that directory, or restore under another name";
+                return Err(path.refusal(ErrorKind::Conflict, why));
+            }
             Ok(live) => return self.merge(dir, name, path, source, live).await,
             Err(error) if error.kind == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -223,6 +232,16 @@ impl TreeRestore {
             self.report.errors.push(error.message);
         }
     }
+}
+
+/// Whether `live` has taken the name of the restricted directory `source`, and may admit other users. Files often have
+/// no protection but their directory's, and any user who can write to the parent can take a free name.
+fn may_expose(source: &Attr, live: &Attr) -> bool {
+    let is_public = source.acl.is_none() && source.mode.0 & 0o555 == 0o555;
+    [source.kind, live.kind] == [FileKind::Directory; 2]
+        && !is_public
+        && live.file.ino != source.file.ino
+        && (live.uid, live.gid, live.mode, &live.acl) != (source.uid, source.gid, source.mode, &source.acl)
 }
 
 fn with_times(source: &Attr, set: SetAttr) -> SetAttr {
