@@ -249,7 +249,7 @@ impl Kdc {
 fn parts_of(name: Record<'_>) -> Option<Vec<String>> {
     elements(name.bytes(1)?)?
         .into_iter()
-        .map(|(_, part)| str::from_utf8(part).ok().map(str::to_lowercase))
+        .map(|(_, part)| str::from_utf8(part).ok().map(identity::fold_name))
         .collect()
 }
 
@@ -274,7 +274,7 @@ pub(crate) struct Initiator {
 
 impl Ticket {
     fn is_for(&self, name: &[&str]) -> bool {
-        let wanted: Vec<String> = name.iter().map(|part| part.to_lowercase()).collect();
+        let wanted: Vec<String> = name.iter().map(|part| identity::fold_name(part)).collect();
         self.service == wanted && self.service_realm.eq_ignore_ascii_case(&self.kdc.realm)
     }
 
@@ -342,7 +342,7 @@ impl Ticket {
             let client = part.record(3).filter(|name| name.number(0) != Some(NAME_ENTERPRISE))?;
             Some(
                 part.text(2)?.eq_ignore_ascii_case(&computer.realm)
-                    && parts_of(client)? == [user.to_lowercase()],
+                    && parts_of(client)? == [identity::fold_name(user)],
             )
         };
         computer.passwords.iter().any(|it| check(&it.password) == Some(true))

@@ -2,7 +2,7 @@
 
 use crate::acceptor::Kerberos;
 use crate::pac::LogonInfo;
-use identity::{DirectoryUser, Domain, Unavailable};
+use identity::{DirectoryUser, Domain, Unavailable, fold_name};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -89,7 +89,7 @@ impl Client {
     /// computers. Only the PAC reveals it.
     fn is_named_as_its_account(&self) -> bool {
         let name = self.principal.rsplit_once('@').map_or("", |(name, _)| name);
-        self.logon_info.as_ref().is_none_or(|info| info.name.to_lowercase() == name.to_lowercase())
+        self.logon_info.as_ref().is_none_or(|info| fold_name(&info.name) == fold_name(name))
     }
 
     /// The name and realm, if the name has one component and no special characters.
@@ -221,4 +221,20 @@ fn of_directory(domain: &Domain, user: &DirectoryUser) -> Result<Identity, Unide
         return Err(Unidentified::Refused(format!("the account {name} is disabled or has expired")));
     }
     Ok(Identity { name: name.into(), cred: user.cred() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Client, LogonInfo};
+
+    #[test]
+    fn an_account_with_the_kelvin_sign_does_not_pass_for_its_namesake() {
+        for (account, is_named) in [("KATE", true), ("\u{212a}ate", false)] {
+            let sid = || "S-1-5-21-1-2-3-1104".parse().unwrap();
+            let info =
+                LogonInfo { name: account.into(), user: sid(), primary_group: sid(), groups: Vec::new() };
+            let client = Client::new("kate@CORP.TEST".into(), "CORP.TEST".into(), Some(info), 0);
+            assert_eq!(client.is_named_as_its_account(), is_named, "{account}");
+        }
+    }
 }
