@@ -106,7 +106,7 @@ pub(crate) const REBUILD_RATE: OptionSpec<Config> = OptionSpec {
     default: "\"unlimited\"",
     unit: "bytes per second",
     meaning: "The most that each node writes to rebuild, move or re-encode data. In any case a node works on \
-              only four stripes at a time. In a cluster, the owner's value applies to all nodes.",
+              at most four stripes at a time. In a cluster, the owner's value applies to all nodes.",
     fits: "\"unlimited\", or a size from \"1M\" to \"1T\"",
     reload: Reload::Cold,
     read: |config, value| {
