@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn an_account_with_the_kelvin_sign_does_not_pass_for_its_namesake() {
         for (account, is_named) in [("KATE", true), ("\u{212a}ate", false)] {
-            let sid = || "S-1-5-21-1-2-3-1104".parse().unwrap();
+            let sid = || types::Sid::new(5, &[21, 1, 2, 3, 1104]);
             let info =
                 LogonInfo { name: account.into(), user: sid(), primary_group: sid(), groups: Vec::new() };
             let client = Client::new("kate@CORP.TEST".into(), "CORP.TEST".into(), Some(info), 0);
