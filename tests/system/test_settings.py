@@ -146,6 +146,39 @@ class Live(SettingsCase):
         self.assertEqual(s3.get_bucket_location(Bucket="bucket")["LocationConstraint"], "eu-1")
         self.assertEqual(daemon.get("/v1/status")["settings"], [])
 
+    def test_a_pfx_file_gives_its_chain_in_order(self):
+        def openssl(words):
+            return subprocess.run(["openssl", *words.split()], cwd=self.scratch, input="", capture_output=True, text=True, check=True).stdout
+
+        def pem(*names):
+            return "".join((self.scratch / f"{name}.pem").read_text() for name in names)
+
+        def upload(options, password="pässword", status=0):
+            openssl(f"pkcs12 -export -in all.pem -inkey nas.key -out nas.pfx -passout pass:pässword {options}")
+            return daemon.plexus("certificate", "set", "s3", self.scratch / "nas.pfx", "--password-stdin", stdin=password, status=status)
+
+        for name, issuer in [("root", ""), ("other", ""), ("middle", "root"), ("nas", "middle")]:
+            signer = issuer and f"-CA {issuer}.pem -CAkey {issuer}.key"
+            openssl(f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -keyout {name}.key -out {name}.pem {signer}")
+        (self.scratch / "all.pem").write_text(pem("root", "other", "nas", "middle"))
+        daemon, port = self.node(), free_port()
+        change(daemon, f"s3.tls_listen=127.0.0.1:{port}")
+        # AES; RC2 with 3DES; 3DES with the attributes of Windows; no password.
+        for case in [[""], ["-legacy"], ["-legacy -descert -LMK -CSP provider -keyex"], ["-passout pass:", ""]]:
+            upload(*case)
+            shown = openssl(f"s_client -showcerts -connect 127.0.0.1:{port}")
+            self.assertEqual("".join(re.findall(r"(?s)-----BEGIN.*?END CERTIFICATE-----\n", shown)), pem("nas", "middle", "root"), case)
+            daemon.plexus("certificate", "remove", "s3")
+        for *case, why in [
+            ("", "other", "password is wrong"),
+            ("", "", "needs its password"),
+            ("-nokeys", "no private key"),
+            ("-nocerts", "no certificate"),
+            ("-certpbe NONE -iter 1000001 -nomac", "too many iterations"),
+        ]:
+            self.assertRegex(upload(*case, status=1), rf"\A.*{why}.*\n\Z")
+        self.assertNotIn("pässword", daemon.plexus("events"))
+
     def test_a_backup_has_the_settings_and_nothing_else_has_the_key(self):
         daemon, (chain, key), port = self.node(), self.certificate("nas", days=(-1, 10)), free_port()
         both, backup, bundle = [self.scratch / name for name in ["both.pem", "backup", "bundle"]]

@@ -33,10 +33,13 @@ pub enum TlsService {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetCertificate {
-    /// The certificate, followed by its intermediates, in PEM, or as DER in Base64.
+    /// The certificate, followed by its intermediates, in PEM; or a DER or `.pfx` file in Base64.
     pub content: Password,
-    /// Its key in either form, without a passphrase. It may be in `content` instead.
+    /// Its key in PEM or DER, without a passphrase. It may be in `content` instead.
     pub private_key: Option<Password>,
+    /// The password of a `.pfx` file. It is not stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password: Option<Password>,
     /// The console's certificate is undone unless it is confirmed within this time: 1 to 3600, by default 180.
     pub confirm_seconds: Option<u32>,
 }

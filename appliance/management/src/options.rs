@@ -4,6 +4,7 @@
 //! stored as a trial, which ends by itself. The connections that the change rules out are closed, so a confirmation
 //! shows that the administrator can still get in: over HTTPS, or by a way that no setting changes.
 
+mod pfx;
 pub(crate) mod report;
 pub(crate) mod uploads;
 
@@ -13,7 +14,7 @@ use admin::errors::{conflict, invalid};
 use admin::{ChangeSettings, ControlError, Event, SetCertificate, SettingsReport, TlsService};
 use config::setting::{self, CONSOLE_LISTEN};
 use control::documents::Documents;
-use settings::options::{Certificate, Row, TABLE, TRIAL_SECONDS_MAX, Values};
+use settings::options::{Row, TABLE, TRIAL_SECONDS_MAX, Values};
 use settings::table_file;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -148,10 +149,9 @@ pub(crate) async fn set_certificate(
     name: &str,
     request: SetCertificate,
 ) -> Result<SettingsReport, ControlError> {
-    let (service, SetCertificate { content, private_key, confirm_seconds }) = (service(name)?, request);
+    let (service, confirm_seconds) = (service(name)?, request.confirm_seconds);
     let unusable = |why: String| invalid(format!("cannot use the certificate: {why}"));
-    let private_key = uploads::in_pem(private_key.unwrap_or_else(|| content.clone())).map_err(unusable)?;
-    let upload = Certificate { private_key, chain: uploads::in_pem(content).map_err(unusable)? };
+    let upload = uploads::decode(request).await.map_err(unusable)?;
     uploads::check(&upload, front.state.now()).map_err(unusable)?;
     store(front, confirm_seconds, move |values| drop(values.certificates.insert(service, upload.clone())))
         .await

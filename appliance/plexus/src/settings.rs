@@ -55,11 +55,14 @@ pub(crate) enum CertificateCommand {
     Set {
         /// "admin" for the console and the API, or "s3"
         service: String,
-        /// A PEM or DER file with the certificate, followed by its intermediates
+        /// A PEM or DER file with the certificate, followed by its intermediates, or a .pfx file
         file: PathBuf,
         /// A PEM or DER file with the private key, unless that is in the first file
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
+        /// Read the password of a .pfx file from the first line of standard input
+        #[arg(long)]
+        password_stdin: bool,
         #[command(flatten)]
         trial: Trial,
     },
@@ -167,10 +170,13 @@ pub(crate) async fn certificate(
 ) -> Result<(), Failure> {
     let report = match command {
         CertificateCommand::List => client.settings().await?,
-        CertificateCommand::Set { service, file, key, trial } => {
+        CertificateCommand::Set { service, file, key, password_stdin, trial } => {
             let (content, private_key) =
                 (read_pem_or_der(&file)?, key.as_deref().map(read_pem_or_der).transpose()?);
-            let request = SetCertificate { content, private_key, confirm_seconds: trial.confirm_within };
+            let password =
+                password_stdin.then(|| crate::user::read_password(io::stdin().lock())).transpose()?;
+            let request =
+                SetCertificate { content, private_key, password, confirm_seconds: trial.confirm_within };
             client.certificate_set(&service, &request).await?
         }
         CertificateCommand::Remove { service } => client.certificate_remove(&service).await?,

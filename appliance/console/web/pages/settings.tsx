@@ -176,6 +176,7 @@ function CertificateActions({ certificate: { service, uploaded } }: { certificat
     const body = {
       content: (await certificateText(values.file("chain"))) ?? "",
       private_key: await certificateText(values.file("key")),
+      password: values.raw("password") || undefined,
     };
     return outcome(await call(api.PUT("/v1/certificates/{service}", { params, body })), `Replaced ${what}`);
   }
@@ -186,7 +187,7 @@ function CertificateActions({ certificate: { service, uploaded } }: { certificat
           label="Certificate"
           name="chain"
           type="file"
-          hint="A PEM or DER file with the certificate, followed by its intermediates. All nodes use it."
+          hint="A PEM or DER file with the certificate, followed by its intermediates, or a .pfx file. All nodes use it."
         />
         <Input
           label="Private key"
@@ -195,6 +196,7 @@ function CertificateActions({ certificate: { service, uploaded } }: { certificat
           optional
           hint="A PEM or DER file without a passphrase. Not needed if the key is in the first file."
         />
+        <Input label="Password of a .pfx file" name="password" type="password" autoComplete="new-password" optional />
       </Action>
       {uploaded && (
         <Remove verb="Remove" what={what} run={() => call(api.DELETE("/v1/certificates/{service}", { params }))}>

@@ -1,7 +1,8 @@
 //! Checks and describes uploaded certificates.
 
+use super::pfx;
 use crate::certificate::{expiry_of, usable};
-use admin::{CertificateFacts, Password, TlsService};
+use admin::{CertificateFacts, Password, SetCertificate, TlsService};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use settings::options::{Certificate, NodeOptions};
@@ -11,29 +12,40 @@ use x509_parser::parse_x509_certificate;
 
 const NO_CERTIFICATE: &str =
     "it is not an X.509 certificate in DER, or in PEM, which begins with -----BEGIN CERTIFICATE-----";
-const PKCS_12: &str =
-    "PKCS #12 is not supported; convert the file with `openssl pkcs12 -in FILE.pfx -nodes -out FILE.pem`";
+
+/// The certificate and the key of a request, in PEM.
+pub(super) async fn decode(request: SetCertificate) -> Result<Certificate, String> {
+    let SetCertificate { content, private_key, password, .. } = request;
+    if private_key.as_ref().is_some_and(|key| pfx::detect(&key.0).is_some()) {
+        return Err("give the .pfx file as the certificate, and no separate key".to_owned());
+    }
+    match pfx::detect(&content.0) {
+        Some(_) if private_key.is_some() => {
+            Err("a .pfx file contains its key; give no separate key".to_owned())
+        }
+        Some(file) => pfx::open(file, password).await,
+        None if password.is_some() => Err("only a .pfx file takes a password".to_owned()),
+        None => {
+            let private_key = in_pem(private_key.unwrap_or_else(|| content.clone()));
+            Ok(Certificate { private_key, chain: in_pem(content) })
+        }
+    }
+}
 
 /// Converts a certificate or a key from DER in Base64 to PEM. Any other text is left to [`check`].
-pub(super) fn in_pem(text: Password) -> Result<Password, String> {
+fn in_pem(text: Password) -> Password {
     let base64: String = text.0.split_whitespace().collect();
-    let Ok(der) = data_encoding::BASE64.decode(base64.as_bytes()) else { return Ok(text) };
+    let Ok(der) = data_encoding::BASE64.decode(base64.as_bytes()) else { return text };
     if let Ok(pem) = directory::authorities_in_pem(&base64) {
-        return Ok(Password(pem));
-    }
-    // It begins like a key in PKCS #8, but with version 3 (RFC 7292, 4).
-    if let [0x30, length @ 0x80..=0x84, rest @ ..] = der.as_slice()
-        && rest.get(usize::from(*length - 0x80)..).is_some_and(|fields| fields.starts_with(&[2, 1, 3]))
-    {
-        return Err(PKCS_12.to_owned());
+        return Password(pem);
     }
     let label = match PrivateKeyDer::try_from(der.as_slice()) {
         Ok(PrivateKeyDer::Pkcs1(_)) => "RSA PRIVATE KEY",
         Ok(PrivateKeyDer::Sec1(_)) => "EC PRIVATE KEY",
         Ok(_) => "PRIVATE KEY",
-        Err(_) => return Ok(text),
+        Err(_) => return text,
     };
-    Ok(Password(format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n")))
+    Password(format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n"))
 }
 
 /// Refuses a certificate that no client would accept at the time `now`.
@@ -90,19 +102,18 @@ pub(crate) fn s3_expiry(options: &NodeOptions) -> Option<i64> {
 mod tests {
     use super::*;
 
-    fn converted(der: &[u8]) -> Result<Password, String> {
+    fn converted(der: &[u8]) -> Password {
         in_pem(Password(data_encoding::BASE64.encode(der)))
     }
 
     #[test]
-    fn der_is_converted_and_pkcs_12_is_named() {
+    fn der_is_converted() {
         let made = rcgen::generate_simple_self_signed(vec!["nas.test".to_owned()]).unwrap();
         let upload = Certificate {
-            chain: converted(made.cert.der()).unwrap(),
-            private_key: converted(&made.signing_key.serialize_der()).unwrap(),
+            chain: converted(made.cert.der()),
+            private_key: converted(&made.signing_key.serialize_der()),
         };
         assert_eq!(check(&upload, admin::unix_now()), Ok(()));
-        assert_eq!(in_pem(Password(made.cert.pem())).unwrap().0, made.cert.pem());
-        assert_eq!(converted(&[0x30, 0x82, 9, 9, 2, 1, 3, 0x30]).err().as_deref(), Some(PKCS_12));
+        assert_eq!(in_pem(Password(made.cert.pem())).0, made.cert.pem());
     }
 }
