@@ -89,6 +89,22 @@ pub(crate) async fn warn_of_listed(client: &Client, name: &str, is_group: bool) 
     }
 }
 
+/// One warning for each share whose options name `account`, which is `USER` or `@GROUP`. Ask before deleting it.
+pub(crate) async fn dependent_shares(client: &Client, account: &str) -> String {
+    let mut warnings = String::new();
+    for share in client.shares().await.map(|all| all.shares).unwrap_or_default() {
+        let mut named = [share.users, share.read_list, share.write_list].concat();
+        named.extend(share.groups.iter().chain([&share.force_group]).map(|group| format!("@{group}")));
+        if named.iter().any(|entry| entry.to_lowercase() == account.to_lowercase()) {
+            let note =
+                format!("plexus: share {} named {account}: check it with `plexus share access`", share.name);
+            warnings.push_str(&printable(&note));
+            warnings.push('\n');
+        }
+    }
+    warnings
+}
+
 fn warn(what: &str, name: &str, full_name: Option<String>) {
     let advice = match full_name {
         Some(full) if full.contains('@') && !name.contains(['@', '\\']) => format!("write {full}"),

@@ -48,7 +48,9 @@ pub(crate) async fn group(command: GroupCommand, client: &Client, out: &Output) 
         }
         GroupCommand::List => out.report(&client.groups().await?, groups)?,
         GroupCommand::Delete { name } => {
+            let warnings = crate::accounts::dependent_shares(client, &format!("@{name}")).await;
             client.group_delete(&name).await?;
+            eprint!("{warnings}");
             out.done(&format!("deleted group {name}"))?;
         }
         GroupCommand::AddMember { name, user } => {

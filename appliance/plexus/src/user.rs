@@ -110,7 +110,9 @@ pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> 
             out.done(&format!("enabled user {name}"))?;
         }
         UserCommand::Delete { name } => {
+            let warnings = crate::accounts::dependent_shares(client, &name).await;
             client.user_delete(&name).await?;
+            eprint!("{warnings}");
             out.done(&format!("deleted user {name}"))?;
         }
     }
