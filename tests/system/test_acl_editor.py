@@ -33,7 +33,7 @@ class Editor(harness.Case):
         for uid, (name, gid) in enumerate([("ann", 5000), ("bob", 5000), ("eve", 5001)], 2000):
             node.plexus("user", "create", name, "--uid", uid, "--gid", gid, "--password-stdin")
         self.ann, self.bob, self.eve = (sd.Client(self, node.ports["smb."], it, PASSWORD, "default") for it in ["ann", "bob", "eve"])
-        for name in ["share", "restrict", "below", "renames", "modes", "refusals", "download"]:
+        for name in ["share", "restrict", "below", "renames", "modes", "refusals", "download", "owner", "dependents"]:
             with self.subTest(name):
                 self.share(name, name, "--writers", "@staff", "--readers", "eve")
                 getattr(self, f"check_{name}")()
@@ -88,6 +88,29 @@ class Editor(harness.Case):
         self.assertEqual({it.read("restrict/pay/file") for it in [self.ann, self.bob]}, {b"text"})
         for user in [self.ann, self.eve]:
             self.assertRaises(AccessDenied, user.touch, "restrict/pay/file", MODIFY)
+
+    def check_owner(self):
+        (self.top / "owner/pay").mkdir()
+        os.chown(self.top / "owner/pay", 2001, 5000)
+        self.bob.create("owner/pay/program")
+        (self.top / "owner/pay/program").chmod(0o6775)
+        self.assertIn("must be a user", self.node.plexus("acl", "set", "default/owner/pay", "--owner", "@staff", status=1))
+        self.edit("owner/pay", "--owner", "ann")
+        edit = ["owner/pay", "--inherit=false", "--clear", "--allow", "ann=modify", "--owner", "root", "--below", "replace"]
+        preview, paths = self.edit(*edit, "--dry-run"), ["owner/pay", "owner/pay/program"]
+        self.assertEqual([self.show(it)["owner"]["name"] for it in paths], ["ann", "bob"])
+        self.assertEqual(self.edit(*edit), preview["outcome"])
+        self.assertEqual([self.show(it)["owner"]["name"] for it in paths], ["root", "root"])
+        self.assertEqual(self.show("owner/pay/program")["mode"] & 0o6000, 0)
+        self.assertRaises(AccessDenied, self.bob.read, "owner/pay/program")
+        self.assertEqual(self.ann.read("owner/pay/program"), b"text")
+
+    def check_dependents(self):
+        self.node.plexus("user", "create", "temp", "--uid", 2900, "--gid", 2900, "--password-stdin")
+        self.node.plexus("group", "create", "temps", "--gid", 5900)
+        self.node.plexus("share", "set", "dependents", "--users", "temp", "--groups", "@temps")
+        self.assertIn("share dependents named temp:", self.node.warnings("user", "delete", "temp"))
+        self.assertIn("share dependents named @temps:", self.node.warnings("group", "delete", "temps"))
 
     def check_below(self):
         # The directory is the last name of the first page of the listing.

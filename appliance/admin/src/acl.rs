@@ -84,6 +84,9 @@ pub struct SetAcl {
     pub inherit: Option<bool>,
     /// Without it, existing contents do not change.
     pub below: Option<AclBelow>,
+    /// A new owner, as `USER` or `uid:N`. With `below`, the contents that the ACL reaches get it too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// The request is refused unless the permissions still have this version.
     pub if_version: Option<String>,
 }

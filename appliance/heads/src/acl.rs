@@ -56,14 +56,15 @@ impl Acls<'_> {
     pub(crate) async fn set(&self, request: SetAcl) -> Result<AclOutcome, ControlError> {
         let top = self.plan(&request).await?;
         let mut run = Run::new(self, None);
-        run.change_tree(top.clone(), request.below).await?;
+        run.change_tree(top.clone(), &request).await?;
         let mut outcome = run.outcome;
         // A rename can move an item into the part that a walk has passed, so walk until nothing is left to change.
-        let attr = Attr { acl: top.new.acl.clone(), mode: top.new.mode, ..top.attr.clone() };
+        let attr =
+            Attr { acl: top.new.acl.clone(), mode: top.new.mode, uid: top.new.uid, ..top.attr.clone() };
         let stored = Change { attr, ..top };
         for _ in 0..FURTHER_WALKS_MAX {
             let mut run = Run::new(self, None);
-            run.change_tree(stored.clone(), request.below).await?;
+            run.change_tree(stored.clone(), &request).await?;
             // A file with names in two directories may inherit from each in turn.
             let missed = run.outcome.changed - run.outcome.hard_linked;
             outcome = AclOutcome {
@@ -84,7 +85,7 @@ impl Acls<'_> {
         let top = self.plan(&request).await?;
         let (before, after) = (Permissions::of(&top.attr), top.new.clone());
         let mut run = Run::new(self, Some(preview::Sample::default()));
-        let complete = run.change_tree(top, request.below).await?;
+        let complete = run.change_tree(top, &request).await?;
         let changes = run.sample.unwrap_or_default().compare(self.users, &before, &after).await;
         Ok(AclPreview {
             entries: self.describe(after.entries()).await,
@@ -130,7 +131,14 @@ impl Acls<'_> {
         if request.below.is_some() && attr.kind != FileKind::Directory {
             return Err(path.error(FsError::NotDirectory));
         }
-        let old = Permissions::of(&attr);
+        let owner = match &request.owner {
+            Some(name) => match principals::resolve(self.users, name).await? {
+                Who::User(uid) => Some(uid),
+                _ => return Err(invalid(format!("the owner must be a user, and {name:?} is not one"))),
+            },
+            None => None,
+        };
+        let old = Permissions::of(&attr).owned_by(owner);
         let (known, mut list) = ([old.entries(), inheritable.clone()].concat(), Vec::new());
         for entry in &request.entries {
             let who = principals::resolve(self.users, &entry.who).await?;

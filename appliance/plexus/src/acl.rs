@@ -80,6 +80,9 @@ pub(crate) struct Edit {
     /// Also change everything below: renew its inherited entries, or replace all its entries
     #[arg(long, value_name = "HOW", value_parser = ["inherit", "replace"], group = "change")]
     below: Option<String>,
+    /// Change the owner, who can change the ACL; with --below also of the contents
+    #[arg(long, value_name = "USER", group = "change")]
+    owner: Option<String>,
     /// Only show who would gain or lose access
     #[arg(long)]
     dry_run: bool,
@@ -178,7 +181,14 @@ async fn request(edit: Edit, client: &Client) -> Result<SetAcl, Failure> {
         entries.splice(at..at, added);
     }
     let below = edit.below.map(|how| if how == "replace" { AclBelow::Replace } else { AclBelow::Inherit });
-    Ok(SetAcl { path: edit.path, entries, inherit: edit.inherit, below, if_version: Some(version) })
+    Ok(SetAcl {
+        path: edit.path,
+        entries,
+        inherit: edit.inherit,
+        below,
+        owner: edit.owner,
+        if_version: Some(version),
+    })
 }
 
 fn rights(mut mask: u32) -> String {

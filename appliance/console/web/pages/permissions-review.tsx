@@ -1,13 +1,14 @@
 // The dialog that shows who gains or loses access by a new ACL, and then applies it.
 
 import { ArrowRight } from "lucide-react";
-import { api, call } from "../api/client";
+import { useState } from "react";
+import { api, call, messageOf } from "../api/client";
 import type { components } from "../api/schema";
 import { count, fileName, plural } from "../text/format";
-import { rightNames, summary } from "../text/rights";
-import { Badge, Notice } from "../ui/basics";
+import { rightNames, summary, WRITE_ACL } from "../text/rights";
+import { Badge, Button, Notice } from "../ui/basics";
 import { showForm } from "../ui/dialog";
-import { PrincipalName } from "../ui/picker";
+import { PrincipalName, type Principal } from "../ui/picker";
 import { Table, type Column } from "../ui/table";
 
 type Schemas = components["schemas"];
@@ -124,7 +125,21 @@ function Preview({
   );
 }
 
-export async function review(body: Schemas["SetAcl"], directory: boolean) {
+function OfferOwner({ change, acl }: { change: Schemas["SetAcl"]; acl: Schemas["AclReport"] }) {
+  const [error, setError] = useState<string>();
+  const accept = () =>
+    void review(change, acl, { who: "uid:0", name: "root" }).catch((error) => setError(messageOf(error)));
+  return (
+    <Notice tone="warning">
+      <p>{acl.owner.name} loses access, but as the owner can change the permissions back.</p>
+      {error && <p role="alert">{error}</p>}
+      <Button label="Make root the owner" look="small" onClick={accept} />
+    </Notice>
+  );
+}
+
+export async function review(change: Schemas["SetAcl"], acl: Schemas["AclReport"], owner?: Principal): Promise<void> {
+  const body = { ...change, owner: owner?.who };
   const preview = await call(api.POST("/v1/files/acl/preview", { body }));
   async function apply() {
     const outcome = await call(api.PUT("/v1/files/acl", { body }));
@@ -137,11 +152,24 @@ export async function review(body: Schemas["SetAcl"], directory: boolean) {
       </>
     );
   }
+  const ownerCanUndo = preview.changes.some(
+    (it) => it.principal.who === acl.owner.who && it.before & ~it.after && it.after & WRITE_ACL,
+  );
   showForm({
     title: `Change the permissions of ${fileName(body.path)}`,
     submit: "Apply",
     danger: body.below === "replace",
     run: apply,
-    children: <Preview preview={preview} directory={directory} below={!!body.below} />,
+    children: (
+      <>
+        {owner && (
+          <Notice>
+            {owner.name} becomes the owner{body.below && ", also of the contents"}. User quotas follow the owner.
+          </Notice>
+        )}
+        {!owner && ownerCanUndo && <OfferOwner change={change} acl={acl} />}
+        <Preview preview={preview} directory={acl.directory} below={!!body.below} />
+      </>
+    ),
   });
 }

@@ -1,7 +1,7 @@
 // The permissions of one file or directory: the editor of its ACL, and the effective rights of a user.
 
 import { useQuery } from "@tanstack/react-query";
-import { ArrowLeft, Lock } from "lucide-react";
+import { ArrowLeft, Lock, X } from "lucide-react";
 import { useState } from "react";
 import { api, call, messageOf, refresh } from "../api/client";
 import { link } from "../route";
@@ -34,8 +34,9 @@ function Editor({ path, acl, onDiscard }: { path: string; acl: Acl; onDiscard: (
   const [rows, setRows] = useState(loaded);
   const [inherit, setInherit] = useState<boolean>();
   const [below, setBelow] = useState<keyof typeof BELOW>("");
+  const [owner, setOwner] = useState<Principal>();
   const [state, setState] = useState<{ busy?: boolean; error?: string }>({});
-  const isEdited = rows !== loaded || below !== "";
+  const isEdited = rows !== loaded || below !== "" || !!owner;
   function switchInheritance(on: boolean) {
     const isCopy = (row: AclEntry) =>
       acl.inheritable.some(
@@ -54,7 +55,7 @@ function Editor({ path, acl, onDiscard }: { path: string; acl: Acl; onDiscard: (
     if (state.busy) return;
     setState({ busy: true });
     const entries = rows.map(({ who, allow, mask, flags }) => ({ who, allow, mask, flags }));
-    review({ path, entries, inherit, below: below || undefined, if_version: acl.version }, acl.directory).then(
+    review({ path, entries, inherit, below: below || undefined, if_version: acl.version }, acl, owner).then(
       () => setState({}),
       (error) => setState({ error: messageOf(error) }),
     );
@@ -87,6 +88,19 @@ function Editor({ path, acl, onDiscard }: { path: string; acl: Acl; onDiscard: (
             />
           )}
         </div>
+        <Picker
+          label="New owner (optional)"
+          hint="Existing contents get it too, if the change applies to them."
+          only="uid:"
+          onPick={setOwner}
+        >
+          {owner && (
+            <div className="chosen">
+              <PrincipalName {...owner} />
+              <Button label="Keep the owner" icon={X} look="icon" onClick={() => setOwner(undefined)} />
+            </div>
+          )}
+        </Picker>
         {path.includes("/") && (
           <Check
             label="Inherit from the parent directory"

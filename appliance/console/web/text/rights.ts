@@ -1,6 +1,7 @@
 // The words for access masks and inheritance flags.
 
 export const [READ, MODIFY, FULL] = [0x1200a9, 0x1301bf, 0x1f01ff];
+export const WRITE_ACL = 0x40000;
 export const SYNCHRONIZE = 0x100000;
 export const [BOTH_INHERIT, ONE_LEVEL, INHERITED] = [0x3, 0x4, 0x10];
 

@@ -2,7 +2,7 @@
 
 use access::Object;
 use std::sync::Arc;
-use types::{Ace, Acl, AclChange, Attr, FileKind, Flags, Mode, Who, right};
+use types::{Ace, Acl, AclChange, Attr, Cred, FileKind, Flags, Mode, Who, right};
 
 /// What an inode's permissions consist of.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -30,6 +30,20 @@ impl Permissions {
 
     pub(super) fn is_protected(&self) -> bool {
         self.acl.as_ref().is_some_and(|acl| acl.control & Acl::PROTECTED != 0)
+    }
+
+    /// The permissions after `chown`, which takes setuid and setgid from a program.
+    pub(super) fn owned_by(mut self, owner: Option<u32>) -> Permissions {
+        let Some(uid) = owner else { return self };
+        if let Some(acl) = &mut self.acl {
+            Arc::make_mut(acl).foreign_owner = None;
+        }
+        if uid != self.uid {
+            self.uid = uid;
+            let mode = access::derived_mode(&self.object());
+            self.mode = access::kill_privileges(&Cred::root(), self.kind, mode, self.gid, true);
+        }
+        self
     }
 
     /// The entries that `child` inherits from this directory, marked as inherited.

@@ -34,7 +34,7 @@ impl Sample {
     }
 
     fn name(&mut self, before: &Permissions, after: &Permissions) {
-        self.named.insert(Who::User(before.uid));
+        self.named.extend([Who::User(before.uid), Who::User(after.uid)]);
         for ace in before.entries().into_iter().chain(after.entries()) {
             self.named.extend(match ace.who {
                 Who::OwningGroup => Some(Who::Group(before.gid)),

@@ -9,7 +9,7 @@ use super::preview::Sample;
 use crate::file_path::root;
 use crate::tree_walk::TreeWalk;
 use admin::errors::conflict;
-use admin::{AclBelow, AclOutcome, ControlError};
+use admin::{AclBelow, AclOutcome, ControlError, SetAcl};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use types::{Ace, AclChange, Attr, FileKind, Flags, FsError, SetAttr};
@@ -44,8 +44,9 @@ impl Change {
         }
         let Some(files) = files else { return Ok(true) };
         let acl = Some(AclChange { acl: self.new.acl.clone(), mode: self.new.mode });
+        let uid = (self.new.uid != old.uid).then_some(self.new.uid);
         let request =
-            SetAttrOf { file, open: None, set: SetAttr { acl, ..SetAttr::default() }, if_ctime: None };
+            SetAttrOf { file, open: None, set: SetAttr { acl, uid, ..SetAttr::default() }, if_ctime: None };
         let guarded = SetAttrOf { if_ctime: Some(self.attr.ctime), ..request.clone() };
         match files.setattr(&root(), guarded).await {
             Err(FsError::Busy) => {}
@@ -56,7 +57,10 @@ impl Change {
         let now = Permissions::of(&now);
         if now == old {
             files.setattr(&root(), request).await.map(|_| true)
-        } else if now.entries() == self.new.entries() && now.is_protected() == self.new.is_protected() {
+        } else if now.uid == self.new.uid
+            && now.entries() == self.new.entries()
+            && now.is_protected() == self.new.is_protected()
+        {
             // The walk has already met another name of the file.
             Ok(false)
         } else {
@@ -94,17 +98,14 @@ impl<'a> Run<'a> {
     }
 
     /// Returns false if a preview has stopped early. Only a failure of `top` itself is an error.
-    pub(super) async fn change_tree(
-        &mut self,
-        top: Change,
-        below: Option<AclBelow>,
-    ) -> Result<bool, ControlError> {
+    pub(super) async fn change_tree(&mut self, top: Change, request: &SetAcl) -> Result<bool, ControlError> {
         let is_changed = top.store(self.target()).await.map_err(|error| conflict(top.failure(error)))?;
         self.outcome.examined += 1;
         if is_changed {
             self.count(&top);
         }
-        let Some(below) = below else { return Ok(true) };
+        let Some(below) = request.below else { return Ok(true) };
+        let owner = request.owner.is_some().then_some(top.new.uid);
         let keeps_own = below == AclBelow::Inherit;
         let mut walk = TreeWalk::new(top.attr.file, Arc::new(top));
         let mut batch = Vec::new();
@@ -125,7 +126,7 @@ impl<'a> Run<'a> {
                 }
             };
             self.outcome.examined += 1;
-            let old = Permissions::of(&attr);
+            let old = Permissions::of(&attr).owned_by(owner);
             if keeps_own && old.is_protected() {
                 self.outcome.protected += 1;
             } else if attr.kind != FileKind::Symlink {
