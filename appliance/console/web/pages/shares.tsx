@@ -1,10 +1,12 @@
 // SMB shares.
 
+import { useQuery } from "@tanstack/react-query";
 import { Pencil, Plug, Plus, Share2, UserCheck } from "lucide-react";
 import { useState } from "react";
 import { api, call, useGet, useIsAdmin } from "../api/client";
 import { link } from "../route";
 import { smbCommands, useEndpoint, type Endpoint } from "../text/commands";
+import { bytes } from "../text/format";
 import { Badge, Button, Card, Empty, Notice, Page } from "../ui/basics";
 import { Copyable, Reachability } from "../ui/copy";
 import { Action, Remove, showDialog } from "../ui/dialog";
@@ -85,7 +87,7 @@ const PURPOSES = {
   },
 } satisfies Record<string, Purpose>;
 
-/** With more shares, the list does not ask who can use each. */
+/** With more shares, the list does not ask who can use each, or for its size. */
 const SUMMARIES_MAX = 100;
 
 function ShareFields({ share }: { share?: Share }) {
@@ -257,6 +259,19 @@ export function ShareCommands({ share, user }: { share: string; user?: string })
   );
 }
 
+function SpaceUsed({ path }: { path: string }) {
+  const queryFn = () => call(api.GET("/v1/usage/sizes", { params: { query: { path } } }));
+  const total = useQuery({ queryKey: ["share-size", path], queryFn, staleTime: 60_000 }).data?.total;
+  return (
+    total && (
+      <small>
+        {total.uncounted > 0 && "At least "}
+        {bytes(total.used)} used
+      </small>
+    )
+  );
+}
+
 export function Shares() {
   const [query, endpoint, users] = [useGet("/v1/shares"), useEndpoint("smb"), useGet("/v1/users").data?.users];
   const isAdmin = useIsAdmin();
@@ -307,7 +322,15 @@ export function Shares() {
                   ),
                   "name",
                 ],
-                ["Directory", (it) => <Location {...it} />],
+                [
+                  "Directory",
+                  (it) => (
+                    <>
+                      <Location {...it} />
+                      {isAdmin && shares.length <= SUMMARIES_MAX && <SpaceUsed path={rootOf(it)} />}
+                    </>
+                  ),
+                ],
                 [
                   "Who can use it",
                   (it) => (
