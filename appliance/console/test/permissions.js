@@ -52,11 +52,13 @@ async function restrict(page) {
   await button(page, "Remove staff").click();
   await pick(page, "Add a user or group", "ann");
   await page.getByLabel("Existing contents").selectOption("Apply to everything below");
+  await pick(page, "New owner (optional)", "ann");
   await screenshot(page, "acl-edited");
   await button(page, "Review changes").click();
   await row(page, "staff").getByText("Loses on 4").waitFor();
   await screenshot(page, "acl-review");
   await confirm(page);
+  await page.locator(".ownership").getByText("ann").waitFor();
   await pick(page, "User", "ann");
   await row(page, "List and read").getByText("Allowed").waitFor();
   await row(page, "Create and write files").getByText("Denied").waitFor();
@@ -84,6 +86,11 @@ export async function shareWithATeam(page, scratch) {
   await page.getByRole("link", { name: "Back to the files" }).click();
   await transferDirectories(page, scratch);
   await restrict(page);
+  await visit(page, "Files");
+  await page.getByRole("link", { name: "default" }).first().click();
+  await button(page, "Rename team").click();
+  await page.getByText("stop working: share team").waitFor();
+  await button(page, "Cancel").click();
 
   await visit(page, "Audit");
   await row(page, "default")

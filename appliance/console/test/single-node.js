@@ -66,7 +66,10 @@ async function download(page, name) {
 async function setAndRemoveAQuota(page) {
   await visit(page, "Quotas");
   await button(page, "Set quota").click();
-  await confirm(page, { Kind: "User", Filesystem: "default", User: "4321", "Hard limit in GiB (optional)": "2" });
+  await page.getByRole("combobox", { name: "Kind", exact: true }).selectOption("User");
+  await page.getByRole("combobox", { name: "User", exact: true }).fill("4321");
+  await page.getByRole("listbox").getByText("uid:4321").click();
+  await confirm(page, { Filesystem: "default", "Hard limit in GiB (optional)": "2" });
   await row(page, "4321 in default").getByText("of 2").waitFor();
   await screenshot(page, "quotas");
   await row(page, "4321 in default").getByRole("button", { name: "Remove" }).click();

@@ -6,6 +6,7 @@ import { dateTime, NONE } from "../text/format";
 import { Badge, Card, Empty, Facts, Notice, Page } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
 import { Input, type Values } from "../ui/form";
+import { AccountInput } from "../ui/picker";
 import { Loaded, Table } from "../ui/table";
 import { RoleBadge, RoleSelect, roleOf } from "./administrators";
 import { credentials, Join, type Joined } from "./directory-join";
@@ -102,7 +103,7 @@ function Roles({ roles }: Pick<Joined, "roles">) {
   }
   const add = (
     <Action label="Give a group a role" icon={Plus} submit="Save" run={grant}>
-      <Input label="Group" name="group" />
+      <AccountInput label="Group" name="group" only="gid:" hint="A group of the directory." />
       <RoleSelect />
     </Action>
   );

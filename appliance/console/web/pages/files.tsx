@@ -28,6 +28,7 @@ import { Badge, Button, Card, Empty, LinkButton, Meter, Notice, Page } from "../
 import { Action, Remove, showDialog } from "../ui/dialog";
 import { Check, Input, TypeToConfirm, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
+import { ServedFrom } from "./dependents";
 import { Permissions, PermissionsLink } from "./permissions";
 import { useSnapshots } from "./snapshots";
 
@@ -277,6 +278,7 @@ function EntryActions({ directory, entry }: { directory: string; entry: Entry })
       {archive}
       <Action label={`Rename ${name}`} icon={Pencil} look="icon" submit="Rename" run={rename}>
         <NameInput name={name} />
+        {entry.kind === "directory" && <ServedFrom path={path} />}
       </Action>
       {entry.kind !== "symlink" && <PermissionsLink label={`Permissions of ${name}`} look="icon" path={path} />}
       <Remove what={name} run={() => call(api.DELETE("/v1/files", { params: { query: { path, recursive } } }))}>
@@ -284,6 +286,7 @@ function EntryActions({ directory, entry }: { directory: string; entry: Entry })
           {recursive ? "The directory and everything in it are deleted." : "It is deleted at once."} Only a snapshot or
           the recycle bin, if it is on, can bring it back.
         </Notice>
+        {entry.kind === "directory" && <ServedFrom path={path} />}
         {recursive && <TypeToConfirm word="delete" />}
       </Remove>
     </>

@@ -6,7 +6,9 @@ import { NONE } from "../text/format";
 import { Card, Empty } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
 import { Check, IdInput, Input, type Values } from "../ui/form";
+import { AccountInput } from "../ui/picker";
 import { Loaded, Table } from "../ui/table";
+import { NamedByShares } from "./dependents";
 
 type Group = Reply<"/v1/groups">["groups"][number];
 type User = Reply<"/v1/users">["users"][number];
@@ -93,6 +95,7 @@ export function Groups({ users }: { users: User[] }) {
                   run={() => call(api.DELETE("/v1/groups/{name}", { params: { path: { name: group.name } } }))}
                 >
                   <p>Files and ACLs keep the group id {group.gid}, so do not give it to another group.</p>
+                  <NamedByShares account={`@${group.name}`} />
                 </Remove>
               </>
             )}
@@ -114,7 +117,7 @@ export function AdministratorsGroup() {
   const query = useGet("/v1/groups");
   const add = (
     <Action label="Add member" icon={Plus} submit="Add" run={addAdministrator}>
-      <Input label="Member" name="member" hint="A local user, or a user or group of the directory as NAME@DOMAIN." />
+      <AccountInput accounts label="Member" name="member" hint="A local user, or a user or group of the directory." />
     </Action>
   );
   return (

@@ -7,6 +7,7 @@ import { bytes, count, dateTime, sentence } from "../text/format";
 import { Badge, Card, Empty, Meter, Notice, Page } from "../ui/basics";
 import { Action, Remove } from "../ui/dialog";
 import { Input, Select, type Values } from "../ui/form";
+import { AccountInput } from "../ui/picker";
 import { Loaded, Table, type Column } from "../ui/table";
 
 type Quota = Reply<"/v1/quotas">["tenants"]["quotas"][number];
@@ -80,8 +81,8 @@ function NewQuotaFields() {
         <Select label="Filesystem" name="filesystem" options={filesystems.map((it) => [it.name, it.name])} />
       )}
       {kind === "directory" && <Input label="Directory" name="name" placeholder="projects/apollo" />}
-      {kind === "user" && <Input label="User" name="name" hint="An id, a local name or NAME@DOMAIN." />}
-      {kind === "group" && <Input label="Group" name="name" hint="An id, a local name or NAME@DOMAIN." />}
+      {kind === "user" && <AccountInput only="uid:" label="User" name="name" hint="Search by name or id." />}
+      {kind === "group" && <AccountInput only="gid:" label="Group" name="name" hint="Search by name or id." />}
       {kind === "default_user" && <p className="muted">It limits each user who has no quota, except root.</p>}
       <LimitFields hardOnly={kind === "default_user"} />
     </>
@@ -133,28 +134,16 @@ function State({ of }: { of: Quota }) {
 }
 
 /** The target that was entered, with a user or group as its id. */
-async function targetOf(values: Values): Promise<Target> {
+function targetOf(values: Values): Target {
   const kind = KINDS.find((it) => it === values.text("kind")) ?? "directory";
   const [name, filesystem] = [values.text("name"), values.text("filesystem")];
   if (kind === "default_user") return { kind: "user", name: DEFAULT_UID, filesystem };
   if (kind !== "user" && kind !== "group") return { kind, name, filesystem };
-  // Digits are a name if an account has that name, and +N is always a number.
-  const id = /^\+\d+$/.test(name)
-    ? Number(name)
-    : await idOf(kind, name).catch((error: unknown) => {
-        if (/^\d+$/.test(name)) return Number(name);
-        throw error;
-      });
-  return { kind, name: String(id), account: name, filesystem };
-}
-
-async function idOf(kind: "user" | "group", name: string) {
-  if (kind === "group") return (await call(api.GET("/v1/identity/group", { params: { query: { name } } }))).gid;
-  return (await call(api.GET("/v1/identity", { params: { query: { name, numeric: true } } }))).uid;
+  return { kind, name: values.text("name_id"), account: name, filesystem };
 }
 
 async function add(values: Values) {
-  const target = await targetOf(values);
+  const target = targetOf(values);
   const { kind } = target;
   const params = { path: { name: target.filesystem } };
   const { quotas } =

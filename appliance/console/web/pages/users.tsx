@@ -8,6 +8,7 @@ import { Action, Remove } from "../ui/dialog";
 import { IdInput, Input, NewPassword, type Values } from "../ui/form";
 import { PrincipalsInput } from "../ui/picker";
 import { Loaded, Table } from "../ui/table";
+import { NamedByShares } from "./dependents";
 import { AdministratorsGroup, Groups } from "./groups";
 
 /** The id under which ACLs name the built-in administrators. Having it makes no user a member. */
@@ -134,6 +135,7 @@ export function Users() {
                     run={() => call(api.DELETE("/v1/users/{name}", { params: { path: { name } } }))}
                   >
                     <p>The user's sessions end. The files stay, and would belong to a user who is given the same id.</p>
+                    <NamedByShares account={name} />
                   </Remove>
                 </>
               )}

@@ -38,6 +38,7 @@ interface Props {
   only?: "uid:" | "gid:";
   /** Offers only the accounts that a share can name. */
   accounts?: boolean;
+  required?: boolean;
 }
 
 function useSearch(text: string, enabled: boolean) {
@@ -100,6 +101,7 @@ export function Picker(props: Props & { onPick: (principal: Principal) => void; 
           ref={input}
           id={id}
           role="combobox"
+          required={props.required}
           aria-expanded={open}
           aria-controls={`${id}-list`}
           aria-activedescendant={open && found[active] ? `${id}-${active}` : undefined}
@@ -172,6 +174,23 @@ export function PrincipalsInput({ name, single, ...props }: Props & { name: stri
           )}
         </div>
       ))}
+    </Picker>
+  );
+}
+
+/** A required form field for one account. `Values.text(name)` is its name, and `${name}_id` has its uid or gid. */
+export function AccountInput({ name, ...props }: Props & { name: string }) {
+  const [chosen, setChosen] = useState<Principal>();
+  const id = chosen?.who.split(":")[1];
+  return (
+    <Picker {...props} required={!chosen} onPick={setChosen}>
+      {chosen && (
+        <div className="chosen">
+          <input type="hidden" name={name} value={chosen.name === chosen.who ? id : chosen.name} />
+          <input type="hidden" name={`${name}_id`} value={id} />
+          <PrincipalName {...chosen} />
+        </div>
+      )}
     </Picker>
   );
 }
