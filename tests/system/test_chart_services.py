@@ -15,6 +15,11 @@ class Services(unittest.TestCase):
         early = [it for it in services if "publishNotReadyAddresses: true" in it and "clusterIP: None" not in it]
         self.assertEqual([re.findall(r"port: (\d+)", it) for it in early], [["7440"]])
 
+    def test_nfs_clients_return_to_the_node_that_has_their_state(self):
+        services = (CHARTS / "plexus/templates/services.yaml").read_text().split("---\n")
+        pinned = [it for it in services if "selector: {statefulset.kubernetes.io/pod-name:" in it]
+        self.assertEqual([re.findall(r"port: (\d+)", it) for it in pinned], [["2049"]])
+
 
 class Admission(unittest.TestCase):
     def test_unprivileged_pods_have_what_the_restricted_standard_requires(self):

@@ -34,3 +34,12 @@ spec:
   # The pods become ready only after they have found each other.
   publishNotReadyAddresses: true
   ports: [{name: cluster, port: 7440}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nfs
+spec:
+  # An NFS client can reclaim its locks only at the node that granted them, and affinity ends with a pod's address.
+  selector: {statefulset.kubernetes.io/pod-name: {{ .Release.Name }}-0}
+  ports: [{name: nfs, port: 2049}]
