@@ -137,6 +137,22 @@ async function restoreADeletedFile(page) {
 }
 
 /** @param {Page} page */
+async function restoreADeletedFolder(page) {
+  await visit(page, "Snapshots");
+  await page.getByLabel("Filesystem", { exact: true }).selectOption("default");
+  await page.getByRole("heading", { name: "Snapshots of default" }).waitFor();
+  await button(page, "Take snapshot").click();
+  await confirm(page, { Name: "monday" });
+  assert.equal(smb(ANN, "team", "del payroll/*; rmdir payroll; get payroll/april -"), "OBJECT_PATH_NOT_FOUND");
+  await row(page, "monday").getByRole("link", { name: "Browse" }).click();
+  await page.getByRole("link", { name: "team" }).first().click();
+  await row(page, "payroll").getByRole("button", { name: "Restore" }).click();
+  await confirm(page);
+  assert.equal(smb(ANN, "team", "get payroll/april -"), CONTENT);
+  assert.equal(smb(CAROL, "team", "get payroll/april -"), "ACCESS_DENIED");
+}
+
+/** @param {Page} page */
 async function disableAUser(page) {
   await visit(page, "Users and groups");
   await button(page, "Disable user lena").click();
@@ -167,6 +183,7 @@ await inBrowser(async (page) => {
   await shareWithAGroup(page);
   await restrictADirectory(page);
   await restoreADeletedFile(page);
+  await restoreADeletedFolder(page);
   await disableAUser(page);
   await changeAPasswordAsAUser(page);
 });
