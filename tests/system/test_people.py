@@ -68,3 +68,12 @@ class People(harness.Case):
         refusals.append(change("default:Ann", "a new password", "another password"))
         self.assertEqual({(it.status, it.body) for it in refusals}, {(403, refusals[0].body)})
         self.log_on(node, "a new password")
+
+    def test_share_access_says_who_can_delete_the_deposits_of_others(self):
+        node = self.daemon()
+        for name in ["cy", "dee"]:
+            node.plexus("user", "create", name, "--password-stdin")
+        node.plexus("share", "set", "in", "--filesystem", "default", "--path", "/in", "--create-directory", "--depositors", "cy,dee")
+        node.plexus("acl", "set", "default/in", "--allow", "dee=write,execute,delete")
+        self.assertIn("deleting others' files", node.plexus("share", "access", "in", "--user", "dee"))
+        self.assertNotIn("deleting", node.plexus("share", "access", "in", "--user", "cy"))

@@ -232,6 +232,10 @@ impl Acls<'_> {
                     ShareLevel::Write if view.read_only => (ShareLevel::Read, "the share refuses changes"),
                     ShareLevel::OwnFiles if view.read_only => (ShareLevel::None, "the share refuses changes"),
                     _ if share.options.homes => (level, "the user's home directory"),
+                    ShareLevel::OwnFiles if way.last().is_some_and(|dir| deletes_others(&cred, dir)) => (
+                        level,
+                        "the directory's permissions, which also allow renaming and deleting others' files",
+                    ),
                     _ => (level, "the directory's permissions"),
                 }
             }
@@ -282,6 +286,21 @@ fn exceeds(level: ShareLevel, limit: ShareLevel) -> bool {
     !matches!(level, L::None | L::Unknown) && !matches!(limit, L::Write | L::Unknown) && level != limit
 }
 
+/// A file that another user creates in the directory.
+fn file_of_another(dir: &Attr) -> Permissions {
+    let plain =
+        Permissions { uid: CREATOR, gid: dir.gid, kind: FileKind::File, mode: Mode(0o644), acl: None };
+    let inherited =
+        dir.acl.as_deref().and_then(|acl| access::inherit_permissions(acl, &plain.object(), Mode(0o666)));
+    plain.with(inherited)
+}
+
+fn deletes_others(cred: &Cred, dir: &Attr) -> bool {
+    let (parent, file) = (access::Object::from(dir), file_of_another(dir));
+    let is_sticky = dir.mode.0 & 0o1000 != 0;
+    (!is_sticky || cred.uid == dir.uid) && access::may_delete(cred, &parent, &file.object())
+}
+
 /// What the permissions allow in the last directory of `way`, after passing through all of them.
 fn level_in(cred: &Cred, way: &[Attr]) -> ShareLevel {
     let may_enter = |dir: &Attr| {
@@ -290,12 +309,7 @@ fn level_in(cred: &Cred, way: &[Attr]) -> ShareLevel {
     };
     let Some(dir) = way.last().filter(|_| way.iter().all(may_enter)) else { return ShareLevel::None };
     let rights = access::rights(cred, &access::Object::from(dir));
-    // A file that another user creates in the directory.
-    let plain =
-        Permissions { uid: CREATOR, gid: dir.gid, kind: FileKind::File, mode: Mode(0o644), acl: None };
-    let inherited =
-        dir.acl.as_deref().and_then(|acl| access::inherit_permissions(acl, &plain.object(), Mode(0o666)));
-    let reads_files = access::rights(cred, &plain.with(inherited).object()) & right::READ_DATA != 0;
+    let reads_files = access::rights(cred, &file_of_another(dir).object()) & right::READ_DATA != 0;
     match (rights & right::READ_DATA != 0, rights & right::WRITE_DATA != 0) {
         (true, true) if reads_files => ShareLevel::Write,
         (_, true) => ShareLevel::OwnFiles,
