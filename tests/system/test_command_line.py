@@ -34,6 +34,15 @@ class CommandLine(Case):
         self.assertIn("left as it is", self.node.plexus("filesystem", "rm", "home", "--force", status=1))
         self.node.plexus("archive", "rm", "home", status=2)
 
+    def test_a_new_time_keeps_the_weekdays_of_a_schedule(self):
+        def days(options):
+            line = f"snapshot schedule set default office --every 2h --keep 4 --time-zone UTC {options}"
+            return self.plexus(line)["calendar"]["weekdays"]
+
+        self.assertEqual(len(days("--at 08:00")), 7)
+        self.assertEqual(days("--at 08:00 --weekdays mon,fri"), ["mon", "fri"])
+        self.assertEqual(days("--at 09:00"), ["mon", "fri"])
+
     def test_defaults_and_plain_names(self):
         def user(options):
             made = self.plexus(f"user add --password-stdin {options}")

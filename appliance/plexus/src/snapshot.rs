@@ -127,7 +127,7 @@ pub(crate) struct CalendarArguments {
     /// The time zone of --at, such as Europe/Berlin or UTC
     #[arg(long, value_name = "ZONE", requires = "at")]
     time_zone: Option<String>,
-    /// The days of --at [default: all]
+    /// The days of --at [default: as before, or all]
     #[arg(long, value_name = "DAY,...", value_delimiter = ',', ignore_case = true, requires = "at")]
     weekdays: Option<Vec<Weekday>>,
     /// Remove the time of day and the weekdays
@@ -255,7 +255,12 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
         }
         SnapshotCommand::Schedule(ScheduleCommand::Set { filesystem, name, every, keep, lock, calendar }) => {
             let lock_seconds = lock.map(|Setting(seconds)| seconds.unwrap_or(0));
-            let CalendarArguments { at, time_zone, weekdays, any_time: no_calendar } = calendar;
+            let CalendarArguments { at, time_zone, mut weekdays, any_time: no_calendar } = calendar;
+            if at.is_some() && weekdays.is_none() {
+                let schedules = client.snapshots(&filesystem).await?.schedules;
+                let before = schedules.into_iter().find(|it| it.name == name);
+                weekdays = before.and_then(|it| it.calendar).map(|it| it.weekdays);
+            }
             let weekdays = weekdays.unwrap_or_else(|| Weekday::ALL.to_vec());
             let calendar =
                 at.zip(time_zone).map(|(at, time_zone)| ScheduleCalendar { at, weekdays, time_zone });
