@@ -77,3 +77,11 @@ class People(harness.Case):
         node.plexus("acl", "set", "default/in", "--allow", "dee=write,execute,delete")
         self.assertIn("deleting others' files", node.plexus("share", "access", "in", "--user", "dee"))
         self.assertNotIn("deleting", node.plexus("share", "access", "in", "--user", "cy"))
+
+    def test_only_the_change_of_ones_own_password_needs_no_token(self):
+        node = self.daemon()
+        node.plexus("user", "create", "ann", "--password-stdin")
+        remote = ["--server", f"https://127.0.0.1:{node.ports['admin.tls_']}", "--ca-file", node.data / "admin-certificate.pem"]
+        node.plexus(*remote, "user", "set-own-password", "ann", "--password-stdin", stdin=f"{PASSWORD}\na new password\n")
+        self.log_on(node, "a new password")
+        self.assertIn("--token-file", node.plexus(*remote, "user", "list", status=2))

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 #[derive(Args, Debug)]
 pub(crate) struct Remote {
     /// Ask the daemon at this address, such as https://nas1, not the one of the data directory
-    #[arg(long, value_name = "URL", requires = "token_file")]
+    #[arg(long, value_name = "URL")]
     server: Option<String>,
     /// A file with an API token for --server
     #[arg(long, value_name = "FILE", requires = "server")]
@@ -26,7 +26,7 @@ pub(crate) struct Remote {
 
 impl Remote {
     pub(crate) fn client(&self, data: &Path, command: &Command) -> io::Result<Client> {
-        let (Some(server), Some(token_file)) = (&self.server, &self.token_file) else {
+        let Some(server) = &self.server else {
             return Ok(Client::new(data));
         };
         if matches!(command, Command::Mount { .. } | Command::Demo { .. }) {
@@ -43,6 +43,14 @@ impl Remote {
         };
         let server =
             Endpoint::new(server, trust).map_err(|why| io::Error::other(format!("--server: {why}")))?;
+        let Some(token_file) = &self.token_file else {
+            // The current password authorizes this call, and the daemon ignores the token.
+            if matches!(command, Command::User(crate::user::UserCommand::SetOwnPassword { .. })) {
+                return Ok(Client::remote(server, "none"));
+            }
+            let kind = clap::error::ErrorKind::MissingRequiredArgument;
+            clap::Error::raw(kind, "--server needs --token-file for this command\n").exit()
+        };
         let token = read_token(&with_home(token_file.clone()))?;
         if token.trim().is_empty() || !token.trim().bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(io::Error::other(format!("{} does not hold one token", token_file.display())));
