@@ -168,6 +168,11 @@ class LocalDirectory(ImportCase):
             wait_for("a read", lambda: any(fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK for file in files))
             yield process
 
+    def test_an_acl_of_the_target_is_replaced_with_a_warning(self) -> None:
+        self.assertNotIn("this ACL", self.node.warnings("import", self.old, "default/new"))
+        self.node.plexus("acl", "set", "default/new", "--allow", "uid:4321=modify")
+        self.assertRegex(self.node.warnings("import", self.old, "default/new"), "(?s)this ACL of default/new.*4321")
+
     def test_a_killed_import_is_completed_and_repeats_move_only_differences(self) -> None:
         old, new = self.old, self.copy()
         fill_unix(old)

@@ -139,7 +139,7 @@ pub(crate) async fn run(command: AclCommand, client: &Client, out: &Output) -> R
     Ok(())
 }
 
-fn is_inherited(entry: &AclEntry) -> bool {
+pub(crate) fn is_inherited(entry: &AclEntry) -> bool {
     entry.flags & Ace::INHERITED != 0
 }
 
@@ -222,7 +222,7 @@ fn entry_table(entries: &[AclEntry]) -> String {
     table(["TYPE", "WHO", "RIGHTS", "FLAGS"], &entries.iter().map(row).collect::<Vec<_>>())
 }
 
-fn show(report: &AclReport) -> String {
+pub(crate) fn show(report: &AclReport) -> String {
     let (owner, group) = (printable(&report.owner.name), printable(&report.group.name));
     let (mode, inherit) = (report.mode, if report.inherit { "on" } else { "off" });
     format!(
