@@ -216,6 +216,8 @@ class ProtectedCase(Share):
         self.assertIn("1 restored", self.node.plexus(*command, "/office/private", "--to", "/office/chosen"))
         for restored in [2, 0]:
             self.assertIn(f"{restored} restored", self.node.plexus(*command, "/office"))
+        (private / "salaries").unlink()
+        self.assertIn("--below inherit", self.node.warnings(*command, "/office"))
 
     def replaced_file(self):
         file = self.mount / "replaced"
@@ -293,7 +295,7 @@ class OneNode(ProtectedCase):
                 file.parent.rmdir()
         _, older = json.loads(self.node.plexus("--json", "recycle-bin", "list", "default", "/again/file"))["entries"]
         restore = ["recycle-bin", "restore", "default", "/again/file", "--id", older["id"]]
-        self.node.plexus(*restore)
+        self.assertIn("--below inherit", self.node.warnings(*restore))
         self.assertEqual(file.read_text(), "older")
         self.assertIn("no entry", self.node.plexus(*restore, "--to", "/other", status=1))
 

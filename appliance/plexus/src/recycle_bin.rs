@@ -12,6 +12,10 @@ use admin::{
 use clap::Subcommand;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Follows a restore of files, from the recycle bin or from a snapshot.
+pub(crate) const OLD_PERMISSIONS: &str = "note: restored files have their old permissions, even those revoked since; \
+    `plexus acl set FS/DIRECTORY --below inherit` passes on a directory's current ACL";
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum RecycleBinCommand {
     /// Switch the recycle bin on or off; clients find it as .recycle-bin in each directory
@@ -93,6 +97,9 @@ pub(crate) async fn run(command: RecycleBinCommand, client: &Client, out: &Outpu
             requests.extend(more.into_iter().map(|path| RestoreDeleted { path, id: None, to: None }));
             for request in requests {
                 client.recycle_bin_restore(&filesystem, &request).await?;
+                if restored.is_empty() {
+                    eprintln!("{OLD_PERMISSIONS}");
+                }
                 restored.push(request.to.unwrap_or(request.path));
             }
             out.done(&format!("restored {}", restored.join(", ")))?;
