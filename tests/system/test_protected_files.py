@@ -218,6 +218,8 @@ class ProtectedCase(Share):
             self.assertIn(f"{restored} restored", self.node.plexus(*command, "/office"))
         (private / "salaries").unlink()
         self.assertIn("--below inherit", self.node.warnings(*command, "/office"))
+        private.rename(self.mount / "office/moved")
+        self.assertIn("restore that directory", self.node.plexus(*command, "/office/private/salaries", status=1))
 
     def replaced_file(self):
         file = self.mount / "replaced"

@@ -62,7 +62,10 @@ pub(super) async fn run(
         }
         Some(to.find(&*vfs).await?)
     } else {
-        let (dir, name) = to.parent(&*vfs).await?;
+        let (dir, name) = to.parent(&*vfs).await.map_err(|error| {
+            let why = "its directory does not exist: restore that directory, or restore to another path";
+            if error.kind == ErrorKind::NotFound { to.refusal(ErrorKind::NotFound, why) } else { error }
+        })?;
         restore.entry(&dir, name, &to, &source, 0).await?
     };
     let Some(top) = top else { return Ok(restore.report) };
