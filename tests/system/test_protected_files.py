@@ -211,6 +211,8 @@ class ProtectedCase(Share):
         self.assertIn("has taken its name", self.node.plexus(*command, "/office", status=1))
         query = "path=default/.snapshots/office/office/private&to=default/office/private"
         self.assertEqual(self.node.request("POST", f"/v1/files/restore?{query}").status, 409)
+        refusal = self.node.plexus(*command, "/office/private/salaries", status=1)
+        self.assertIn("office/private: another directory", refusal)
         self.assertEqual(os.listdir(private), [])
         private.rename(self.mount / "office/chosen")
         self.assertIn("1 restored", self.node.plexus(*command, "/office/private", "--to", "/office/chosen"))

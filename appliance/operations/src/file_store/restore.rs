@@ -10,7 +10,9 @@ use heads::Heads;
 use heads::file_path::{FilePath, root};
 use heads::tree_walk::TreeWalk;
 use std::sync::Arc;
-use types::{Attr, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, SetAttr, SetTime};
+use types::{
+    Attr, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, SNAPSHOTS_NAME, SetAttr, SetTime,
+};
 use vfs::{FsResult, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs};
 
 /// How many kept paths, and how many errors, a report lists.
@@ -66,6 +68,7 @@ pub(super) async fn run(
             let why = "its directory does not exist: restore that directory, or restore to another path";
             if error.kind == ErrorKind::NotFound { to.refusal(ErrorKind::NotFound, why) } else { error }
         })?;
+        check_ancestors(&*vfs, &from, &to, &dir).await?;
         restore.entry(&dir, name, &to, &source, 0).await?
     };
     let Some(top) = top else { return Ok(restore.report) };
@@ -109,9 +112,7 @@ impl TreeRestore {
         let is_chosen = depth == 0 && self.is_redirected;
         match found {
             Ok(live) if !is_chosen && may_expose(source, &live) => {
-                let why = "another directory with other permissions has taken its name; \
-                           rename that directory, or restore under another name";
-                return Err(path.refusal(ErrorKind::Conflict, why));
+                return Err(name_taken(path));
             }
             Ok(live) => return self.merge(dir, name, path, source, live).await,
             Err(error) if error.kind == ErrorKind::NotFound => {}
@@ -235,6 +236,48 @@ impl TreeRestore {
             self.report.errors.push(error.message);
         }
     }
+}
+
+/// If `to` is the original path of `from`, applies [`may_expose`] to its directory `parent` and to all above.
+async fn check_ancestors(
+    vfs: &dyn Vfs,
+    from: &FilePath,
+    to: &FilePath,
+    parent: &Attr,
+) -> Result<(), ControlError> {
+    let names = from.names();
+    let Some(at) = names.iter().position(|name| name.as_bytes() == SNAPSHOTS_NAME.as_bytes()) else {
+        return Ok(());
+    };
+    let Some((snapshot, below)) = names.split_at_checked(at + 2) else { return Ok(()) };
+    let Some((_, ancestors)) = below.split_last() else { return Ok(()) };
+    let top = FilePath::parse(from.to_string().split('/').next().unwrap_or_default())?;
+    let mut path = names[..at].iter().cloned().fold(top.clone(), FilePath::join);
+    let original = below.iter().cloned().fold(path.clone(), FilePath::join).to_string();
+    if original != to.to_string() {
+        return Ok(());
+    }
+    let snapshot = snapshot.iter().cloned().fold(top, FilePath::join);
+    let mut source = snapshot.find(vfs).await?;
+    let mut live = path.find(vfs).await?;
+    for name in ancestors {
+        path = path.join(name.clone());
+        source = from.lookup(vfs, &source, name).await?;
+        live = path.lookup(vfs, &live, name).await?;
+        if may_expose(&source, &live) {
+            return Err(name_taken(&path));
+        }
+    }
+    if live.file != parent.file {
+        return Err(path.refusal(ErrorKind::Conflict, "it was renamed during the restore; try again"));
+    }
+    Ok(())
+}
+
+fn name_taken(path: &FilePath) -> ControlError {
+    let why = "another directory with other permissions has taken its name; \
+               rename that directory, or restore under another name";
+    path.refusal(ErrorKind::Conflict, why)
 }
 
 /// Whether `live` has taken the name of the restricted directory `source`, and may admit other users. Files often have
