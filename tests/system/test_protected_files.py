@@ -223,6 +223,22 @@ class ProtectedCase(Share):
         private.rename(self.mount / "office/moved")
         self.assertIn("restore that directory", self.node.plexus(*command, "/office/private/salaries", status=1))
 
+    def restored_links(self):
+        top, names = self.mount / "links", ["b", "below/c", "d"]
+        (top / "below").mkdir(parents=True)
+        (top / "a").write_text("old")
+        for name in names:
+            os.link(top / "a", top / name)
+        self.node.plexus("snapshot", "create", "default", "links")
+        for name in names:
+            (top / name).unlink()
+        (top / "a").write_text("newer")
+
+        report = self.node.plexus("snapshot", "restore-files", "default", "links", "/links")
+        self.assertIn("3 restored, 0 replaced, 1 kept, 0 failed", report)
+        self.assertEqual(len({(top / it).stat().st_ino for it in names}), 1)
+        self.assertEqual([(top / it).read_text() for it in ["a", "b"]], ["newer", "old"])
+
     def replaced_file(self):
         file = self.mount / "replaced"
         file.write_text("old")
@@ -243,6 +259,7 @@ class OneNode(ProtectedCase):
         opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
         files = [self.whole_file, self.replaced_file, self.filtered_listing]
         files += [self.restored_directory, self.restore_among_changes, self.restore_of_a_taken_name]
+        files += [self.restored_links]
         self.run_parts(*opens, self.refused_deletes, *files, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):

@@ -106,7 +106,9 @@ impl FileStore for VfsFileStore {
     async fn copy(&self, request: CopyFile) -> Result<FileEntry, ControlError> {
         let source = FileDownload::open(self.vfs()?, FilePath::parse(&request.path)?).await?;
         let to = FilePath::parse(&request.to)?;
-        FileUpload::begin(self.heads()?, to, request.replace == Some(true)).await?.copy(source).await
+        let name = to.name();
+        let copy = FileUpload::begin(self.heads()?, to, request.replace == Some(true)).await?;
+        Ok(entry(name, &copy.copy(source).await?))
     }
 
     async fn restore(&self, request: RestoreFiles) -> Result<RestoredFiles, ControlError> {

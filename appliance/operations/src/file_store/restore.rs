@@ -9,14 +9,17 @@ use admin::{ControlError, ErrorKind, RestoredFiles};
 use heads::Heads;
 use heads::file_path::{FilePath, root};
 use heads::tree_walk::TreeWalk;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{
     Attr, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, SNAPSHOTS_NAME, SetAttr, SetTime,
 };
-use vfs::{FsResult, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs};
+use vfs::{FsResult, GetAttr, Link, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs};
 
 /// How many kept paths, and how many errors, a report lists.
 const LISTED_MAX: usize = 100;
+/// How many copies can wait for their other names. Further hard links become separate files.
+const LINK_TARGETS_MAX: usize = 100_000;
 
 /// A directory that the restore has created. Its times and protecting flags are set after its contents.
 struct NewDirectory {
@@ -34,6 +37,8 @@ struct TreeRestore {
     is_redirected: bool,
     /// The new directories above the current entry, outermost first.
     unfinished: Vec<NewDirectory>,
+    /// For a snapshot's file with more names: its copy, and the [`Attr::change`] that the restore left it with.
+    link_targets: BTreeMap<FileId, (FileId, u64)>,
     report: RestoredFiles,
 }
 
@@ -56,6 +61,7 @@ pub(super) async fn run(
         replace,
         is_redirected: from.names().last() != to.names().last(),
         unfinished: Vec::new(),
+        link_targets: BTreeMap::new(),
         report: RestoredFiles::default(),
     };
     let top = if to.names().is_empty() {
@@ -164,16 +170,41 @@ impl TreeRestore {
 
     /// `path` is only for messages: users may have renamed the directories above since the walk has entered them.
     async fn copy_file(
-        &self,
+        &mut self,
         dir: &Attr,
         name: Name,
         path: &FilePath,
         source: &Attr,
         old: Option<Attr>,
     ) -> Result<(), ControlError> {
-        let source = FileDownload::of(self.vfs.clone(), path.clone(), source).await?;
+        if old.is_none() && self.link_to_copy(dir.file, &name, source).await {
+            return Ok(());
+        }
+        let download = FileDownload::of(self.vfs.clone(), path.clone(), source).await?;
         let copy = FileUpload::in_directory(self.heads.clone(), path.clone(), dir, name, old).await?;
-        copy.copy(source).await.map(drop)
+        let made = copy.copy(download).await?;
+        self.remember_copy(source, &made);
+        Ok(())
+    }
+
+    /// Gives `name` to an earlier copy of `source`. Returns false if there is no unchanged copy, or if the link is
+    /// refused, as it is for an immutable file.
+    async fn link_to_copy(&mut self, dir: FileId, name: &Name, source: &Attr) -> bool {
+        let Some((file, change)) = self.link_targets.remove(&source.file) else { return false };
+        let current = self.vfs.getattr(&root(), GetAttr { file }).await;
+        if !current.is_ok_and(|it| it.attr.change == change && it.attr.links > 0) {
+            return false;
+        }
+        let linked = self.vfs.link(&root(), Link { file, dir, name: name.clone() }).await;
+        let Ok(linked) = linked else { return false };
+        self.remember_copy(source, &linked.attr);
+        true
+    }
+
+    fn remember_copy(&mut self, source: &Attr, copy: &Attr) {
+        if copy.links < source.links && self.link_targets.len() < LINK_TARGETS_MAX {
+            self.link_targets.insert(source.file, (copy.file, copy.change));
+        }
     }
 
     /// Creates anything but a regular file. A directory has its ACL before it has contents.

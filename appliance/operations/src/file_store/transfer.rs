@@ -307,7 +307,8 @@ impl FileUpload {
     }
 
     /// Makes this a whole copy of `source`. Only its other names, its change time and its object lock stay behind.
-    pub(super) async fn copy(mut self, source: FileDownload) -> Result<FileEntry, ControlError> {
+    /// Returns the attributes from before any change by a client.
+    pub(super) async fn copy(mut self, source: FileDownload) -> Result<Attr, ControlError> {
         let from = &source.file.attr;
         // A cluster at version 1 has no flags, and refuses to set them.
         let flags = |mask| from.flags.has(mask).then_some(FlagChange { mask, values: from.flags });
@@ -327,9 +328,9 @@ impl FileUpload {
         };
         let change = SetAttrOf { file: attr.file, open: None, set, if_ctime: Some(attr.ctime) };
         match self.file.vfs.setattr(&root(), change).await {
-            Ok(changed) => Ok(entry(self.path.name(), &changed.attr)),
+            Ok(changed) => Ok(changed.attr),
             // A client has changed the copy already.
-            Err(FsError::Busy) => Ok(entry(self.path.name(), &attr)),
+            Err(FsError::Busy) => Ok(attr),
             Err(error) => {
                 let why = format!("copied, but its modification time and flags are not set: {error}");
                 Err(self.path.refusal(ErrorKind::Failed, why))
