@@ -239,6 +239,21 @@ class ProtectedCase(Share):
         self.assertEqual(len({(top / it).stat().st_ino for it in names}), 1)
         self.assertEqual([(top / it).read_text() for it in ["a", "b"]], ["newer", "old"])
 
+    def restore_among_case_variants(self):
+        top = self.mount / "cases"
+        top.mkdir()
+        for name in ["two", "Makefile", "makefile"]:
+            (top / name).write_text(name)
+        self.node.plexus("snapshot", "create", "default", "cases")
+        (top / "two").rename(top / "TWO")
+        (top / "Makefile").unlink()
+
+        for path, restored in [("/cases/two", 0), ("/cases", 1)]:
+            report = self.node.plexus("snapshot", "restore-files", "default", "cases", path)
+            self.assertIn(f"{restored} restored, 0 replaced, 1 kept, 0 failed", report)
+            self.assertIn("cases/TWO", report)
+        self.assertEqual(sorted(os.listdir(top)), ["Makefile", "TWO", "makefile"])
+
     def replaced_file(self):
         file = self.mount / "replaced"
         file.write_text("old")
@@ -259,7 +274,7 @@ class OneNode(ProtectedCase):
         opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
         files = [self.whole_file, self.replaced_file, self.filtered_listing]
         files += [self.restored_directory, self.restore_among_changes, self.restore_of_a_taken_name]
-        files += [self.restored_links]
+        files += [self.restored_links, self.restore_among_case_variants]
         self.run_parts(*opens, self.refused_deletes, *files, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):

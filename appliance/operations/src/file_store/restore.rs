@@ -14,7 +14,9 @@ use std::sync::Arc;
 use types::{
     Attr, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, SNAPSHOTS_NAME, SetAttr, SetTime,
 };
-use vfs::{FsResult, GetAttr, Link, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs};
+use vfs::{
+    FsResult, GetAttr, Link, Lookup, LookupFolded, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs,
+};
 
 /// How many kept paths, and how many errors, a report lists.
 const LISTED_MAX: usize = 100;
@@ -75,15 +77,16 @@ pub(super) async fn run(
             if error.kind == ErrorKind::NotFound { to.refusal(ErrorKind::NotFound, why) } else { error }
         })?;
         check_ancestors(&*vfs, &from, &to, &dir).await?;
-        restore.entry(&dir, name, &to, &source, 0).await?
+        let source_dir = if restore.is_redirected { None } else { Some(from.parent(&*vfs).await?.0.file) };
+        restore.entry(&dir, name, &to, &source, source_dir, 0).await?
     };
     let Some(top) = top else { return Ok(restore.report) };
     if !top.file.fs.is_live() {
         return Err(to.refusal(ErrorKind::Invalid, "a snapshot cannot be changed"));
     }
-    // With each directory of the snapshot: the path and attributes of the live one, and the depth of its entries.
-    let mut walk = TreeWalk::new(source.file, (to, top, 1_usize));
-    while let Some(((path, dir, depth), found)) = walk.next_entry(&*vfs).await {
+    // With each directory of the snapshot: the live path and attributes, its own identity, and the depth of its entries.
+    let mut walk = TreeWalk::new(source.file, (to, top, source.file, 1_usize));
+    while let Some(((path, dir, source_dir, depth), found)) = walk.next_entry(&*vfs).await {
         restore.finish_directories(depth).await;
         let found = match found {
             Ok(found) => found,
@@ -93,9 +96,9 @@ pub(super) async fn run(
             }
         };
         let path = path.join(found.name.clone());
-        let restored = restore.entry(&dir, found.name, &path, &found.attr, depth).await;
+        let restored = restore.entry(&dir, found.name, &path, &found.attr, Some(source_dir), depth).await;
         match restored {
-            Ok(Some(live)) => walk.enter(found.attr.file, (path, live, depth + 1)),
+            Ok(Some(live)) => walk.enter(found.attr.file, (path, live, found.attr.file, depth + 1)),
             Ok(None) => {}
             Err(error) => restore.fail(error),
         }
@@ -106,12 +109,14 @@ pub(super) async fn run(
 
 impl TreeRestore {
     /// Restores `source` as the entry `name` of `dir`. Returns the live directory that is to get its contents.
+    /// `source_dir` is the directory of `source`, unless the administrator has chosen `name`.
     async fn entry(
         &mut self,
         dir: &Attr,
         name: Name,
         path: &FilePath,
         source: &Attr,
+        source_dir: Option<FileId>,
         depth: usize,
     ) -> Result<Option<Attr>, ControlError> {
         let found = path.lookup(&*self.vfs, dir, &name).await;
@@ -123,6 +128,13 @@ impl TreeRestore {
             Ok(live) => return self.merge(dir, name, path, source, live).await,
             Err(error) if error.kind == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
+        }
+        let variant = self.case_variant(dir.file, &name, source_dir).await;
+        if let Some(variant) = variant.map_err(|error| path.error(error))? {
+            let text = path.to_string();
+            let (parent, _) = text.rsplit_once('/').unwrap_or_default();
+            self.keep(format!("{parent}/{}", String::from_utf8_lossy(variant.as_bytes())));
+            return Ok(None);
         }
         let mut directory = None;
         if source.kind == FileKind::File {
@@ -137,6 +149,28 @@ impl TreeRestore {
         }
         self.report.restored += 1;
         Ok(directory)
+    }
+
+    /// A name in `dir` that differs from `name` only in case, and that `source_dir` does not have. SMB clients
+    /// take the two for one name.
+    async fn case_variant(
+        &self,
+        dir: FileId,
+        name: &Name,
+        source_dir: Option<FileId>,
+    ) -> FsResult<Option<Name>> {
+        let Some(source_dir) = source_dir else { return Ok(None) };
+        let ctx = root();
+        let variant = match self.vfs.lookup_folded(&ctx, LookupFolded { dir, name: name.clone() }).await {
+            Ok(found) if found.name.as_bytes() != SNAPSHOTS_NAME.as_bytes() => found.name,
+            Ok(_) | Err(FsError::NotFound | FsError::NotSupported) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        match self.vfs.lookup(&ctx, Lookup { dir: source_dir, name: variant.clone() }).await {
+            Ok(_) => Ok(None),
+            Err(FsError::NotFound) => Ok(Some(variant)),
+            Err(error) => Err(error),
+        }
     }
 
     /// As [`Self::entry`], for a name that exists.
@@ -160,10 +194,7 @@ impl TreeRestore {
             self.copy_file(dir, name, path, source, Some(live)).await?;
             self.report.replaced += 1;
         } else if has_changed {
-            self.report.kept += 1;
-            if self.report.kept_paths.len() < LISTED_MAX {
-                self.report.kept_paths.push(path.to_string());
-            }
+            self.keep(path.to_string());
         }
         Ok(None)
     }
@@ -259,6 +290,13 @@ impl TreeRestore {
 
     async fn set(&self, file: FileId, set: SetAttr) -> FsResult<()> {
         self.vfs.setattr(&root(), SetAttrOf { file, open: None, set, if_ctime: None }).await.map(drop)
+    }
+
+    fn keep(&mut self, path: String) {
+        self.report.kept += 1;
+        if self.report.kept_paths.len() < LISTED_MAX {
+            self.report.kept_paths.push(path);
+        }
     }
 
     fn fail(&mut self, error: ControlError) {
