@@ -177,6 +177,35 @@ async function browse(page, smbclient) {
  * @param {Page} page
  * @param {(commands: string, input?: string) => Buffer} smbclient
  */
+async function deleteSelected(page, smbclient) {
+  smbclient("mkdir old; mkdir old/full; mkdir busy");
+  await page.reload();
+  await page.getByLabel("Select notes.txt").check();
+  await page.getByRole("link", { name: "directory old" }).click();
+  await row(page, "full").waitFor();
+  await page.goBack();
+  for (const name of ["busy", "old"]) await page.getByLabel(`Select ${name}`).check();
+  await page.getByText("2 selected").waitFor();
+  await screenshot(page, "files-selected");
+  // The first deletion fails, and the second still runs.
+  await page.route(/busy&recursive=false/, (route) => route.fulfill({ status: 409, json: { message: "in use" } }), {
+    times: 1,
+  });
+  await button(page, "Delete selected").click();
+  await submit(page, { "Type “delete” to confirm": "delete" });
+  await page.getByRole("dialog").getByText("busy: In use").waitFor();
+  await button(page, "Done").click();
+  await row(page, "old").waitFor({ state: "detached" });
+  await button(page, "Delete selected").click();
+  await confirm(page);
+  await row(page, "busy").waitFor({ state: "detached" });
+  assert.equal(smbclient("get notes.txt -").toString(), "from the browser");
+}
+
+/**
+ * @param {Page} page
+ * @param {(commands: string, input?: string) => Buffer} smbclient
+ */
 async function restoreFromASnapshot(page, smbclient) {
   await visit(page, "Snapshots");
   await page.getByLabel("Filesystem", { exact: true }).selectOption("projects");
@@ -454,6 +483,7 @@ await inBrowser(async (page) => {
   await setUp(page);
   const smbclient = await share(page);
   await browse(page, smbclient);
+  await deleteSelected(page, smbclient);
   await restoreFromASnapshot(page, smbclient);
   await namesAndContentsStayInert(page);
   await otherOriginsAreRefused(page);

@@ -6,15 +6,15 @@ import { rootOf, type Share } from "./share-access";
 
 const NAMES_MAX = 10;
 
-const listed = (names: string[]) =>
+export const listed = (names: string[]) =>
   names.slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : "");
 
-/** The shares, exports and buckets at or below `path`. */
-export function ServedFrom({ path }: { path: string }) {
+/** The shares, exports and buckets at or below any of `paths`. */
+export function ServedFrom({ paths }: { paths: string[] }) {
   const shares = useGet("/v1/shares").data?.shares ?? [];
   const exported = useGet("/v1/exports").data?.exports ?? [];
   const buckets = useGet("/v1/buckets").data?.buckets ?? [];
-  const isInside = (root: string) => `${root}/`.replace(/\/+/g, "/").startsWith(`${path}/`);
+  const isInside = (root: string) => paths.some((path) => `${root}/`.replace(/\/+/g, "/").startsWith(`${path}/`));
   const names = [
     ...shares.filter((it) => isInside(rootOf(it))).map((it) => `share ${it.name}`),
     ...exported.filter((it) => isInside(it.filesystem)).map((it) => `export ${it.path}`),
@@ -22,7 +22,9 @@ export function ServedFrom({ path }: { path: string }) {
   ];
   return (
     names.length > 0 && (
-      <Notice tone="warning">These depend on this directory, and stop working: {listed(names)}.</Notice>
+      <Notice tone="warning">
+        These depend on {paths.length > 1 ? "the directories" : "this directory"}, and stop working: {listed(names)}.
+      </Notice>
     )
   );
 }

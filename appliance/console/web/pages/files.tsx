@@ -19,16 +19,17 @@ import {
   X,
 } from "lucide-react";
 import { Fragment, useRef, useState } from "react";
-import { api, call, messageOf, useGet, type Reply } from "../api/client";
+import { api, call, messageOf, useGet, useIsAdmin, type Reply } from "../api/client";
 import { chosen, dropped } from "../api/upload-sources";
 import { abandoned, cancel, contentUrl, retry, upload, uploads } from "../api/uploads";
 import { link, useRoute } from "../route";
 import { bytes, count, dateTime, fileName, modeText, plural } from "../text/format";
 import { Badge, Button, Card, Empty, LinkButton, Meter, Notice, Page } from "../ui/basics";
+import { runOnEach } from "../ui/bulk";
 import { Action, Remove, showDialog } from "../ui/dialog";
 import { Check, Input, TypeToConfirm, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
-import { ServedFrom } from "./dependents";
+import { listed, ServedFrom } from "./dependents";
 import { Permissions, PermissionsLink } from "./permissions";
 import { useSnapshots } from "./snapshots";
 
@@ -250,6 +251,45 @@ function RestoreDirectory({ path, live, label }: { path: string; live: string; l
   );
 }
 
+const nameOf = (entry: Entry) => fileName(entry.name);
+const hasContents = (entry: Entry) => entry.kind === "directory" && entry.size > 0;
+
+function deleteEntry(directory: string, entry: Entry) {
+  const query = { path: `${directory}/${entry.name}`, recursive: hasContents(entry) };
+  return call(api.DELETE("/v1/files", { params: { query } }));
+}
+
+function DeleteGuards({ directory, entries }: { directory: string; entries: Entry[] }) {
+  const recursive = entries.some(hasContents);
+  const paths = entries.filter((it) => it.kind === "directory").map((it) => `${directory}/${it.name}`);
+  const one = recursive ? "The directory and everything in it are deleted." : "It is deleted at once.";
+  const several = `They are deleted at once${recursive ? ", with everything in the directories" : ""}.`;
+  return (
+    <>
+      <Notice tone="warning">
+        {entries.length > 1 ? several : one} Only a snapshot or the recycle bin, if it is on, can bring{" "}
+        {entries.length > 1 ? "them" : "it"} back.
+      </Notice>
+      {paths.length > 0 && <ServedFrom paths={paths} />}
+      {recursive && <TypeToConfirm word="delete" />}
+    </>
+  );
+}
+
+function DeleteSelected({ directory, entries }: { directory: string; entries: Entry[] }) {
+  // A dialog can outlive its page. With a basis, it is refused once the directory or the selection is another.
+  const basis = entries.map((it) => `${it.name}/${it.kind}/${hasContents(it)}`).sort();
+  const run = () => runOnEach(entries, { done: "Deleted", name: nameOf, run: (it) => deleteEntry(directory, it) });
+  return (
+    <Action label="Delete selected" icon={Trash2} look="small" submit="Delete" danger basis={basis} run={run}>
+      <p>
+        Delete {plural(entries.length, "entry", "entries")} from {fileName(directory)}: {listed(entries.map(nameOf))}.
+      </p>
+      <DeleteGuards directory={directory} entries={entries} />
+    </Action>
+  );
+}
+
 function EntryActions({ directory, entry }: { directory: string; entry: Entry }) {
   const [path, name] = [`${directory}/${entry.name}`, fileName(entry.name)];
   const live = livePath(path);
@@ -265,7 +305,6 @@ function EntryActions({ directory, entry }: { directory: string; entry: Entry })
       )
     );
   }
-  const recursive = entry.kind === "directory" && entry.size > 0;
   async function rename(values: Values) {
     await call(api.POST("/v1/files/rename", { params: { query: { path, to: `${directory}/${values.raw("name")}` } } }));
     return `Renamed ${name}`;
@@ -278,16 +317,11 @@ function EntryActions({ directory, entry }: { directory: string; entry: Entry })
       {archive}
       <Action label={`Rename ${name}`} icon={Pencil} look="icon" submit="Rename" run={rename}>
         <NameInput name={name} />
-        {entry.kind === "directory" && <ServedFrom path={path} />}
+        {entry.kind === "directory" && <ServedFrom paths={[path]} />}
       </Action>
       {entry.kind !== "symlink" && <PermissionsLink label={`Permissions of ${name}`} look="icon" path={path} />}
-      <Remove what={name} run={() => call(api.DELETE("/v1/files", { params: { query: { path, recursive } } }))}>
-        <Notice tone="warning">
-          {recursive ? "The directory and everything in it are deleted." : "It is deleted at once."} Only a snapshot or
-          the recycle bin, if it is on, can bring it back.
-        </Notice>
-        {entry.kind === "directory" && <ServedFrom path={path} />}
-        {recursive && <TypeToConfirm word="delete" />}
+      <Remove what={name} run={() => deleteEntry(directory, entry)}>
+        <DeleteGuards directory={directory} entries={[entry]} />
       </Remove>
     </>
   );
@@ -335,6 +369,12 @@ function Directory({ path }: { path: string }) {
   const inSnapshot = live !== undefined;
   const filesystem = path.split("/")[0] ?? "";
   const snapshots = useSnapshots(filesystem).data?.snapshots ?? [];
+  const canDelete = useIsAdmin() && !inSnapshot;
+  const selection = {
+    name: nameOf,
+    // Placeholder rows belong to the previous filter.
+    actions: (selected: Entry[]) => !query.isPlaceholderData && <DeleteSelected directory={path} entries={selected} />,
+  };
   const send = (transfer: DataTransfer) =>
     void dropped(transfer).then(
       (sources) => upload(path, sources),
@@ -427,6 +467,7 @@ function Directory({ path }: { path: string }) {
                 ),
               ],
             ]}
+            selection={canDelete ? selection : undefined}
             actions={(entry) => <EntryActions directory={path} entry={entry} />}
           />
         )}

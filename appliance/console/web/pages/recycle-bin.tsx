@@ -3,10 +3,11 @@
 import { useQuery } from "@tanstack/react-query";
 import { History, Pencil, Search, Trash2 } from "lucide-react";
 import { useState } from "react";
-import { api, ApiError, call, messageOf, useGet, type Reply } from "../api/client";
+import { api, ApiError, call, useGet, type Reply } from "../api/client";
 import { navigate } from "../route";
 import { bytes, count, dateTime, duration, plural } from "../text/format";
-import { Button, Card, Empty, Message, Notice, Page } from "../ui/basics";
+import { Button, Card, Empty, Page } from "../ui/basics";
+import { runOnEach } from "../ui/bulk";
 import { useChosenFilesystem } from "../ui/chosen-filesystem";
 import { Action } from "../ui/dialog";
 import { Check, Input, TypeToConfirm, type Values } from "../ui/form";
@@ -52,32 +53,21 @@ function Entries({ name }: { name: string }) {
     await call(api.POST("/v1/filesystems/{name}/recycle-bin/restore", { params, body }));
     return `Restored ${to}`;
   }
-  async function restoreAll(entries: Entry[]) {
+  function restoreAll(entries: Entry[]) {
     const directories: string[] = [];
-    const failures: string[] = [];
-    // A directory has a shorter path than its contents, and so comes back first.
-    for (const entry of [...entries].sort((a, b) => a.path.length - b.path.length)) {
+    async function run(entry: Entry) {
       try {
         await restore(entry, entry.path);
         if (entry.directory) directories.push(`${entry.path}/`);
       } catch (error) {
         const isGone = error instanceof ApiError && error.kind === "not_found";
         const cameWithDirectory = isGone && directories.some((it) => entry.path.startsWith(it));
-        if (!cameWithDirectory) failures.push(messageOf(error));
+        if (!cameWithDirectory) throw error;
       }
     }
-    const done = `Restored ${plural(entries.length - failures.length, "entry", "entries")}`;
-    if (failures.length === 0) return done;
-    return (
-      <Notice tone="critical">
-        {done}. {count(failures.length)} failed:
-        {failures.map((text, n) => (
-          <p key={n}>
-            <Message text={text} />
-          </p>
-        ))}
-      </Notice>
-    );
+    // A directory has a shorter path than its contents, and so comes back first.
+    const sorted = [...entries].sort((a, b) => a.path.length - b.path.length);
+    return runOnEach(sorted, { done: "Restored", name: (it) => it.path, run });
   }
   const { entries: listed = [], total } = query.data ?? {};
   const more = total && total.entries > listed.length ? ` The latest ${count(listed.length)} are listed.` : "";

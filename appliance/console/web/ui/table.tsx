@@ -90,10 +90,12 @@ export function Table<Row>({ rows, id, columns, actions, empty, text, ordered, s
     .map((row, index) => ({ row, key: id(row, index) }))
     .filter(({ row }) => !text || text(row).toLowerCase().includes(filter.toLowerCase()));
   const { body, by, toggle, rank } = useSorting(matching.map((it) => it.key));
-  if (rows.length === 0) return empty;
   const shown = matching.sort((a, b) => rank(a.key) - rank(b.key));
   // An action never includes a row that the filter hides.
   const selected = shown.filter((it) => checked.has(it.key));
+  // A row that leaves the table is deselected, or a new file with a deleted file's name would appear selected.
+  if (selected.length < checked.size) setChecked(new Set(selected.map((it) => it.key)));
+  if (rows.length === 0) return empty;
   function select(key: Key, isChecked: boolean) {
     const others = selected.map((it) => it.key).filter((other) => other !== key);
     setChecked(new Set(isChecked ? [...others, key] : others));
