@@ -45,7 +45,7 @@ fn in_pem(text: Password) -> Password {
         Ok(_) => "PRIVATE KEY",
         Err(_) => return text,
     };
-    Password(format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n"))
+    Password(pfx::pem(label, &der))
 }
 
 /// Refuses a certificate that no client would accept at the time `now`.
