@@ -64,6 +64,8 @@ pub enum RequestNote {
     Opened,
     /// The exports in this revision of the cluster's documents admit a head's change.
     Admitted(u64),
+    /// Like `Delegate`, also if the file is at another owner. Needs [`PAGE_CACHES_REVISION`].
+    DelegateAtAnyOwner,
 }
 
 /// Identifies a head's call to one owner, which executes it once however often it is sent.
