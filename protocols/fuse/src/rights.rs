@@ -132,14 +132,16 @@ impl Rights {
     }
 
     async fn create(&self, request: &Open, dir: FileId, create: &Create) -> FsResult<OpenReply> {
-        let first = if self.owners.is_idmapped() && create.how == CreateHow::Unchecked {
-            // The server does not know the caller, so only the kernel can check a file that exists already.
-            let create = Some(Create { how: CreateHow::Guarded, ..create.clone() });
-            let created = Box::pin(self.vfs.open(&self.ctx, Open { create, ..request.clone() })).await;
-            created.map_err(|error| if error == FsError::Exists { FsError::Stale } else { error })
-        } else {
-            self.vfs.open(&self.ctx, request.clone()).await
-        };
+        // The kernel has just found the name missing. An exclusive create spares the server another search.
+        let guarded = Some(Create { how: CreateHow::Guarded, ..create.clone() });
+        let mut first = self.vfs.open(&self.ctx, Open { create: guarded, ..request.clone() }).await;
+        if create.how == CreateHow::Unchecked && matches!(first, Err(FsError::Exists)) {
+            if self.owners.is_idmapped() {
+                // The server does not know the caller, so only the kernel can check a file that exists already.
+                return Err(FsError::Stale);
+            }
+            first = Box::pin(self.vfs.open(&self.ctx, request.clone())).await;
+        }
         if !self.may_repeat(&first) {
             return first;
         }
