@@ -1,20 +1,19 @@
 //! The VFS interface of the frontend: audits each request, and runs it as its [`Operation`] prescribes.
 
-use crate::owners::holds::under;
+use crate::owners::holds::{Delegated, under};
 use crate::propose::run_to_completion;
 use crate::{Frontend, activity, audit, ops};
 use std::any::Any;
+use std::sync::{Arc, OnceLock};
 use types::{DelegationId, Feature, FileId, FileKind, FsError, Name};
 use vfs::*;
 
-/// The function in [`ops`] that executes a request.
-type Execute<O> = for<'a> fn(&'a Frontend, &'a Ctx, O) -> BoxFuture<'a, FsResult<<O as Operation>::Reply>>;
-
+/// `execute` calls the request's function in [`ops`].
 async fn run<O: Operation>(
     frontend: &Frontend,
     ctx: &Ctx,
     request: O,
-    execute: Execute<O>,
+    execute: impl for<'a> FnOnce(&'a Frontend, &'a Ctx, O) -> BoxFuture<'a, FsResult<O::Reply>> + Send + 'static,
 ) -> FsResult<O::Reply> {
     let pending = match audit::log_for(ctx) {
         Some(log) => frontend.audit().begin_audit(log, ctx, request.clone().into()).await,
@@ -44,14 +43,30 @@ async fn run<O: Operation>(
     result
 }
 
-/// Runs an open with [`CreateHow::Guarded`], for a caller that has recalled nothing of a file at that name.
+/// Runs an open with [`CreateHow::Guarded`], for a caller that has recalled nothing of a file at that name. With
+/// `delegates`, a file at another owner may come with its write-behind delegation.
 ///
 /// # Errors
 /// Those of the open, and [`FsError::NotDone`] if an earlier attempt has created the file. Other clients may be using
 /// that file, so it is not opened.
 #[env::boxed]
-pub async fn open_new(frontend: &Frontend, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
-    run(frontend, ctx, request, |this, ctx, request| Box::pin(ops::open_new(this, ctx, request))).await
+pub async fn open_new(
+    frontend: &Frontend,
+    ctx: &Ctx,
+    request: Open,
+    delegates: bool,
+) -> FsResult<(OpenReply, Option<Delegated>)> {
+    let delegation = Arc::new(OnceLock::new());
+    let result = delegation.clone();
+    let reply = run(frontend, ctx, request, move |this, ctx, request| {
+        Box::pin(async move {
+            let (reply, delegated) = ops::open_new(this, ctx, request, delegates).await?;
+            result.get_or_init(|| delegated);
+            Ok(reply)
+        })
+    })
+    .await?;
+    Ok((reply, delegation.get().copied().flatten()))
 }
 
 macro_rules! implement {

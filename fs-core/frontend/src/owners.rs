@@ -56,6 +56,8 @@ pub enum Topic {
     Sessions,
     /// Fences against clients that have lost an export or a mount token.
     Fences,
+    /// The delegations of new files.
+    NewFiles,
 }
 
 /// A message between owners.

@@ -1,5 +1,6 @@
 //! Proposes commands to the shards and handles their failures and retries.
 
+use crate::owners::holds::ExclusiveOpen;
 use crate::{Frontend, Room};
 use env::start_here;
 use map::OrderedMap;
@@ -75,7 +76,7 @@ fn lost_task() -> FsError {
 impl Frontend {
     /// Proposes a command once or, if `ctx.again` is set, only looks up its original reply.
     pub(crate) async fn outcome(&self, ctx: &Ctx, fs: FsId, action: Action) -> Result<Outcome, FsError> {
-        self.outcome_with(ctx, fs, action, Vec::new()).await
+        self.attempt(ctx, fs, (action, Vec::new()), None).await
     }
 
     /// Like [`Self::outcome`], for a command that also records appends.
@@ -83,8 +84,18 @@ impl Frontend {
         &self,
         ctx: &Ctx,
         fs: FsId,
-        mut action: Action,
+        action: Action,
         appends: Vec<Append>,
+    ) -> Result<Outcome, FsError> {
+        self.attempt(ctx, fs, (action, appends), None).await
+    }
+
+    async fn attempt(
+        &self,
+        ctx: &Ctx,
+        fs: FsId,
+        (mut action, appends): (Action, Vec<Append>),
+        open: Option<&ExclusiveOpen<'_>>,
     ) -> Result<Outcome, FsError> {
         let Ctx { cred, request, again, .. } = ctx.clone();
         if !fs.is_live() {
@@ -124,7 +135,7 @@ impl Frontend {
         };
         match command.action.names() {
             [None, _] => self.submit(&command, again).await,
-            _ => Box::pin(self.routed(command, again)).await,
+            _ => Box::pin(self.routed(command, again, open)).await,
         }
     }
 
@@ -221,10 +232,21 @@ impl Frontend {
         fs: FsId,
         action: impl Fn() -> Result<Action, FsError>,
     ) -> Result<Reply, FsError> {
+        self.propose_and_open(ctx, fs, action, None).await
+    }
+
+    /// Like [`Self::propose`], for a create. If its command goes to another owner, `open` goes with it.
+    pub(crate) async fn propose_and_open(
+        &self,
+        ctx: &Ctx,
+        fs: FsId,
+        action: impl Fn() -> Result<Action, FsError>,
+        open: Option<&ExclusiveOpen<'_>>,
+    ) -> Result<Reply, FsError> {
         for _ in 0..TRIES {
             let action = action()?;
             let drained = drained_by(&action, fs);
-            match self.outcome(ctx, fs, action).await? {
+            match self.attempt(ctx, fs, (action, Vec::new()), open).await? {
                 Ok(reply) => return Ok(reply),
                 Err(Failure::Fs(error)) => return Err(error),
                 Err(Failure::DrainFirst) => {

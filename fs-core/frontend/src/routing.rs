@@ -2,6 +2,7 @@
 //! directory that has grown too large or too busy.
 
 use crate::Frontend;
+use crate::owners::holds::{ExclusiveOpen, submit_at};
 use crate::spread::{self, LARGE_ENTRIES};
 use map::{MapError, OrderedMap};
 use metadata::Locking;
@@ -17,8 +18,13 @@ type Changes = [Option<u64>; 2];
 
 impl Frontend {
     /// Proposes, once, a command that changes directory entries. With `again`, only looks up its original
-    /// reply.
-    pub(crate) async fn routed(&self, mut command: Command, again: bool) -> Result<Outcome, FsError> {
+    /// reply. If the command goes to another owner, `open` goes with it.
+    pub(crate) async fn routed(
+        &self,
+        mut command: Command,
+        again: bool,
+        open: Option<&ExclusiveOpen<'_>>,
+    ) -> Result<Outcome, FsError> {
         if !again && self.recycle_bins().apply_to(command.fs) {
             Box::pin(self.recycle_bins().refuse_additions(command.fs, &command.action)).await?;
         }
@@ -31,12 +37,11 @@ impl Frontend {
         }
         command.places = route.places;
         let mut outcome = match part_owner(self, &command).filter(|_| !again) {
-            Some(owner) => Box::pin(crate::owners::holds::submit_at(self, owner, &command)).await?,
+            Some(owner) => Box::pin(submit_at(self, owner, &command, open)).await?,
             None => self.submit(&command, again).await?,
         };
         if let Ok(Reply::Created { attr, dir, created: true }) = &mut outcome {
-            // A new inode has the time of the command that created it.
-            dir.is_replayed = command.request.is_some() && attr.ctime != command.now;
+            dir.is_replayed = is_replayed(&command, attr);
         }
         if let Ok(reply) = &mut outcome
             && route.places != [Place::Whole; 2]
@@ -102,6 +107,11 @@ pub async fn directory_after_change(
     let look = |map: &dyn OrderedMap| inode::after_change(map, dir, known, changed, created);
     let (found, parts) = fe.unlocked(|| fe.query_each_shard(Locking::AllOthers(None), look)).await?;
     Ok((fe.with_dirty_data(inode::attr_of(dir, &found)), parts))
+}
+
+/// Whether an earlier attempt of `command` has created the inode. A new inode has the time of its command.
+pub(crate) fn is_replayed(command: &Command, created: &Attr) -> bool {
+    command.request.is_some() && created.ctime != command.now
 }
 
 /// Whether a large directory is to be split before `command` adds a name. Subdirectories spread without a split,

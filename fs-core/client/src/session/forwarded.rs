@@ -21,7 +21,10 @@ pub(super) async fn open(shared: &Shared, ctx: &Ctx, request: Open) -> FsResult<
     let (Reply::Open(reply), guard) = shared.change(ctx, request.into()).await? else {
         return Err(FsError::Io);
     };
-    if let Some(guard) = confirm(shared, ctx.client, (reply.attr.file, reply.open), guard).await? {
+    let delegated = guard.delegated;
+    if let Some(mut guard) = confirm(shared, ctx.client, (reply.attr.file, reply.open), guard).await? {
+        // The tenure that has the open has also granted the delegation.
+        guard.delegated = delegated;
         return Ok((reply, guard));
     }
     let target = OpenTarget::File(reply.attr.file);

@@ -7,6 +7,7 @@ use crate::resend::skip_applied;
 use bytes::Bytes;
 use fabric::FabricError;
 use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{FileId, FsError};
@@ -73,7 +74,7 @@ impl Shared {
             crate::local_opens::report(self, open).await;
         }
         loop {
-            let (Connected { member: client, .. }, mut noting) = self.links.enter(to).await?;
+            let (Connected { member: client, link }, mut noting) = self.links.enter(to).await?;
             let mut request = request.clone();
             self.opens.translate(&mut request)?;
             let remark = match saying {
@@ -82,6 +83,12 @@ impl Shared {
                     Some(RequestNote::Late(id, noted.map_or(0, |noted| self.retained.turn_of(noted))))
                 }
                 Some(Saying::Noted(noted)) => Some(RequestNote::Noted(self.retained.turn_of(noted))),
+                // An owner that notifies changes has the revision for this note.
+                Some(Saying::Fixed(RequestNote::Delegate))
+                    if link.notifies_changes.load(Ordering::Acquire) =>
+                {
+                    Some(RequestNote::DelegateAtAnyOwner)
+                }
                 Some(Saying::Fixed(note)) => Some(note),
                 None => None,
             };

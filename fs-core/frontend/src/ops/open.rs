@@ -6,7 +6,7 @@ use crate::inode::creating::CreateGuard;
 use crate::inode::locks::share;
 use crate::inode::opens::{Opened, Role};
 use crate::metadata_read::answer;
-use crate::owners::holds::{Step, after_effect};
+use crate::owners::holds::{Delegated, ExclusiveOpen, Step, after_effect};
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Room};
 use locking::{Holds, ShareAccess};
@@ -15,25 +15,40 @@ use namespace::queries::{directory, inode};
 use namespace::records::Inode;
 use namespace::{Action, Exists, NodeSpec, Reply};
 use serde::{Deserialize, Serialize};
+use std::sync::OnceLock;
 use std::time::Duration;
-use types::{AccessMask, Cred, FileId, FileKind, FsError, Leased};
+use types::{AccessMask, Attr, Cred, FileId, FileKind, FsError, Leased};
 use vfs::{CreateHow, Ctx, DirChange, Open, OpenAccess, OpenReply, OpenTarget, Reopen};
 
 pub(crate) async fn open(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<OpenReply, FsError> {
-    find_and_open(fe, ctx, request, false).await
+    Ok(find_and_open(fe, ctx, request, OpenKind::Any).await?.0)
 }
 
 /// See [`crate::open_new`].
-pub(crate) async fn open_new(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<OpenReply, FsError> {
-    find_and_open(fe, ctx, request, true).await
+pub(crate) async fn open_new(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: Open,
+    delegates: bool,
+) -> Result<(OpenReply, Option<Delegated>), FsError> {
+    find_and_open(fe, ctx, request, OpenKind::OnlyNew { delegates }).await
+}
+
+#[derive(Clone, Copy)]
+enum OpenKind {
+    Any,
+    /// Opens only a file that this attempt creates.
+    OnlyNew {
+        delegates: bool,
+    },
 }
 
 async fn find_and_open(
     fe: &Frontend,
     ctx: &Ctx,
     request: Open,
-    only_new: bool,
-) -> Result<OpenReply, FsError> {
+    kind: OpenKind,
+) -> Result<(OpenReply, Option<Delegated>), FsError> {
     if matches!(request.target, OpenTarget::File(_)) && request.create.is_some() {
         return Err(FsError::Invalid);
     }
@@ -48,7 +63,16 @@ async fn find_and_open(
         _ => None,
     };
     for _ in 0..TRIES {
-        let found = find(fe, &ctx, &request, only_new).await?;
+        let exclusive = match kind {
+            OpenKind::OnlyNew { delegates } => {
+                Some(ExclusiveOpen { ctx: &ctx, request: &request, delegates, opened: OnceLock::new() })
+            }
+            OpenKind::Any => None,
+        };
+        let found = find(fe, &ctx, &request, exclusive.as_ref()).await?;
+        if let Some((reply, delegated)) = exclusive.and_then(|open| open.opened.into_inner()) {
+            return Ok((OpenReply { dir: found.dir, ..reply }, delegated));
+        }
         must_be_file(found.kind)?;
         let opened = match fe.holds.foreign(found.file) {
             Some(owner) => {
@@ -63,7 +87,7 @@ async fn find_and_open(
             // reply is of no more use.
             Err(FsError::Stale) if ctx.again => return Err(FsError::NotDone),
             Err(FsError::Stale) if matches!(request.target, OpenTarget::Entry { .. }) => ctx.request = None,
-            result => return result,
+            result => return Ok((result?, None)),
         }
     }
     Err(FsError::Delay)
@@ -111,6 +135,17 @@ pub(crate) async fn open_forwarded(
     let reply = Box::pin(open_found(fe, ctx, request, found, &mut None)).await?;
     fe.opens.note_forwarded(id, reply.open);
     Ok(reply)
+}
+
+/// Like [`open_forwarded`], for a file that this owner has just created for the owner of its directory.
+pub(crate) async fn open_created(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: &Open,
+    attr: &Attr,
+) -> Result<OpenReply, FsError> {
+    open_forwarded(fe, ctx, request, Found { file: attr.file, kind: attr.kind, dir: None, created: true })
+        .await
 }
 
 async fn open_found(
@@ -179,7 +214,12 @@ pub(crate) struct Found {
     created: bool,
 }
 
-async fn find(fe: &Frontend, ctx: &Ctx, request: &Open, only_new: bool) -> Result<Found, FsError> {
+async fn find(
+    fe: &Frontend,
+    ctx: &Ctx,
+    request: &Open,
+    exclusive: Option<&ExclusiveOpen<'_>>,
+) -> Result<Found, FsError> {
     if ctx.again && request.create.is_none() && !request.truncate {
         return Err(FsError::NotDone);
     }
@@ -223,13 +263,13 @@ async fn find(fe: &Frontend, ctx: &Ctx, request: &Open, only_new: bool) -> Resul
         exists,
         verifier,
     };
-    let outcome = fe.propose(ctx, dir.fs, || Ok(Action::Create(action.clone()))).await;
+    let outcome = fe.propose_and_open(ctx, dir.fs, || Ok(Action::Create(action.clone())), exclusive).await;
     // If space was low, the first attempt skipped the create, and only the truncate has a cached reply.
     if matches!(outcome, Err(FsError::NotDone)) && request.truncate && create.how == CreateHow::Unchecked {
         return there_is().await.map_err(|_| FsError::NotDone);
     }
     match outcome? {
-        Reply::Created { dir, .. } if only_new && dir.is_replayed => Err(FsError::NotDone),
+        Reply::Created { dir, .. } if exclusive.is_some() && dir.is_replayed => Err(FsError::NotDone),
         Reply::Created { attr, dir, created } => {
             Ok(Found { file: attr.file, kind: attr.kind, dir: Some(change(dir)), created })
         }

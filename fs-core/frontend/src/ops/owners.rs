@@ -1,6 +1,6 @@
 //! The parts of operations that run at the owner of an inode, on behalf of another owner.
 
-pub(crate) use super::open::{Found, open_forwarded};
+pub(crate) use super::open::{Found, open_created, open_forwarded};
 pub(crate) use super::open_handle::{NewHandle, open_new_handle};
 pub(crate) use super::put::put_forwarded;
 

@@ -10,10 +10,13 @@
 
 mod claims;
 pub(crate) mod files;
+mod new_files;
 mod steps;
 
 pub use claims::{Claim, under};
 pub(crate) use claims::{submit, submit_at};
+pub use new_files::{DelegateNewFile, Delegated};
+pub(crate) use new_files::{ExclusiveOpen, Opened};
 pub use steps::AwaitSessions;
 pub(crate) use steps::Step;
 

@@ -198,7 +198,7 @@ impl Service {
                 return (Box::pin(open_leases::reported(&self.vfs, ctx, open)).await.map(Reply::Open), None);
             }
             (request, None)
-            | (request @ Request::Open(_), Some(RequestNote::Delegate))
+            | (request @ Request::Open(_), Some(RequestNote::Delegate | RequestNote::DelegateAtAnyOwner))
             | (request @ Request::Find(_), Some(RequestNote::Content)) => request,
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
@@ -208,7 +208,16 @@ impl Service {
             if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
         // A client that ends another client keeps its own leases.
         let leaves = matches!(&request, Request::EndClient(end) if end.client == ctx.client);
-        let mut reply = request.run(&*self.vfs, ctx).await;
+        let mut delegated = None;
+        let mut reply = match (request, remark) {
+            (Request::Open(open), Some(RequestNote::DelegateAtAnyOwner)) => {
+                Box::pin(self.vfs.open_and_delegate(ctx, open, true)).await.map(|(reply, at_other_owner)| {
+                    delegated = at_other_owner;
+                    Reply::Open(reply)
+                })
+            }
+            (request, _) => request.run(&*self.vfs, ctx).await,
+        };
         match &reply {
             Ok(Reply::Filesystem(found)) => self.vfs.mounts(peer.connection, Some(found.root.fs)),
             Ok(_) if leaves => {
@@ -234,11 +243,16 @@ impl Service {
             } else if let Some(attrs) = directory {
                 beside = self.beside(ctx, attrs, renamed).await;
             }
-            if let (Some(RequestNote::Delegate), Reply::Open(opened)) = (remark, &*heard)
+            if let (Some(RequestNote::Delegate | RequestNote::DelegateAtAnyOwner), Reply::Open(opened)) =
+                (remark, &*heard)
                 && opened.created
-                && let Some((id, verifier)) =
-                    Box::pin(new_files::delegate(&self.vfs, ctx.client, opened)).await
+                && delegated.is_none()
             {
+                // A file without a lease is at another owner, or other clients work in its directory.
+                let (file, grants) = (opened.attr.file, !opened.trust.is_zero());
+                delegated = Box::pin(new_files::delegate(&self.vfs, ctx.client, file, grants)).await;
+            }
+            if let Some((id, verifier)) = delegated {
                 let dir = if let Some(Piggyback::Directory(dir, _)) = beside { Some(dir) } else { None };
                 beside = Some(Piggyback::Delegated(id, verifier, dir));
             }

@@ -30,7 +30,10 @@ impl Gate {
             Call::Request { ctx, request, remark } => {
                 // What the mount answers by itself would escape the tenant's limits.
                 if session.is_limited()
-                    && matches!(remark, Some(RequestNote::Delegate | RequestNote::Content))
+                    && matches!(
+                        remark,
+                        Some(RequestNote::Delegate | RequestNote::DelegateAtAnyOwner | RequestNote::Content)
+                    )
                 {
                     *remark = None;
                 }

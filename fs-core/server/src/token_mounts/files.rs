@@ -95,7 +95,9 @@ pub(super) enum FileUse {
 pub(super) fn access_of(call: &Call) -> OpenAccess {
     let Call::Request { request, remark, .. } = call else { return OpenAccess::default() };
     match (request, remark) {
-        (Request::Open(open), None | Some(RequestNote::Delegate)) => open.access,
+        (Request::Open(open), None | Some(RequestNote::Delegate | RequestNote::DelegateAtAnyOwner)) => {
+            open.access
+        }
         // A reported open is for reading, whatever the request says.
         (Request::Open(_), Some(RequestNote::Opened)) => OpenAccess { read: true, write: false },
         (Request::Tmpfile(_), None) => OpenAccess { read: true, write: true },

@@ -5,7 +5,7 @@
 //! the transaction's durable key locks guard the inodes, at a successor too.
 
 use super::files::FileCall;
-use super::{Holds, Ticket};
+use super::{ExclusiveOpen, Holds, Opened, Ticket};
 use crate::Frontend;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -163,16 +163,22 @@ pub(crate) async fn submit(
     result
 }
 
-/// Has `owner` admit and submit a change of entries. The caller's own guards count as one more hold.
-pub(crate) async fn submit_at(fe: &Frontend, owner: OwnerId, command: &Command) -> FsResult<Outcome> {
+/// Has `owner` admit and submit a change of entries, and run `open` after it. The caller's own guards count as one
+/// more hold.
+pub(crate) async fn submit_at(
+    fe: &Frontend,
+    owner: OwnerId,
+    command: &Command,
+    open: Option<&ExclusiveOpen<'_>>,
+) -> FsResult<Outcome> {
     let (holds, mut claims) = (&fe.holds, current());
     if claims.iter().any(Claim::has_ended) {
         return Err(FsError::Delay);
     }
     let ticket = holds.ticket();
     claims.push(Claim { holder: holds.owners().own(), run: holds.0.run, ticket, status: Arc::default() });
-    let call = holds.call::<Outcome>(owner, FileCall::Submit(claims.clone(), command.encode()?));
-    let result = holds.0.kept.during(ticket, call).await;
+    let call = FileCall::Submit(claims.clone(), command.encode()?, open.map(ExclusiveOpen::forwarded));
+    let result = holds.0.kept.during(ticket, holds.call::<(Outcome, Option<Opened>)>(owner, call)).await;
     if matches!(result, Err(FsError::Uncertain)) {
         claims.iter().for_each(|claim| claim.status.is_in_doubt.store(true, Ordering::Release));
         // The command may have changed an inode of this owner, and left an orphan or an intent to drain.
@@ -183,7 +189,11 @@ pub(crate) async fn submit_at(fe: &Frontend, owner: OwnerId, command: &Command) 
             Box::pin(fe.watches().pass_events_on()).await;
         }
     }
-    result
+    let (outcome, opened) = result?;
+    if let (Some(open), Some(opened)) = (open, opened) {
+        open.opened.get_or_init(|| opened);
+    }
+    Ok(outcome)
 }
 
 /// The shard owner's side of [`submit`].

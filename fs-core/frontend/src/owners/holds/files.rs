@@ -1,5 +1,6 @@
 //! The calls about files that one frontend makes to another.
 
+use super::new_files::{self, ForwardedOpen};
 use super::{Claim, Hold, Outcome, Step, Ticket, claims, steps, without_effect};
 use crate::archive_restore::Piece;
 use crate::ops::owners;
@@ -37,9 +38,9 @@ pub(crate) enum FileCall {
     StoreFetched(FsId, Bytes, Vec<Move>),
     /// Reads or stores a part of the changes between two snapshots.
     Replica(crate::snapshots::ReplicaCall),
-    /// Submits an encoded command under these claims. Replies with its [`namespace::Outcome`].
-    /// Needs `Spreading`.
-    Submit(Vec<Claim>, Bytes),
+    /// Submits an encoded command under these claims, and opens the file that it creates. Replies with the
+    /// [`namespace::Outcome`] and an optional [`new_files::Opened`]. Needs `Spreading`.
+    Submit(Vec<Claim>, Bytes, Option<Box<ForwardedOpen>>),
     /// Replies whether an open denies writing a file that the caller holds. Needs `ForeignShareModes`.
     DeniesWriting(FileId),
     /// Replies with [`locking::Locks::is_reserved`]. Needs `ForeignShareModes`.
@@ -84,13 +85,18 @@ impl Frontend {
             FileCall::Propose(claims, proposal) => {
                 return encode(&claims::accept(self, &claims, proposal).await?);
             }
-            FileCall::Submit(claims, command) => {
+            FileCall::Submit(claims, command, open) => {
                 let command = Command::decode(&command).ok_or(FsError::Invalid)?;
                 // The caller may have heard of an upgrade's switch first.
                 if self.cluster_version() < command.action.required_version() {
                     return Err(FsError::Delay);
                 }
-                return encode(&claims::under(claims, Box::pin(self.submit(&command, false))).await?);
+                let outcome = claims::under(claims.clone(), Box::pin(self.submit(&command, false))).await?;
+                let opened = match open {
+                    Some(open) => Box::pin(new_files::open(self, claims, (&command, &outcome), *open)).await,
+                    None => None,
+                };
+                return encode(&(outcome, opened));
             }
             FileCall::DeniesWriting(file) => {
                 self.reclaim().clients.may_remove(file)?;

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use types::{ByteRange, FileId};
-use vfs::{Ctx, FsResult, Link, Open, OpenId, OwnerId, Put};
+use vfs::{BoxFuture, Ctx, FsResult, Link, Open, OpenId, OwnerId, Put};
 
 /// A call to an owner's coherence layer, which replies when the previous tenure's sessions are back.
 #[derive(Serialize, Deserialize)]
@@ -69,9 +69,19 @@ impl Holds {
 }
 
 pub(super) async fn answer(fe: &Frontend, claims: Vec<Claim>, (ctx, step): (Ctx, Step)) -> FsResult<Bytes> {
+    run_under(fe, claims, &ctx, Box::pin(run(fe, &ctx, step))).await
+}
+
+/// Runs the work of a step once the previous tenure's sessions are back, if its holds are still in force.
+pub(super) async fn run_under<T>(
+    fe: &Frontend,
+    claims: Vec<Claim>,
+    ctx: &Ctx,
+    work: BoxFuture<'_, FsResult<T>>,
+) -> FsResult<T> {
     fe.owners().call(fe.owners().own(), AwaitSessions(ctx.clone())).await?;
     let _retained = fe.holds.retain(&claims)?;
-    under(claims, Box::pin(run(fe, &ctx, step))).await
+    under(claims, work).await
 }
 
 async fn run(fe: &Frontend, ctx: &Ctx, step: Step) -> FsResult<Bytes> {

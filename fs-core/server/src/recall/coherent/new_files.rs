@@ -2,16 +2,20 @@
 
 use super::Coherent;
 use frontend::ClientRecords;
-use types::{DelegationId, FsError};
-use vfs::{ClientId, CreateHow, Ctx, FsResult, Open, OpenReply, OpenTarget, Operation, Target, Verifier};
+use frontend::owners::holds::Delegated;
+use types::{FileId, FsError};
+use vfs::{ClientId, CreateHow, Ctx, FsResult, Open, OpenReply, OpenTarget, Operation, Target};
 
 /// Runs an open that fails if its name exists. It disturbs no file, so it does not resolve the name, which may be in a
 /// part at another owner. Returns `None` for any other open, and for a resent one whose file exists.
+///
+/// With `delegates`, the owner of such a part also delegates the file, unless other clients work in its directory.
 pub(super) async fn open_exclusive(
     this: &Coherent,
     ctx: &Ctx,
     request: &Open,
-) -> FsResult<Option<OpenReply>> {
+    delegates: bool,
+) -> FsResult<Option<(OpenReply, Option<Delegated>)>> {
     let (Some(files), OpenTarget::Entry { dir, .. }, Some(create)) =
         (this.frontend.as_deref(), &request.target, &request.create)
     else {
@@ -23,28 +27,30 @@ pub(super) async fn open_exclusive(
     let mut effects = request.effects();
     effects.targets.retain(|target| !matches!(target, Target::Entry(..)));
     let mut alone = this.alone(ctx, effects).await?;
-    let reply = match alone.make(|| frontend::open_new(files, ctx, request.clone())).await {
-        Err(FsError::NotDone) => return Ok(None),
-        reply => reply?,
-    };
+    let delegates = delegates && this.may_lease_names(*dir);
+    let (reply, delegated) =
+        match alone.make(|| frontend::open_new(files, ctx, request.clone(), delegates)).await {
+            Err(FsError::NotDone) => return Ok(None),
+            reply => reply?,
+        };
     alone.replaced(ctx).await;
     this.known_parts.note_create(*dir, &reply.attr);
-    Ok(Some(reply))
+    Ok(Some((reply, delegated)))
 }
 
-/// Delegates the file that `client` has created, unless other clients work in its directory.
+/// Delegates a file of this owner to the client that has created it. Without `grants`, only finds the delegation of
+/// an earlier attempt, whose reply was lost.
 pub(crate) async fn delegate(
     this: &Coherent,
     client: ClientId,
-    created: &OpenReply,
-) -> Option<(DelegationId, Verifier)> {
-    let (file, records) = (created.attr.file, ClientRecords(this.frontend.as_deref()?.clone()));
-    let verifier = records.verifier_for_new_file(file).await?;
+    file: FileId,
+    grants: bool,
+) -> Option<Delegated> {
+    let verifier = ClientRecords(this.frontend.as_deref()?.clone()).verifier_for_new_file(file).await?;
     let id = match this.delegating.held_by(client, file) {
-        // The first reply was lost.
         Some(id) => id,
-        None if created.trust.is_zero() => return None,
-        None => this.let_write_behind(client, file, false).await?,
+        None if grants => this.let_write_behind(client, file, false).await?,
+        None => return None,
     };
     Some((id, verifier))
 }

@@ -3,11 +3,70 @@
 
 use super::smb_leases::cache_use;
 use super::{Coherent, new_files, open_leases, page_caches, recycle, replacements};
+use frontend::owners::holds::Delegated;
 use locking::{Ends, Need};
 use types::{Attr, ByteRange, Delegation, DelegationId, FileId, FileKind, FsError, Leased};
 use vfs::*;
 
 impl Coherent {
+    /// Runs an open. See [`new_files::open_exclusive`] for `delegates`.
+    pub(crate) async fn open_and_delegate(
+        &self,
+        ctx: &Ctx,
+        request: Open,
+        delegates: bool,
+    ) -> FsResult<(OpenReply, Option<Delegated>)> {
+        self.all_are_back(ctx).await?;
+        let known = match &request.target {
+            OpenTarget::File(file) => Some(*file),
+            OpenTarget::Entry { dir, .. } => self.recall_tree(ctx, *dir).await.map(|()| None)?,
+        };
+        let denies = request.deny.read || request.deny.write;
+        if known.is_none() && request.create.is_none() && !request.truncate && !denies {
+            return Ok((Box::pin(self.open_by_name(ctx, request)).await?, None));
+        }
+        // The holder of a delegation grants itself share reservations, so its record need not name any.
+        if request.reclaim
+            && denies
+            && let (Some(file), Some(files)) = (known, self.frontend.as_deref())
+            && self.delegating.of_file(file).iter().any(|(holder, _)| *holder == ctx.client)
+        {
+            frontend::ClientRecords(files.clone()).note_share_reservation(ctx.client).await?;
+        }
+        let denied = open_leases::denied_by_open(self, &request).await?;
+        let _reported = open_leases::recall(self, ctx, denied).await?;
+        let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
+        let _uncached = match known {
+            Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
+            None => None,
+        };
+        let _using = self.delegating.begin(ctx, &of).await?;
+        if let Some(file) = known
+            && request.need() == Need::Look
+        {
+            page_caches::end_write_behind(self, ctx, file).await?;
+            self.delegating.see(ctx, file, Need::Look).await?;
+        }
+        let size = request.size();
+        let created = new_files::open_exclusive(self, ctx, &request, delegates).await?;
+        let (reply, delegated, _alone) = match created {
+            Some((reply, delegated)) => (reply, delegated, None),
+            None => {
+                let mut alone = self.alone(ctx, request.effects()).await?;
+                let reply = alone.make(|| self.inner.open(ctx, request)).await?;
+                alone.replaced(ctx).await;
+                (reply, None, Some(alone))
+            }
+        };
+        self.page_caches.note_read(ctx.client, reply.attr.file);
+        // A delegation may have been granted just before the open. This fails only when the owner stops.
+        let _ = page_caches::end_write_behind(self, ctx, reply.attr.file).await;
+        if let Some(size) = size.filter(|_| !reply.created) {
+            page_caches::changed(self, ctx, reply.attr.file, ByteRange::new(size, u64::MAX)).await;
+        }
+        Ok((reply, delegated))
+    }
+
     /// Refreshes `attr` if another client may have held newer state of the file, under a delegation, after
     /// `since`.
     async fn newest(&self, ctx: &Ctx, since: Ends, attr: &mut Attr) -> FsResult<()> {
@@ -393,55 +452,7 @@ operations! {
     }
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
-        self.all_are_back(ctx).await?;
-        let known = match &request.target {
-            OpenTarget::File(file) => Some(*file),
-            OpenTarget::Entry { dir, .. } => self.recall_tree(ctx, *dir).await.map(|()| None)?,
-        };
-        let denies = request.deny.read || request.deny.write;
-        if known.is_none() && request.create.is_none() && !request.truncate && !denies {
-            return Box::pin(self.open_by_name(ctx, request)).await;
-        }
-        // The holder of a delegation grants itself share reservations, so its record need not name any.
-        if request.reclaim
-            && denies
-            && let (Some(file), Some(files)) = (known, self.frontend.as_deref())
-            && self.delegating.of_file(file).iter().any(|(holder, _)| *holder == ctx.client)
-        {
-            frontend::ClientRecords(files.clone()).note_share_reservation(ctx.client).await?;
-        }
-        let denied = open_leases::denied_by_open(self, &request).await?;
-        let _reported = open_leases::recall(self, ctx, denied).await?;
-        let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
-        let _uncached = match known {
-            Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
-            None => None,
-        };
-        let _using = self.delegating.begin(ctx, &of).await?;
-        if let Some(file) = known
-            && request.need() == Need::Look
-        {
-            page_caches::end_write_behind(self, ctx, file).await?;
-            self.delegating.see(ctx, file, Need::Look).await?;
-        }
-        let size = request.size();
-        let created = new_files::open_exclusive(self, ctx, &request).await?;
-        let (reply, _alone) = match created {
-            Some(reply) => (reply, None),
-            None => {
-                let mut alone = self.alone(ctx, request.effects()).await?;
-                let reply = alone.make(|| self.inner.open(ctx, request)).await?;
-                alone.replaced(ctx).await;
-                (reply, Some(alone))
-            }
-        };
-        self.page_caches.note_read(ctx.client, reply.attr.file);
-        // A delegation may have been granted just before the open. This fails only when the owner stops.
-        let _ = page_caches::end_write_behind(self, ctx, reply.attr.file).await;
-        if let Some(size) = size.filter(|_| !reply.created) {
-            page_caches::changed(self, ctx, reply.attr.file, ByteRange::new(size, u64::MAX)).await;
-        }
-        Ok(reply)
+        Ok(self.open_and_delegate(ctx, request, false).await?.0)
     }
 
     async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {

@@ -2,9 +2,11 @@
 //! owner keeps the locks and leases of the names in it, wherever their inodes are.
 
 use super::smb_leases::cache_use;
-use super::{Coherent, Recall, page_caches};
+use super::{Coherent, Recall, new_files, page_caches};
 use bytes::Bytes;
-use frontend::owners::holds::{AwaitSessions, HeldNames, Hold, Outcome, Ticket, first_id, without_effect};
+use frontend::owners::holds::{
+    AwaitSessions, DelegateNewFile, HeldNames, Hold, Outcome, Ticket, first_id, without_effect,
+};
 use frontend::owners::{decode, encode};
 use frontend::{ClientRecords, Frontend, OwnerCall, Owners, Topic};
 use futures_util::future::{join_all, try_join_all};
@@ -73,6 +75,14 @@ impl Coherent {
         this.owners().handle(move |AwaitSessions(ctx)| {
             let this = weak.upgrade();
             async move { this.ok_or(FsError::Delay)?.all_are_back(&ctx).await }
+        });
+        let weak = Arc::downgrade(&this);
+        this.owners().handle(move |DelegateNewFile(client, file)| {
+            let this = weak.upgrade();
+            async move {
+                let this = this.ok_or(FsError::Delay)?;
+                Ok(new_files::delegate(&this, client, file, true).await)
+            }
         });
         this
     }

@@ -146,7 +146,7 @@ async fn a_create_in_a_large_directory_reads_nothing_from_other_owners() {
         let (resent, _, resent_calls) = open(number, number).await.unwrap();
         assert!(resent.created && resent.attr.file == first.attr.file);
         if tenure.owner_of(first.attr.file) != tenure.owner_of(dir) {
-            assert_eq!((calls, resent.open), (2, first.open), "the command and the open");
+            assert_eq!((calls, resent.open), (1, first.open), "the command with the open");
             assert!(resent_calls > 3, "a resent create recalls its file");
             costs.push(reads);
         }

@@ -1,0 +1,75 @@
+//! Opens and delegates a new file in the call that creates it.
+//!
+//! An exclusive create in a split directory sends its command to the owner of the name's part. The new file belongs to
+//! that owner too, so a separate open and a separate close would each cost another call.
+
+use super::{Claim, steps};
+use crate::ops::owners::open_created;
+use crate::routing::is_replayed;
+use crate::{Frontend, OwnerCall, Topic};
+use namespace::{Command, Outcome, Reply};
+use serde::{Deserialize, Serialize};
+use std::sync::OnceLock;
+use types::{DelegationId, FileId};
+use vfs::{ClientId, Ctx, Open, OpenReply, Verifier};
+
+/// A write-behind delegation, and the verifier of the writes under it.
+pub type Delegated = (DelegationId, Verifier);
+
+/// A call to an owner's own coherence layer, which delegates a file to the mount that has just created it.
+#[derive(Serialize, Deserialize)]
+pub struct DelegateNewFile(pub ClientId, pub FileId);
+
+impl OwnerCall for DelegateNewFile {
+    const TOPIC: Topic = Topic::NewFiles;
+    type Reply = Option<Delegated>;
+}
+
+/// An exclusive open, on its way with the command that creates its file.
+pub(crate) struct ExclusiveOpen<'a> {
+    pub(crate) ctx: &'a Ctx,
+    pub(crate) request: &'a Open,
+    /// Whether the client wants the file's delegation from another owner.
+    pub(crate) delegates: bool,
+    /// Set if another owner has run the command and the open.
+    pub(crate) opened: OnceLock<Opened>,
+}
+
+/// An open of a new file, and its delegation.
+pub(crate) type Opened = (OpenReply, Option<Delegated>);
+
+/// An [`ExclusiveOpen`] in a call.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ForwardedOpen {
+    ctx: Ctx,
+    request: Open,
+    delegates: bool,
+}
+
+impl ExclusiveOpen<'_> {
+    pub(super) fn forwarded(&self) -> Box<ForwardedOpen> {
+        let (ctx, request) = (self.ctx.clone(), self.request.clone());
+        Box::new(ForwardedOpen { ctx, request, delegates: self.delegates })
+    }
+}
+
+/// Opens the file that `command` has just created. `None` leaves the open, and any error of it, to a call of its own.
+pub(super) async fn open(
+    fe: &Frontend,
+    claims: Vec<Claim>,
+    (command, outcome): (&Command, &Outcome),
+    ForwardedOpen { ctx, request, delegates }: ForwardedOpen,
+) -> Option<Opened> {
+    let Ok(Reply::Created { attr, created: true, .. }) = outcome else { return None };
+    // Other clients may be using the file of an earlier attempt, and nothing has been recalled from them.
+    if is_replayed(command, attr) || !fe.owners().owns(attr.file) {
+        return None;
+    }
+    let opening = Box::pin(open_created(fe, &ctx, &request, attr));
+    let reply = steps::run_under(fe, claims, &ctx, opening).await.ok()?;
+    if !delegates {
+        return Some((reply, None));
+    }
+    let delegated = fe.owners().call(fe.owners().own(), DelegateNewFile(ctx.client, attr.file)).await;
+    Some((reply, delegated.ok().flatten()))
+}
