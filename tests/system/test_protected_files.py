@@ -213,13 +213,19 @@ class ProtectedCase(Share):
         self.assertEqual(self.node.request("POST", f"/v1/files/restore?{query}").status, 409)
         refusal = self.node.plexus(*command, "/office/private/salaries", status=1)
         self.assertIn("office/private: another directory", refusal)
+        for name in ["salaries", "renamed"]:
+            for source in [".snapshots/office/office/private", "office/.snapshots/office/private"]:
+                query = f"path=default/{source}/salaries&to=default/office/private/{name}"
+                for route in ["copy", "restore"]:
+                    reply = self.node.request("POST", f"/v1/files/{route}?{query}")
+                    self.assertIn(b"office/private: another directory", reply.body)
         self.assertEqual(os.listdir(private), [])
         private.rename(self.mount / "office/chosen")
         self.assertIn("1 restored", self.node.plexus(*command, "/office/private", "--to", "/office/chosen"))
         for restored in [2, 0]:
             self.assertIn(f"{restored} restored", self.node.plexus(*command, "/office"))
         (private / "salaries").unlink()
-        self.assertIn("--below inherit", self.node.warnings(*command, "/office"))
+        self.assertRegex(self.node.warnings(*command, "/office"), "--below inherit.*\n.*without its quota")
         private.rename(self.mount / "office/moved")
         self.assertIn("restore that directory", self.node.plexus(*command, "/office/private/salaries", status=1))
 
@@ -252,7 +258,45 @@ class ProtectedCase(Share):
             report = self.node.plexus("snapshot", "restore-files", "default", "cases", path)
             self.assertIn(f"{restored} restored, 0 replaced, 1 kept, 0 failed", report)
             self.assertIn("cases/TWO", report)
+        copy = "/v1/files/copy?path=default/.snapshots/cases/cases/{0}&to=default/cases/{0}&replace=true"
+        self.assertIn(b"TWO exists", self.node.request("POST", copy.format("two")).body)
+        (top / "Makefile").unlink()
+        self.node.request("POST", copy.format("Makefile")).json()
         self.assertEqual(sorted(os.listdir(top)), ["Makefile", "TWO", "makefile"])
+
+    def repeated_restore(self):
+        top, changed = self.mount / "repeated", ["data", "hole", "mode", "stream", "xattr"]
+        top.mkdir()
+
+        def write_stream(name, data):
+            stream = create(self.tree, f"repeated\\{name}:fork", READ | WRITE)
+            stream.write(data)
+            stream.close()
+
+        for name in ["intact", *changed]:
+            (top / name).write_text("old")
+            (top / name).chmod(0o666)
+            os.truncate(top / name, TIB)
+            os.setxattr(top / name, "user.colour", b"blue")
+            write_stream(name, b"old")
+            os.utime(top / name, (1000, 1000))
+        self.node.plexus("snapshot", "create", "default", "repeated")
+        top.rename(self.mount / "first")
+        command = ["snapshot", "restore-files", "default", "repeated", "/repeated", "--replace"]
+        self.assertIn("7 restored, 0 replaced", self.node.plexus(*command))
+
+        for name, offset in [("data", 0), ("hole", TIB - 3)]:
+            with (top / name).open("r+b") as file:
+                os.pwrite(file.fileno(), b"new", offset)
+        (top / "mode").chmod(0o600)
+        write_stream("stream", b"new")
+        os.setxattr(top / "xattr", "user.colour", b"pink")
+        for name in changed:
+            os.utime(top / name, (1000, 1000))
+        intact = (top / "intact").stat().st_ino
+        for replaced in [len(changed), 0]:
+            self.assertIn(f"0 restored, {replaced} replaced, 0 kept, 0 failed", self.node.plexus(*command))
+        self.assertEqual((top / "intact").stat().st_ino, intact)
 
     def replaced_file(self):
         file = self.mount / "replaced"
@@ -274,7 +318,7 @@ class OneNode(ProtectedCase):
         opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
         files = [self.whole_file, self.replaced_file, self.filtered_listing]
         files += [self.restored_directory, self.restore_among_changes, self.restore_of_a_taken_name]
-        files += [self.restored_links, self.restore_among_case_variants]
+        files += [self.restored_links, self.restore_among_case_variants, self.repeated_restore]
         self.run_parts(*opens, self.refused_deletes, *files, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):

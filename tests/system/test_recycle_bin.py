@@ -120,9 +120,45 @@ class BinCase(Case):
             (home / name).unlink()
         found = json.loads(self.node.plexus("--json", "recycle-bin", "list", "default", "--search", "contract.PDF"))
         self.assertEqual((len(found["entries"]), found["total"]["entries"]), (2, 2))
+        for pattern, entries in [("*.PDF", 2), ("c?ntract.pdf", 2), ("sea*/*", 3), ("*.pd", 0), ("names/*.pdf", 0)]:
+            self.assertIn(f"\n{entries} entries", "\n" + self.bin("list", "--search", pattern), pattern)
+        self.assertIn("a pattern has", self.bin("list", "--search", "a,*", status=1))
         self.bin("restore", "search/Contract.pdf", "search/other")
         self.assertEqual(sorted(os.listdir(home)), ["Contract.pdf", "other"])
         self.bin("empty", "search", "--yes")
+
+    def check_namesakes(self):
+        home, private = self.directory("taken"), self.directory("taken/private", 0o700)
+        (private / "open").mkdir()
+        (private / "open/secret").touch()
+        shutil.rmtree(private)
+        (private / "open").mkdir(parents=True)
+        os.chown(private, 2001, 2001)
+        secret = "/taken/private/open/secret"
+        for to in [[], ["--to", secret], ["--to", "/taken/private/renamed"]]:
+            self.assertIn("/taken/private: another directory", self.bin("restore", secret, *to, status=1))
+
+        # A later deletion displaces the private directory's entry.
+        shutil.rmtree(private)
+        (private / "open").mkdir(parents=True)
+        [displaced] = [it for it in self.listed("/taken") if it.endswith("secret")]
+        self.assertIn("another directory", self.bin("restore", f"/taken{displaced}", "--to", secret, status=1))
+        private.chmod(0o700)
+        self.bin("restore", secret)
+        self.assertEqual(os.listdir(home / "private/open"), ["secret"])
+        self.bin("empty", "taken", "--yes")
+
+    def check_case_variants(self):
+        home = self.directory("cases")
+        for name in ["rep", "other", "Makefile", "makefile"]:
+            (home / name).touch()
+        for name in ["rep", "Makefile"]:
+            (home / name).unlink()
+        (home / "other").rename(home / "REP")
+        self.assertIn("REP exists", self.bin("restore", "cases/rep", status=1))
+        self.bin("restore", "cases/rep", "--to", "cases/rep.old")
+        self.bin("restore", "cases/Makefile")
+        self.assertEqual(sorted(os.listdir(home)), ["Makefile", "REP", "makefile", "rep.old"])
 
     def check_exclusions(self):
         home = self.directory("exclusions")
@@ -285,6 +321,8 @@ class BinCase(Case):
         self.check_names()
         self.check_trees()
         self.check_search()
+        self.check_namesakes()
+        self.check_case_variants()
         self.check_exclusions()
         self.check_smb()
         self.check_nfs()

@@ -204,6 +204,7 @@ crate::declare::operations! {
         recycle_bin_set(path name: String, body request: SetRecycleBin) -> RecycleBin,
             PUT "/v1/filesystems/{name}/recycle-bin", Admin, shared(&["/name"], &[]), needs RecycleBin;
         /// The latest entries of the recycle bin, or of those at and below `path` whose paths contain `search`.
+        /// With `*` or `?`, it is a pattern for the last names of a path.
         recycle_bin_entries(path name: String, query path: Option<String>, query search: Option<String>)
             -> DeletedEntries,
             GET "/v1/filesystems/{name}/recycle-bin/entries", Admin, shared(&["/name"], &[]);

@@ -65,6 +65,14 @@ impl FilePath {
         self
     }
 
+    /// The path with only the first `depth` names.
+    pub fn ancestor(&self, depth: usize) -> FilePath {
+        FilePath {
+            filesystem: self.filesystem.clone(),
+            names: self.names.iter().take(depth).cloned().collect(),
+        }
+    }
+
     /// The last name; for a root directory, that of its filesystem.
     pub fn name(&self) -> String {
         self.names.last().map_or_else(|| self.filesystem.clone(), encode)

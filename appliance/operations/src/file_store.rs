@@ -2,11 +2,14 @@
 //!
 //! Paths are resolved one name at a time, and symbolic links are never followed.
 
+mod compare;
 mod in_use;
 mod restore;
+mod source;
 mod tar_download;
 mod transfer;
 
+use crate::restore_checks::Obstacle;
 use admin::errors::invalid;
 use admin::{
     Access, AdminListeners, ControlError, CopyFile, DeleteFile, ErrorKind, FileAt, FileEntry, FileListing,
@@ -15,6 +18,7 @@ use admin::{
 use heads::file_path::{FilePath, decode, encode, root};
 use heads::{Heads, TenantHeads};
 use in_use::error_with_holders;
+use source::{Source, new_case_variant, refusal};
 use std::sync::Arc;
 use tar_download::TarDownload;
 use transfer::{FileDownload, FileUpload};
@@ -100,15 +104,23 @@ impl FileStore for VfsFileStore {
     }
 
     async fn upload(&self, request: UploadFile) -> Result<FileUpload, ControlError> {
-        FileUpload::begin(self.heads()?, FilePath::parse(&request.path)?, request.replace == Some(true)).await
+        let (heads, path) = (self.heads()?, FilePath::parse(&request.path)?);
+        let (dir, name) = path.parent(&*files_of(&heads)).await?;
+        FileUpload::begin(heads, path, &dir, name, request.replace == Some(true)).await
     }
 
     async fn copy(&self, request: CopyFile) -> Result<FileEntry, ControlError> {
-        let source = FileDownload::open(self.vfs()?, FilePath::parse(&request.path)?).await?;
-        let to = FilePath::parse(&request.to)?;
-        let name = to.name();
-        let copy = FileUpload::begin(self.heads()?, to, request.replace == Some(true)).await?;
-        Ok(entry(name, &copy.copy(source).await?))
+        let (vfs, from, to) = (self.vfs()?, FilePath::parse(&request.path)?, FilePath::parse(&request.to)?);
+        let source = Source::find(&*vfs, &from).await?;
+        let download = FileDownload::of(vfs.clone(), from, &source.attr).await?;
+        let (dir, name) = source.destination(&*vfs, &to).await?;
+        let variant = new_case_variant(&*vfs, dir.file, &name, source.dir_if_named(&name)).await;
+        if let Some(variant) = variant.map_err(|error| to.error(error))? {
+            return Err(refusal(&to, Obstacle::CaseVariant(variant)));
+        }
+        let listed = to.name();
+        let copy = FileUpload::begin(self.heads()?, to, &dir, name, request.replace == Some(true)).await?;
+        Ok(entry(listed, &copy.copy(download).await?))
     }
 
     async fn restore(&self, request: RestoreFiles) -> Result<RestoredFiles, ControlError> {

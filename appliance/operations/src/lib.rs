@@ -27,6 +27,7 @@ mod quotas;
 mod recovery;
 mod recycle_bin;
 mod replication;
+mod restore_checks;
 mod snapshots;
 mod space;
 mod standalone_drives;

@@ -1,19 +1,23 @@
 //! The administration of recycle bins, on a single node or on a cluster's first owner.
 
+mod search;
+
+use crate::restore_checks::{NAMESAKE, Obstacle, case_variant, case_variant_text, find_parent};
 use admin::errors::{conflict, failed, invalid};
 use admin::{
     ControlError, DeletedEntries, DeletedEntry, DeletedTotal, ErrorKind, RecycleBin, RecycleBinHandler,
     RestoreDeleted, SetRecycleBin,
 };
 use frontend::{BinEntry, BinSettings, BinWalk, Frontend};
+use heads::file_path::root;
 use namespace::recycle::displaced_name;
 use namespace::recycle::exclusions::Exclusions;
+use search::Search;
 use server::{BinSweeper, Coherent, Routed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::{Cred, Feature, FileId, FileKind, FsError, FsId, Name};
-use vfs::audit::{Origin, Protocol};
-use vfs::{Ctx, Rename, RenameHow, Vfs};
+use types::{Feature, FileId, FileKind, FsError, FsId, InodeId, Name};
+use vfs::{GetAttr, Rename, RenameHow, Vfs};
 
 const DEFAULT: BinSettings = BinSettings { enabled: false, keep_seconds: 30 * 86_400 };
 const KEEP_SECONDS_MAX: u64 = 36_500 * 86_400;
@@ -58,11 +62,53 @@ fn is_displaced(listed: &Name, file: FileId, original: &str) -> bool {
         && displaced_name(&name, file.ino.0).is_ok_and(|displaced| displaced == *listed)
 }
 
-/// Whether the listed path or the original path of an entry contains `search`, which is in lower case.
-fn is_found(path: &str, entry: &BinEntry, search: &str) -> bool {
-    let path = path.to_lowercase();
-    let without_mark = |path: String, file: &FileId| path.replace(&format!("~{:x}", file.ino.0), "");
-    path.contains(search) || entry.files.iter().fold(path, without_mark).contains(search)
+/// Whether `part` is the listed or the original name at `depth` in the path of `entry`.
+fn is_named(entry: &BinEntry, depth: usize, part: &str) -> bool {
+    entry.names.get(depth).is_some_and(|listed| {
+        String::from_utf8_lossy(listed.as_bytes()) == part || is_displaced(listed, entry.files[depth], part)
+    })
+}
+
+/// The way to a restored entry's new path.
+struct Destination {
+    /// The directory whose bin has the entry, if the new path is below it; otherwise the root.
+    top: FileId,
+    /// The directories below the top.
+    above: Vec<Name>,
+    /// The deleted ancestors of the entry that had the first of these names.
+    former: Vec<FileId>,
+    name: Name,
+    /// Whether the entry keeps its name. Any other name is the administrator's choice.
+    keeps_name: bool,
+}
+
+impl Destination {
+    /// `path` is the old path of `entry`. Both paths are [`normalized`].
+    fn new(entry: &BinEntry, path: &str, to: &str) -> Result<Destination, FsError> {
+        let last = entry.names.len().checked_sub(1).ok_or(FsError::Invalid)?;
+        let origin_path = path.rsplitn(last + 2, '/').last().unwrap_or_default();
+        let (top, below, deleted_ancestors) = match to.strip_prefix(origin_path) {
+            Some(below) if below.starts_with('/') => (entry.origin, below, last),
+            _ => (FileId { ino: InodeId::ROOT, ..entry.origin }, to, 0),
+        };
+        // A path has replacements for bytes that are not UTF-8.
+        let name_of = |part: &str, listed: Option<&Name>| match listed {
+            Some(listed) if String::from_utf8_lossy(listed.as_bytes()) == part => Ok(listed.clone()),
+            _ => Name::new(part.as_bytes().to_vec()).map_err(|_| FsError::Invalid),
+        };
+        let (parent, last_part) = below.rsplit_once('/').ok_or(FsError::Invalid)?;
+        let (mut above, mut former) = (Vec::new(), Vec::new());
+        for (depth, part) in parent.split('/').skip(1).enumerate() {
+            let is_shared =
+                former.len() == depth && depth < deleted_ancestors && is_named(entry, depth, part);
+            if is_shared {
+                former.push(entry.files[depth]);
+            }
+            above.push(name_of(part, entry.names.get(depth).filter(|_| is_shared))?);
+        }
+        let name = name_of(last_part, Some(&entry.name))?;
+        Ok(Destination { top, above, former, name, keeps_name: is_named(entry, last, last_part) })
+    }
 }
 
 /// The entries whose old paths are at or below one path. A displaced entry matches by either of its names.
@@ -127,29 +173,25 @@ impl RecycleBinAdmin {
     }
 
     /// Moves an entry with the old path `path` out of the recycle bin.
-    async fn move_out(
-        &self,
-        name: &str,
-        path: &str,
-        entry: BinEntry,
-        to: Option<&str>,
-    ) -> Result<(), FsError> {
-        let files = Routed::new(self.0.shared.clone());
-        let (parent, last) = to.unwrap_or(path).rsplit_once('/').ok_or(FsError::Invalid)?;
-        let to_name = match to {
-            // The path has replacements for bytes that are not UTF-8.
-            None if String::from_utf8_lossy(entry.name.as_bytes()) == last => entry.name.clone(),
-            _ => Name::new(last.as_bytes().to_vec()).map_err(|_| FsError::Invalid)?,
-        };
-        let to_dir = match to {
-            None if entry.names.len() == 1 => entry.origin,
-            _ => vfs::find_directory(&files, &format!("{name}{parent}")).await?,
-        };
-        // The event log has the administrator's name and address.
-        let origin = Some(Origin { protocol: Protocol::Console, address: None, user: None });
+    async fn move_out(&self, entry: BinEntry, path: &str, to: &str) -> Result<(), Obstacle> {
+        let (files, ctx) = (Routed::new(self.0.shared.clone()), root());
+        let Destination { top, above, former, name, keeps_name } = Destination::new(&entry, path, to)?;
+        let mut ancestors = Vec::new();
+        for file in former {
+            ancestors.push(files.getattr(&ctx, GetAttr { file }).await?.attr);
+        }
+        let top = files.getattr(&ctx, GetAttr { file: top }).await?.attr;
+        let to_dir = find_parent(&files, top, &above, &ancestors).await?.file;
+        if keeps_name && let Some(variant) = case_variant(&files, to_dir, &name).await? {
+            // A rename sets the change time, so an older variant has been beside the entry before.
+            if to_dir != entry.origin || variant.attr.ctime >= entry.deleted {
+                return Err(Obstacle::CaseVariant(variant.name));
+            }
+        }
         let how = RenameHow::NoReplace;
-        let rename = Rename { from_dir: entry.dir, from_name: entry.name, to_dir, to_name, how };
-        files.rename(&Ctx { origin, ..Ctx::new(Cred::root()) }, rename).await.map(drop)
+        let rename = Rename { from_dir: entry.dir, from_name: entry.name, to_dir, to_name: name, how };
+        files.rename(&ctx, rename).await?;
+        Ok(())
     }
 }
 
@@ -200,11 +242,11 @@ impl RecycleBinHandler for RecycleBinAdmin {
         path: Option<String>,
         search: Option<String>,
     ) -> Result<DeletedEntries, ControlError> {
-        let search = search.map(|text| text.to_lowercase());
+        let search = search.as_deref().map(Search::parse).transpose()?;
         let mut selection = self.select(&name, &path.unwrap_or_default()).await?;
         let (mut latest, mut total) = (BTreeMap::new(), DeletedTotal::default());
         while let Some((path, entry)) = selection.next_entry().await? {
-            if entry.is_bin || search.as_deref().is_some_and(|text| !is_found(&path, &entry, text)) {
+            if entry.is_bin || search.as_ref().is_some_and(|search| !search.finds(&path, &entry)) {
                 continue;
             }
             count(&mut total, &entry);
@@ -248,16 +290,19 @@ impl RecycleBinHandler for RecycleBinAdmin {
         let with_id = request.id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
         let missing = format!("the recycle bin has no entry {}{with_id}", request.path);
         let (_, entry) = latest.ok_or_else(|| ControlError::new(ErrorKind::NotFound, missing))?;
-        let to = request.to.as_deref().map(normalized);
-        let moved = self.move_out(&name, &selection.top, entry, to.as_deref()).await;
         let target = request.to.unwrap_or(request.path);
-        moved.map_err(|error| match error {
-            FsError::Exists => conflict(format!("{target} exists: restore to another path")),
-            FsError::NotFound | FsError::NotDirectory | FsError::Stale => conflict(format!(
+        let to = normalized(&target);
+        self.move_out(entry, &selection.top, &to).await.map_err(|obstacle| match obstacle {
+            Obstacle::Namesake { levels_up } => {
+                conflict(format!("{}: {NAMESAKE}", to.rsplitn(levels_up + 1, '/').last().unwrap_or_default()))
+            }
+            Obstacle::CaseVariant(variant) => conflict(format!("{target}: {}", case_variant_text(&variant))),
+            Obstacle::Failed(FsError::Exists) => conflict(format!("{target} exists: restore to another path")),
+            Obstacle::Failed(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => conflict(format!(
                 "the directory of {target} does not exist: restore that directory, or restore to another path"
             )),
-            FsError::Invalid => invalid(format!("{target} is not a valid path for a file")),
-            error => conflict(format!("cannot restore to {target}: {error}")),
+            Obstacle::Failed(FsError::Invalid) => invalid(format!("{target} is not a valid path for a file")),
+            Obstacle::Failed(error) => conflict(format!("cannot restore to {target}: {error}")),
         })
     }
 

@@ -3,20 +3,19 @@
 //! Nothing is deleted, and a directory that exists keeps its attributes. Each file appears whole or not at all, so
 //! a restore that was interrupted can be repeated.
 
+use super::compare::is_intact_copy;
+use super::source::{Source, new_case_variant};
 use super::transfer::{FileDownload, FileUpload, copy_streams, copy_xattrs, permissions_like};
 use super::{files_of, owned_like};
+use crate::restore_checks::{NAMESAKE, may_expose};
 use admin::{ControlError, ErrorKind, RestoredFiles};
 use heads::Heads;
 use heads::file_path::{FilePath, root};
 use heads::tree_walk::TreeWalk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::{
-    Attr, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, SNAPSHOTS_NAME, SetAttr, SetTime,
-};
-use vfs::{
-    FsResult, GetAttr, Link, Lookup, LookupFolded, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs,
-};
+use types::{Attr, FileId, FileKind, FlagChange, Flags, FsError, Mode, Name, SetAttr, SetTime};
+use vfs::{FsResult, GetAttr, Link, Mkdir, Mknod, NodeKind, ReadLink, SetAttrOf, Symlink, Vfs};
 
 /// How many kept paths, and how many errors, a report lists.
 const LISTED_MAX: usize = 100;
@@ -35,8 +34,6 @@ struct TreeRestore {
     heads: Arc<Heads>,
     vfs: Arc<dyn Vfs>,
     replace: bool,
-    /// The destination has another name than the source, so the administrator has chosen who can read the files.
-    is_redirected: bool,
     /// The new directories above the current entry, outermost first.
     unfinished: Vec<NewDirectory>,
     /// For a snapshot's file with more names: its copy, and the [`Attr::change`] that the restore left it with.
@@ -52,7 +49,8 @@ pub(super) async fn run(
     replace: bool,
 ) -> Result<RestoredFiles, ControlError> {
     let vfs = files_of(&heads);
-    let source = from.find(&*vfs).await?;
+    let origin = Source::find(&*vfs, &from).await?;
+    let source = &origin.attr;
     // A live source could contain the destination, and the walk would not end.
     if source.file.fs.snapshot_number().is_none() {
         return Err(from.refusal(ErrorKind::Invalid, "it is not in a snapshot"));
@@ -61,7 +59,6 @@ pub(super) async fn run(
         heads,
         vfs: vfs.clone(),
         replace,
-        is_redirected: from.names().last() != to.names().last(),
         unfinished: Vec::new(),
         link_targets: BTreeMap::new(),
         report: RestoredFiles::default(),
@@ -72,13 +69,9 @@ pub(super) async fn run(
         }
         Some(to.find(&*vfs).await?)
     } else {
-        let (dir, name) = to.parent(&*vfs).await.map_err(|error| {
-            let why = "its directory does not exist: restore that directory, or restore to another path";
-            if error.kind == ErrorKind::NotFound { to.refusal(ErrorKind::NotFound, why) } else { error }
-        })?;
-        check_ancestors(&*vfs, &from, &to, &dir).await?;
-        let source_dir = if restore.is_redirected { None } else { Some(from.parent(&*vfs).await?.0.file) };
-        restore.entry(&dir, name, &to, &source, source_dir, 0).await?
+        let (dir, name) = origin.destination(&*vfs, &to).await?;
+        let source_dir = origin.dir_if_named(&name);
+        restore.entry(&dir, name, &to, source, source_dir, 0).await?
     };
     let Some(top) = top else { return Ok(restore.report) };
     if !top.file.fs.is_live() {
@@ -109,7 +102,8 @@ pub(super) async fn run(
 
 impl TreeRestore {
     /// Restores `source` as the entry `name` of `dir`. Returns the live directory that is to get its contents.
-    /// `source_dir` is the directory of `source`, unless the administrator has chosen `name`.
+    /// `source_dir` is the directory of `source`, unless the administrator has chosen `name`, and with it who can read
+    /// the files.
     async fn entry(
         &mut self,
         dir: &Attr,
@@ -120,20 +114,17 @@ impl TreeRestore {
         depth: usize,
     ) -> Result<Option<Attr>, ControlError> {
         let found = path.lookup(&*self.vfs, dir, &name).await;
-        let is_chosen = depth == 0 && self.is_redirected;
         match found {
-            Ok(live) if !is_chosen && may_expose(source, &live) => {
-                return Err(name_taken(path));
+            Ok(live) if source_dir.is_some() && may_expose(source, &live) => {
+                return Err(path.refusal(ErrorKind::Conflict, NAMESAKE));
             }
             Ok(live) => return self.merge(dir, name, path, source, live).await,
             Err(error) if error.kind == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        let variant = self.case_variant(dir.file, &name, source_dir).await;
+        let variant = new_case_variant(&*self.vfs, dir.file, &name, source_dir).await;
         if let Some(variant) = variant.map_err(|error| path.error(error))? {
-            let text = path.to_string();
-            let (parent, _) = text.rsplit_once('/').unwrap_or_default();
-            self.keep(format!("{parent}/{}", String::from_utf8_lossy(variant.as_bytes())));
+            self.keep(path.ancestor(path.names().len() - 1).join(variant).to_string());
             return Ok(None);
         }
         let mut directory = None;
@@ -149,28 +140,6 @@ impl TreeRestore {
         }
         self.report.restored += 1;
         Ok(directory)
-    }
-
-    /// A name in `dir` that differs from `name` only in case, and that `source_dir` does not have. SMB clients
-    /// take the two for one name.
-    async fn case_variant(
-        &self,
-        dir: FileId,
-        name: &Name,
-        source_dir: Option<FileId>,
-    ) -> FsResult<Option<Name>> {
-        let Some(source_dir) = source_dir else { return Ok(None) };
-        let ctx = root();
-        let variant = match self.vfs.lookup_folded(&ctx, LookupFolded { dir, name: name.clone() }).await {
-            Ok(found) if found.name.as_bytes() != SNAPSHOTS_NAME.as_bytes() => found.name,
-            Ok(_) | Err(FsError::NotFound | FsError::NotSupported) => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        match self.vfs.lookup(&ctx, Lookup { dir: source_dir, name: variant.clone() }).await {
-            Ok(_) => Ok(None),
-            Err(FsError::NotFound) => Ok(Some(variant)),
-            Err(error) => Err(error),
-        }
     }
 
     /// As [`Self::entry`], for a name that exists.
@@ -191,6 +160,10 @@ impl TreeRestore {
         let has_changed = (live.kind, live.size, live.mtime) != (source.kind, source.size, source.mtime)
             || (is_original && live.content != source.content);
         if self.replace && are_files && (has_changed || !is_original) {
+            // If the comparison fails, the replacement succeeds or reports the cause.
+            if !is_original && is_intact_copy(&self.vfs, source, &live).await == Ok(true) {
+                return Ok(None);
+            }
             self.copy_file(dir, name, path, source, Some(live)).await?;
             self.report.replaced += 1;
         } else if has_changed {
@@ -305,58 +278,6 @@ impl TreeRestore {
             self.report.errors.push(error.message);
         }
     }
-}
-
-/// If `to` is the original path of `from`, applies [`may_expose`] to its directory `parent` and to all above.
-async fn check_ancestors(
-    vfs: &dyn Vfs,
-    from: &FilePath,
-    to: &FilePath,
-    parent: &Attr,
-) -> Result<(), ControlError> {
-    let names = from.names();
-    let Some(at) = names.iter().position(|name| name.as_bytes() == SNAPSHOTS_NAME.as_bytes()) else {
-        return Ok(());
-    };
-    let Some((snapshot, below)) = names.split_at_checked(at + 2) else { return Ok(()) };
-    let Some((_, ancestors)) = below.split_last() else { return Ok(()) };
-    let top = FilePath::parse(from.to_string().split('/').next().unwrap_or_default())?;
-    let mut path = names[..at].iter().cloned().fold(top.clone(), FilePath::join);
-    let original = below.iter().cloned().fold(path.clone(), FilePath::join).to_string();
-    if original != to.to_string() {
-        return Ok(());
-    }
-    let snapshot = snapshot.iter().cloned().fold(top, FilePath::join);
-    let mut source = snapshot.find(vfs).await?;
-    let mut live = path.find(vfs).await?;
-    for name in ancestors {
-        path = path.join(name.clone());
-        source = from.lookup(vfs, &source, name).await?;
-        live = path.lookup(vfs, &live, name).await?;
-        if may_expose(&source, &live) {
-            return Err(name_taken(&path));
-        }
-    }
-    if live.file != parent.file {
-        return Err(path.refusal(ErrorKind::Conflict, "it was renamed during the restore; try again"));
-    }
-    Ok(())
-}
-
-fn name_taken(path: &FilePath) -> ControlError {
-    let why = "another directory with other permissions has taken its name; \
-               rename that directory, or restore under another name";
-    path.refusal(ErrorKind::Conflict, why)
-}
-
-/// Whether `live` has taken the name of the restricted directory `source`, and may admit other users. Files often have
-/// no protection but their directory's, and any user who can write to the parent can take a free name.
-fn may_expose(source: &Attr, live: &Attr) -> bool {
-    let is_public = source.acl.is_none() && source.mode.0 & 0o555 == 0o555;
-    [source.kind, live.kind] == [FileKind::Directory; 2]
-        && !is_public
-        && live.file.ino != source.file.ino
-        && (live.uid, live.gid, live.mode, &live.acl) != (source.uid, source.gid, source.mode, &source.acl)
 }
 
 fn with_times(source: &Attr, set: SetAttr) -> SetAttr {

@@ -26,10 +26,10 @@ const FILE_MODE: Mode = Mode(0o644);
 const PERMISSION_BITS: u16 = 0o777;
 
 /// Dropping it closes the file.
-struct OpenFile {
+pub(super) struct OpenFile {
     vfs: Arc<dyn Vfs>,
     open: OpenId,
-    attr: Attr,
+    pub(super) attr: Attr,
     /// Of the first unstable write. Another verifier at the commit means that a fail-over has lost data.
     verifier: Option<Verifier>,
 }
@@ -46,7 +46,7 @@ impl OpenFile {
         env::spawn(opened).await.unwrap_or(Err(FsError::Io))
     }
 
-    async fn existing(vfs: Arc<dyn Vfs>, file: FileId, write: bool) -> FsResult<OpenFile> {
+    pub(super) async fn existing(vfs: Arc<dyn Vfs>, file: FileId, write: bool) -> FsResult<OpenFile> {
         let request = Open {
             target: OpenTarget::File(file),
             access: OpenAccess { read: true, write },
@@ -60,14 +60,14 @@ impl OpenFile {
     }
 
     /// Reads the beginning of a range.
-    async fn read(&self, offset: u64, end: u64) -> FsResult<Bytes> {
+    pub(super) async fn read(&self, offset: u64, end: u64) -> FsResult<Bytes> {
         let length = u32::try_from(end.saturating_sub(offset).min(IO_BYTES_MAX as u64)).unwrap_or(u32::MAX);
         let read = Read { file: self.attr.file, open: Some(self.open), offset, length };
         Ok(self.vfs.read(&root(), read).await?.data)
     }
 
     /// The start of the next data or hole, or else the size at the time of the open.
-    async fn seek(&self, offset: u64, what: SeekWhat) -> FsResult<u64> {
+    pub(super) async fn seek(&self, offset: u64, what: SeekWhat) -> FsResult<u64> {
         match self.vfs.seek(&root(), Seek { file: self.attr.file, offset, what }).await {
             Err(FsError::NothingThere) => Ok(self.attr.size),
             found => Ok(found?.offset.min(self.attr.size)),
@@ -270,17 +270,18 @@ impl FileUpload {
     pub(super) async fn begin(
         heads: Arc<Heads>,
         path: FilePath,
+        dir: &Attr,
+        name: Name,
         replace: bool,
     ) -> Result<Self, ControlError> {
         let vfs = files_of(&heads);
-        let (dir, name) = path.parent(&*vfs).await?;
-        let old = match path.lookup(&*vfs, &dir, &name).await {
+        let old = match path.lookup(&*vfs, dir, &name).await {
             Ok(_) if !replace => return Err(path.error(FsError::Exists)),
             Ok(old) => require_regular(&path, &old).map(|()| Some(old))?,
             Err(error) if error.kind == ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        FileUpload::in_directory(heads, path, &dir, name, old).await
+        FileUpload::in_directory(heads, path, dir, name, old).await
     }
 
     /// As [`Self::begin`], for a name that was looked up. The put fails unless it still has `old`, or is still free.
