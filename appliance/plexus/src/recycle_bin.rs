@@ -13,8 +13,9 @@ use clap::Subcommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Follows a restore of files, from the recycle bin or from a snapshot.
-pub(crate) const OLD_PERMISSIONS: &str = "note: restored files have their old permissions, even those revoked since; \
-    `plexus acl set FS/DIRECTORY --below inherit` passes on a directory's current ACL";
+pub(crate) const RESTORE_NOTES: &str = "note: restored files have their old permissions, even those revoked since; \
+    `plexus acl set FS/DIRECTORY --below inherit` passes on a directory's current ACL\n\
+    note: a deleted directory returns without its quota; `plexus quota set` sets it again";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RecycleBinCommand {
@@ -46,7 +47,7 @@ pub(crate) enum RecycleBinCommand {
         filesystem: String,
         /// Only this path and what was below it
         path: Option<String>,
-        /// Only paths that contain this text, in any case
+        /// Only paths that contain this text, or names that match a pattern such as '*.pdf', in any case
         #[arg(long, value_name = "TEXT")]
         search: Option<String>,
     },
@@ -98,7 +99,7 @@ pub(crate) async fn run(command: RecycleBinCommand, client: &Client, out: &Outpu
             for request in requests {
                 client.recycle_bin_restore(&filesystem, &request).await?;
                 if restored.is_empty() {
-                    eprintln!("{OLD_PERMISSIONS}");
+                    eprintln!("{RESTORE_NOTES}");
                 }
                 restored.push(request.to.unwrap_or(request.path));
             }

@@ -239,7 +239,7 @@ function RestoreDirectory({ path, live, label }: { path: string; live: string; l
         label="Restore as"
         name="to"
         defaultValue={fileName(live)}
-        hint="Missing files and directories come back. Files that were added since the snapshot stay."
+        hint="Missing files and directories come back, without their quotas. Files added since the snapshot stay."
       />
       <Check
         label="Replace the files that have changed since the snapshot"

@@ -17,6 +17,7 @@ const DAY = 86400;
 /** Office's lock files, and temporary files. */
 const PROPOSED_PATTERNS = ["~$*", "*.tmp"];
 const NAMES_PER_REQUEST = 100;
+const NO_QUOTA = "A directory returns without its quota.";
 
 type Entry = Reply<"/v1/filesystems/{name}/recycle-bin/entries">["entries"][number];
 
@@ -80,7 +81,7 @@ function Entries({ name }: { name: string }) {
         <input
           type="search"
           aria-label="Search all entries"
-          placeholder="Part of a name or path"
+          placeholder="Part of a path, or *.pdf"
           value={typed}
           onChange={(event) => {
             setTyped(event.target.value);
@@ -100,7 +101,7 @@ function Entries({ name }: { name: string }) {
             empty={
               search ? (
                 <Empty icon={Search} title="Nothing was found">
-                  No deleted path contains “{search}”.
+                  No deleted path matches “{search}”.
                 </Empty>
               ) : (
                 <Empty icon={Trash2} title="No deleted files">
@@ -125,6 +126,7 @@ function Entries({ name }: { name: string }) {
                   run={() => restoreAll(selected)}
                 >
                   <p>Restore {plural(selected.length, "entry", "entries")} to the old paths. Nothing is overwritten.</p>
+                  {selected.some((it) => it.directory) && <p>{NO_QUOTA}</p>}
                 </Action>
               ),
             }}
@@ -136,7 +138,7 @@ function Entries({ name }: { name: string }) {
                 submit="Restore"
                 run={(values) => restore(it, values.raw("to"))}
               >
-                <Input label="Restore to" name="to" defaultValue={it.path} />
+                <Input label="Restore to" name="to" defaultValue={it.path} hint={it.directory && NO_QUOTA} />
               </Action>
             )}
           />

@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
-use crate::recycle_bin::OLD_PERMISSIONS;
+use crate::recycle_bin::RESTORE_NOTES;
 use admin::{Client, RestoreFiles, RestoredFiles};
 use std::io;
 
@@ -47,7 +47,7 @@ pub(super) async fn run(
     let report = client.restore_files(&request).await?;
     out.report(&report, text)?;
     if report.restored > 0 || report.replaced > 0 {
-        eprintln!("{OLD_PERMISSIONS}");
+        eprintln!("{RESTORE_NOTES}");
     }
     if report.failed > 0 {
         return Err(io::Error::other("the restore is incomplete; fix the causes and repeat it").into());
