@@ -169,9 +169,11 @@ class LocalDirectory(ImportCase):
             yield process
 
     def test_an_acl_of_the_target_is_replaced_with_a_warning(self) -> None:
-        self.assertNotIn("this ACL", self.node.warnings("import", self.old, "default/new"))
+        os.setxattr(self.old, "system.posix_acl_default", posix_acl(44321))
+        for _ in range(2):
+            self.assertNotIn("warnings", self.run_import(self.old, "default/new"))
         self.node.plexus("acl", "set", "default/new", "--allow", "uid:4321=modify")
-        self.assertRegex(self.node.warnings("import", self.old, "default/new"), "(?s)this ACL of default/new.*4321")
+        self.assertRegex(str(self.run_import(self.old, "default/new").get("warnings")), "replace the ACL .*allow uid:4321 ")
 
     def test_a_killed_import_is_completed_and_repeats_move_only_differences(self) -> None:
         old, new = self.old, self.copy()
@@ -560,6 +562,9 @@ class Ganesha(ImportCase):
         self.assertLess(self.relay.passed, 30 * MIB)
         self.assertEqual(describe(self.copy()), describe(self.old))
         self.assertIn("shows no ACLs", result["warnings"][0])
+        self.node.plexus("acl", "set", "default/new", "--allow", "uid:4321=modify")
+        self.assertIn("allow uid:4321 ", self.run_import("repeat", 1)["warnings"][-1])
+        wait_for("the logged ACL", lambda: self.node.has_logged("allow uid:4321 "))
 
     def test_a_subvolume_with_the_number_of_its_parent_is_copied(self) -> None:
         inner, outer = (struct.pack(">Q", (self.old / name).stat().st_ino) for name in ["a/b", "a"])

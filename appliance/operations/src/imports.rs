@@ -120,10 +120,12 @@ impl Importer {
     }
 
     fn report(&self, row: Row) -> ImportReport {
-        let counts = self.progress_of(&row).map_or(row.counts, |progress| counts_of(&progress));
+        let progress = self.progress_of(&row);
+        let counts = progress.as_deref().map_or(row.counts, counts_of);
         let Row {
             id, request: StartImport { url, target, .. }, state, started, ended, error, warnings, ..
         } = row;
+        let warnings = progress.as_deref().map_or(warnings, Progress::warnings);
         ImportReport { id, url, target, state, started, ended, counts, error, warnings }
     }
 

@@ -222,7 +222,7 @@ fn entry_table(entries: &[AclEntry]) -> String {
     table(["TYPE", "WHO", "RIGHTS", "FLAGS"], &entries.iter().map(row).collect::<Vec<_>>())
 }
 
-pub(crate) fn show(report: &AclReport) -> String {
+fn show(report: &AclReport) -> String {
     let (owner, group) = (printable(&report.owner.name), printable(&report.group.name));
     let (mode, inherit) = (report.mode, if report.inherit { "on" } else { "off" });
     format!(

@@ -135,12 +135,8 @@ async fn start(
 ) -> Result<ExitCode, Failure> {
     let ImportArguments { source, target, mut request, background, token_file, .. } = arguments;
     let source = source.unwrap_or_default();
-    let path = target.unwrap_or_default();
-    let mut target = vfs::tenant::qualified(tenant.unwrap_or(vfs::tenant::DEFAULT), &path);
-    // With --cluster, `client` is not the target's daemon.
-    if token_file.is_none() && !out.json {
-        warn_of_acl(&client.in_tenant(tenant), &path).await;
-    }
+    let mut target =
+        vfs::tenant::qualified(tenant.unwrap_or(vfs::tenant::DEFAULT), &target.unwrap_or_default());
     if let Some(url) = source.to_str().filter(|text| text.contains("://")).map(str::to_owned) {
         if token_file.is_some() {
             return Err(failure("--cluster is for a local directory; with a URL, use `plexus --server`"));
@@ -189,18 +185,6 @@ async fn start(
     // Otherwise the next owner would wait for this client.
     let _ = timeout(LEAVE_TIMEOUT, files.end_client(&ctx, EndClient { client: ctx.client })).await;
     finish(&copied?, out)
-}
-
-/// Shows the target's own ACL, so that it can be set again. The import itself reports a bad target.
-async fn warn_of_acl(client: &Client, path: &str) {
-    let Ok(acl) = client.acl(path).await else { return };
-    if acl.stored && !acl.entries.iter().all(crate::acl::is_inherited) {
-        eprintln!(
-            "warning: the source's permissions replace this ACL of {}; `plexus acl set` sets it again\n{}",
-            printable(path),
-            crate::acl::show(&acl)
-        );
-    }
 }
 
 /// Runs a pass in this process. Its report has the number 0.

@@ -18,6 +18,7 @@ mod pass;
 mod permissions;
 mod progress;
 mod prune;
+mod replaced_acl;
 mod source;
 mod target;
 

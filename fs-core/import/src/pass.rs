@@ -210,7 +210,10 @@ async fn walk_twice(pass: &Arc<Pass>) -> Result<()> {
     {
         return Err(Error::refused("the source is empty, so nothing is deleted"));
     }
-    let attr = retried!(pass, pass.target.top())?;
+    let (attr, has_existed) = retried!(pass, pass.target.top())?;
+    if has_existed && let Some(permissions) = &inode.permissions {
+        pass.warn_of_replaced_acl(&attr, permissions);
+    }
     retried!(pass, pass.update(".", &inode, &attr))?;
     let top = |stat: Stat, attr: Attr| {
         let import = hash(&format!("{} {}", attr.file.ino.0, pass.options.address));

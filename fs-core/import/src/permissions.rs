@@ -26,7 +26,7 @@ impl Permissions {
         Permissions { uid, gid, mode: Mode((mode & 0o7777) as u16), acl: None, shows_sacl: false }
     }
 
-    fn object(&self, kind: FileKind) -> Object<'_> {
+    pub(crate) fn object(&self, kind: FileKind) -> Object<'_> {
         Object {
             uid: self.uid,
             gid: self.gid,

@@ -47,6 +47,8 @@ pub struct Progress {
     pub(crate) counts: Mutex<Counts>,
     list: Mutex<List>,
     pub(crate) warnings: Mutex<BTreeSet<&'static str>>,
+    /// The warning that the top directory has lost its own ACL.
+    pub(crate) replaced_acl: Mutex<Option<String>>,
     /// The path of the first replaced file that was not the import's own, and the number of such files.
     pub(crate) overwritten: Mutex<Option<(String, u64)>>,
 }
@@ -78,7 +80,14 @@ impl Progress {
                 "replaced files that a user or another import may have written: {count}, first {path:.100}"
             )
         });
-        self.warnings.lock().iter().map(|text| (*text).to_owned()).chain(overwritten).collect()
+        let replaced_acl = self.replaced_acl.lock().clone();
+        self.warnings
+            .lock()
+            .iter()
+            .map(|text| (*text).to_owned())
+            .chain(replaced_acl)
+            .chain(overwritten)
+            .collect()
     }
 
     /// Forgets what a repeat of both walks will find again.

@@ -13,6 +13,8 @@ use vfs::{Ctx, Filesystem, GetAttr, Lookup, Mkdir, ReadDir, Rmdir, SetAttrOf, Un
 pub struct Target {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) ctx: Ctx,
+    /// As `FILESYSTEM[/DIR]`, for the log.
+    pub(crate) path: String,
     root: FileId,
     names: Vec<Name>,
 }
@@ -45,7 +47,7 @@ impl Target {
         }
         let found = vfs.filesystem(&ctx, Filesystem { name: filesystem.to_owned() }).await;
         let root = found.map_err(|error| Error::Refused(format!("filesystem {filesystem}: {error}")))?.root;
-        Ok(Target { vfs, ctx, root, names })
+        Ok(Target { vfs, ctx, path: path.to_owned(), root, names })
     }
 
     /// The root of its filesystem.
@@ -54,17 +56,20 @@ impl Target {
         self.root
     }
 
-    /// The top directory, which is created with its parents.
-    pub(crate) async fn top(&self) -> Result<Attr> {
-        let mut dir = self.attr(self.root).await?;
+    /// The top directory, which is created with its parents, and whether it has existed.
+    pub(crate) async fn top(&self) -> Result<(Attr, bool)> {
+        let (mut dir, mut has_existed) = (self.attr(self.root).await?, true);
         for name in &self.names {
             dir = match self.lookup(dir.file, name).await? {
                 Some(found) if found.kind == FileKind::Directory => found,
                 Some(_) => return Err(FsError::NotDirectory.into()),
-                None => self.mkdir(&dir, name, false).await?,
+                None => {
+                    has_existed = false;
+                    self.mkdir(&dir, name, false).await?
+                }
             };
         }
-        Ok(dir)
+        Ok((dir, has_existed))
     }
 
     pub(crate) async fn attr(&self, file: FileId) -> Result<Attr> {
