@@ -39,7 +39,9 @@ class People(harness.Case):
         s3.create_bucket(Bucket="first")
         session = self.log_on(node)
 
+        node.plexus("share", "set", "team", "--filesystem", "default", "--path", "/t", "--create-directory", "--writers", "@staff")
         node.plexus("user", "disable", "ann")
+        self.assertRegex(node.plexus("share", "access", "team"), "ann +none +the user is disabled")
         self.assertRegex(node.plexus("user", "list"), "ann .* 5000 +disabled +Ann Lee")
         self.assertRaises(SMBResponseException, TreeConnect(session, r"\\127.0.0.1\default").connect)
         with self.assertRaises(SMBResponseException) as refused:

@@ -74,6 +74,12 @@ impl Acls<'_> {
             }
             self.subjects(&share, &named, &mut report.warnings).await
         };
+        // A disabled member has the level of other users, but the row of its group would claim more.
+        for subject in subjects.iter().filter(|subject| self.is_disabled(subject)) {
+            if named.iter().any(|who| matches!(who, Who::Group(gid) if subject.cred.in_group(*gid))) {
+                named.insert(Who::User(subject.cred.uid));
+            }
+        }
         let named: BTreeSet<String> = named.iter().map(principals::text).collect();
         let mut above = shares.list();
         above.retain(|other| leads_to(other, &share));
@@ -203,11 +209,15 @@ impl Acls<'_> {
         Some(Subject { principal, logon, cred })
     }
 
+    /// The report goes by uid, which an enabled user may share.
+    fn is_disabled(&self, subject: &Subject) -> bool {
+        subject.logon.as_deref().is_some_and(|logon| self.users.is_disabled(logon))
+            && self.users.is_uid_disabled(subject.cred.uid)
+    }
+
     /// The access through `share` to the last directory of `way`, which begins at the share's root.
     async fn decide(&self, share: &Share, way: &[Attr], subject: &Subject) -> ShareUser {
-        // The report goes by uid, which an enabled user may share.
-        let is_disabled = subject.logon.as_deref().is_some_and(|logon| self.users.is_disabled(logon));
-        if is_disabled && self.users.is_uid_disabled(subject.cred.uid) {
+        if self.is_disabled(subject) {
             let (principal, reason) = (subject.principal.clone(), "the user is disabled".to_owned());
             return ShareUser { principal, level: ShareLevel::None, reason, needs_admission: false };
         }
