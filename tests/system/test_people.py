@@ -1,6 +1,7 @@
 """Local users are disabled and enabled, and manage their own passwords."""
 
 import json
+import shlex
 import uuid
 
 import boto3
@@ -79,6 +80,21 @@ class People(harness.Case):
         node.plexus("acl", "set", "default/in", "--allow", "dee=write,execute,delete")
         self.assertIn("deleting others' files", node.plexus("share", "access", "in", "--user", "dee"))
         self.assertNotIn("deleting", node.plexus("share", "access", "in", "--user", "cy"))
+
+        def add(*options):
+            """Runs the command that the refusal prints, and returns the users' levels."""
+            node.plexus(*shlex.split(node.plexus("share", "set", "in", *options, status=1).split("`")[1])[1:])
+            return {it["principal"]["name"]: it["level"] for it in node.get("/v1/shares/in/access")["users"]}
+
+        for name in ["eve", "flo"]:
+            node.plexus("user", "create", name, "--password-stdin")
+        levels = add("--writers", "eve", "--depositors", "flo")
+        self.assertEqual([levels[name] for name in ["cy", "eve", "flo"]], ["own_files", "write", "own_files"])
+        self.assertNotIn("deleting", node.plexus("share", "access", "in", "--user", "flo"))
+        self.assertEqual(add("--filesystem", "default", "--path", "/in", "--create-directory", "--depositors", "eve"), levels)
+        self.assertNotRegex(node.plexus("acl", "show", "default/in"), "deny +eve")
+        self.assertIn("no user or group", node.plexus("share", "set", "in", "--writers", "gus", status=1))
+        self.assertIn("need --create-directory", node.plexus("share", "set", "out", "--writers", "eve", status=1))
 
     def test_only_the_change_of_ones_own_password_needs_no_token(self):
         node = self.daemon()

@@ -1,6 +1,7 @@
 //! Requests and reports about the ACLs of files, and the principals that they name.
 
 use serde::{Deserialize, Serialize};
+use types::{Ace, right};
 use utoipa::ToSchema;
 
 /// A user, a group, or a class of callers that an ACL can name.
@@ -157,6 +158,31 @@ pub struct ShareDirectory {
     pub depositors: Vec<String>,
 }
 
+impl ShareDirectory {
+    /// The entries that give the lists their rights, in the order of evaluation.
+    #[must_use]
+    pub fn entries(&self) -> Vec<AclEntry> {
+        const INHERIT: u8 = Ace::FILE_INHERIT | Ace::DIRECTORY_INHERIT;
+        let creator = if self.depositors.is_empty() { Vec::new() } else { vec!["owner@".to_owned()] };
+        let mut entries = Vec::new();
+        for (names, allow, mask, flags) in [
+            // Without this entry, whoever may add files may also delete those that have had a chmod.
+            (&self.depositors, false, right::DELETE_CHILD, 0),
+            (&creator, true, MODIFY_MASK, INHERIT | Ace::INHERIT_ONLY),
+            (&self.writers, true, MODIFY_MASK, INHERIT),
+            (&self.readers, true, READ_MASK, INHERIT),
+            (&self.depositors, true, DEPOSIT_MASK, 0),
+        ] {
+            for who in names {
+                entries.push(AclEntry { who: who.clone(), name: String::new(), allow, mask, flags });
+            }
+        }
+        entries
+    }
+}
+
+/// Listing is included, because Explorer and Finder cannot open a share without it.
+const DEPOSIT_MASK: u32 = READ_MASK | right::WRITE_DATA | right::APPEND_DATA;
 /// The access mask that Windows calls "read and execute".
 pub const READ_MASK: u32 = 0x12_00a9;
 /// The access mask that Windows calls "modify": read, write and delete.

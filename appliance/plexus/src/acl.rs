@@ -202,6 +202,20 @@ fn rights(mut mask: u32) -> String {
     if words.is_empty() { "none".to_owned() } else { words.join(",") }
 }
 
+/// The inverse of [`parse_rule`], for an entry of a directory.
+pub(crate) fn rule_text(who: &str, entry: &AclEntry) -> String {
+    let mut text = format!("{who}={}", rights(entry.mask));
+    if entry.flags != Ace::FILE_INHERIT | Ace::DIRECTORY_INHERIT {
+        for (word, flag) in FLAGS {
+            if entry.flags == flag || entry.flags & flag != 0 {
+                text.push(',');
+                text.push_str(word);
+            }
+        }
+    }
+    text
+}
+
 /// A principal as the options take it.
 fn principal(who: &str, name: &str) -> String {
     match who.split_once(':') {

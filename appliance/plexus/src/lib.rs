@@ -50,6 +50,7 @@ mod selftest;
 mod setting;
 mod settings;
 mod share;
+mod share_rights;
 mod sign_on;
 mod snapshot;
 mod status;

@@ -40,18 +40,18 @@ pub(crate) struct SetArguments {
     #[arg(long, requires_all = ["filesystem", "path"])]
     create_directory: bool,
     /// The new directory's ACL lets these read, write and delete
-    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',', requires = "create_directory")]
+    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
     writers: Vec<String>,
     /// The new directory's ACL lets these read
-    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',', requires = "create_directory")]
+    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
     readers: Vec<String>,
     /// The new directory's ACL lets these add files, and use only their own
-    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',', requires = "create_directory")]
+    #[arg(long, value_name = "USER,@GROUP,...", value_delimiter = ',')]
     depositors: Vec<String>,
 }
 
 impl SetArguments {
-    fn into_request(self) -> SetShare {
+    fn into_request(self) -> (SetShare, ShareDirectory) {
         let SetArguments {
             mut request,
             read_write,
@@ -64,9 +64,9 @@ impl SetArguments {
         let lists = [users, groups, clients, read_list, write_list, veto].into_iter().flatten();
         lists.chain([&mut writers, &mut readers, &mut depositors]).for_each(normalize);
         request.read_only = request.read_only.or(read_write.then_some(false));
-        request.create_directory =
-            create_directory.then_some(ShareDirectory { writers, readers, depositors });
-        request
+        let directory = ShareDirectory { writers, readers, depositors };
+        request.create_directory = create_directory.then(|| directory.clone());
+        (request, directory)
     }
 }
 
@@ -79,7 +79,8 @@ fn normalize(list: &mut Vec<String>) {
 pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
         ShareCommand::Set(arguments) => {
-            let request = arguments.into_request();
+            let (request, lists) = arguments.into_request();
+            crate::share_rights::check(client, &request, &lists).await?;
             let share = client.share_set(&request).await?;
             crate::accounts::warn_of_unmatched(client, &request).await;
             out.report(&share, |share| {

@@ -3,15 +3,13 @@
 use super::{Acls, BOTH_INHERIT, check_entry, principals};
 use crate::file_path::{FilePath, root};
 use admin::errors::invalid;
-use admin::{ControlError, ErrorKind, MODIFY_MASK, READ_MASK, SetShare, ShareDirectory, ShareReport};
+use admin::{AclEntry, ControlError, ErrorKind, SetShare, ShareDirectory, ShareReport};
 use settings::shares::ShareStore;
 use std::sync::Arc;
 use types::{Ace, Acl, AclChange, Feature, FileKind, FsError, Mode, SetAttr, Who, right};
 use vfs::{Lookup, Mkdir, RemoveIf};
 
 const MODE: Mode = Mode(0o755);
-/// Listing is included, because Explorer and Finder cannot open a share without it.
-const DEPOSIT_MASK: u32 = READ_MASK | right::WRITE_DATA | right::APPEND_DATA;
 const NAMES_MAX: usize = 64;
 
 impl Acls<'_> {
@@ -82,33 +80,18 @@ impl Acls<'_> {
     }
 
     async fn acl_for(&self, directory: ShareDirectory) -> Result<Option<AclChange>, ControlError> {
-        let inheritable = |who, mask| Ace { flags: BOTH_INHERIT, ..Ace::allow(who, mask) };
         let mut entries = Vec::new();
-        if !directory.depositors.is_empty() {
-            let flags = BOTH_INHERIT | Ace::INHERIT_ONLY;
-            entries.push(Ace { flags, ..Ace::allow(Who::Owner, MODIFY_MASK) });
-        }
-        for (names, mask, flags) in [
-            (directory.writers, MODIFY_MASK, BOTH_INHERIT),
-            (directory.readers, READ_MASK, BOTH_INHERIT),
-            (directory.depositors, DEPOSIT_MASK, 0),
-        ] {
-            for name in names {
-                let ace = Ace { flags, ..Ace::allow(principals::resolve(self.users, &name).await?, mask) };
-                check_entry(&ace, FileKind::Directory, &[])
-                    .map_err(|why| invalid(format!("{name:?}: {why}")))?;
-                if mask == DEPOSIT_MASK {
-                    // Without this entry, whoever may add files may also delete those that have had a chmod.
-                    entries.insert(0, Ace::deny(ace.who.clone(), right::DELETE_CHILD));
-                }
-                entries.push(ace);
-            }
+        for AclEntry { who: name, allow, mask, flags, .. } in directory.entries() {
+            let ace = Ace { allow, flags, mask, who: principals::resolve(self.users, &name).await? };
+            check_entry(&ace, FileKind::Directory, &[]).map_err(|why| invalid(format!("{name:?}: {why}")))?;
+            entries.push(ace);
         }
         if entries.is_empty() {
             return Ok(None);
         }
         Feature::AclCommand.require(self.cluster_version)?;
-        entries.push(inheritable(Who::Group(smb::ADMINISTRATORS_GID), right::ALL));
+        entries
+            .push(Ace { flags: BOTH_INHERIT, ..Ace::allow(Who::Group(smb::ADMINISTRATORS_GID), right::ALL) });
         let acl = Acl { entries, control: Acl::AUTO_INHERIT | Acl::PROTECTED, ..Acl::default() };
         if !acl.fits() {
             return Err(invalid("there are too many writers and readers for one ACL; use groups"));
