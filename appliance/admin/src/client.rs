@@ -50,7 +50,7 @@ pub struct Client(Daemon, Option<String>);
 #[derive(Clone, Debug)]
 enum Daemon {
     Local(PathBuf),
-    Remote(Endpoint, Password),
+    Remote(Endpoint, Option<Password>),
 }
 
 impl Client {
@@ -60,10 +60,10 @@ impl Client {
         Client(Daemon::Local(data.to_owned()), None)
     }
 
-    /// For the daemon at `server`, with an API token.
+    /// For the daemon at `server`, with an API token. Without one, only public operations work.
     #[must_use]
-    pub fn remote(server: Endpoint, token: &str) -> Client {
-        Client(Daemon::Remote(server, Password(token.to_owned())), None)
+    pub fn remote(server: Endpoint, token: Option<&str>) -> Client {
+        Client(Daemon::Remote(server, token.map(|token| Password(token.to_owned()))), None)
     }
 
     /// The same, for calls inside `tenant`; `None` is the caller's own. A daemon from before tenants ignores this.
@@ -137,10 +137,11 @@ impl Client {
                 let stream = UnixStream::connect(&path).await.map_err(absent)?;
                 (Box::new(stream), request(verb, "plexus", &target, None, body))
             }
-            Daemon::Remote(server, Password(token)) => {
+            Daemon::Remote(server, token) => {
+                let token = token.as_ref().map(|token| token.0.as_str());
                 let unreachable = |source| ClientError::Unreachable { origin: server.origin(), source };
                 let target = format!("{}{target}", server.target().trim_end_matches('/'));
-                let request = request(verb, server.authority(), &target, Some(token), body);
+                let request = request(verb, server.authority(), &target, token, body);
                 (server.connect().await.map_err(unreachable)?, request)
             }
         };

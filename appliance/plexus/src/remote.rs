@@ -44,9 +44,9 @@ impl Remote {
         let server =
             Endpoint::new(server, trust).map_err(|why| io::Error::other(format!("--server: {why}")))?;
         let Some(token_file) = &self.token_file else {
-            // The current password authorizes this call, and the daemon ignores the token.
+            // The current password authorizes this call.
             if matches!(command, Command::User(crate::user::UserCommand::SetOwnPassword { .. })) {
-                return Ok(Client::remote(server, "none"));
+                return Ok(Client::remote(server, None));
             }
             let kind = clap::error::ErrorKind::MissingRequiredArgument;
             clap::Error::raw(kind, "--server needs --token-file for this command\n").exit()
@@ -55,6 +55,6 @@ impl Remote {
         if token.trim().is_empty() || !token.trim().bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(io::Error::other(format!("{} does not hold one token", token_file.display())));
         }
-        Ok(Client::remote(server, token.trim()))
+        Ok(Client::remote(server, Some(token.trim())))
     }
 }
