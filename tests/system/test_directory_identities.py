@@ -43,6 +43,11 @@ class Identities(Case):
     def identity(self, user):
         return self.daemon.request("GET", f"/v1/identity?name={user}@example.test")
 
+    def with_16_groups(self, uid):
+        client = self.nfs()
+        client.sys = xdr(0, "test", uid, 6000, 16, *range(7000, 7016))
+        return client
+
     def test_a_key_follows_a_rename_but_not_a_reused_uid(self):
         self.add("carl", 5010)
         self.add("dora", 5011)
@@ -76,14 +81,15 @@ class Identities(Case):
         self.daemon.plexus("directory", "policy", "--lowest-gid", 400)
         self.daemon.get("/v1/identity?numeric=true&name=boss@example.test")
         self.export("/both", "krb5p,sys")
+        root = self.nfs()
+        root.version_3(9, root.handle_of("default"), "below", 1, 0o777, 0, 0, 0, 0, 0)
         self.daemon.plexus("share", "set", "default", "--groups", "staff@example.test")
         s3, ann, cache = self.key("ann"), kdc.kinit("ann"), self.daemon.data / "directory-cache"
         self.assertEqual(self.smbclient(ann, "ls"), "ok")
         wait_for("the cache file", lambda: cache.exists() and all(it in cache.read_text() for it in ["uid=ann", "staff"]))
 
         def answers(ticket, uid):
-            truncated = self.nfs()
-            truncated.sys = xdr(0, "test", uid, 6000, 16, *range(7000, 7016))
+            truncated = self.with_16_groups(uid)
             self.assertEqual(truncated.call(MOUNT, 3, 1, xdr("/both")).word(), 0, "MOUNT needs no groups")
             of_nfs = [failure_of(lambda it=it: it.owners("both")) for it in [self.nfs(ticket), truncated]]
             return [self.smbclient(ticket, "ls").split()[-1], *of_nfs]
@@ -103,6 +109,9 @@ class Identities(Case):
         wait_for("the key", lambda: status_of(s3) == 200)
         self.assertEqual(answers(ann, 5001), ["ok", None, None])
         self.assertEqual(answers(kdc.kinit("bob"), 5002), later)
+        self.assertEqual(self.with_16_groups(5001).call(MOUNT, 3, 1, xdr("/both/below")).word(), 0)
+        with self.assertRaises(ConnectionResetError, msg="mount.nfs gives up after any status"):
+            self.with_16_groups(5002).call(MOUNT, 3, 1, xdr("/both/below"))
         self.daemon.plexus("kerberos", "map", "bob@EXAMPLE.TEST", "boss@example.test")
         self.assertIn("NO_LOGON_SERVERS", self.smbclient(kdc.kinit("bob"), "ls", share="admins"))
 

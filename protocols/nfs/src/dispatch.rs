@@ -76,7 +76,8 @@ pub(crate) async fn answer(shared: &Arc<Shared>, link: Link, message: Bytes) -> 
     };
     let is_v4 = (program, version) == (nfs_wire::PROGRAM, nfs_wire::VERSION);
     let caller = Caller::new(sender, link, if is_v4 { Protocol::Nfs4 } else { Protocol::Nfs3 });
-    let results = dispatch(shared, Request { caller, xid, program, version, procedure, arguments }).await;
+    let request = Request { caller, xid, program, version, procedure, arguments };
+    let results = dispatch(shared, request).await.transpose()?;
     Some(match replier {
         Some(replier) => replier.reply(results),
         None => reply(xid, results),
@@ -90,11 +91,12 @@ fn reply(xid: u32, results: Result<Encoder, ReplyStatus>) -> Encoder {
     reply
 }
 
-async fn dispatch(shared: &Arc<Shared>, request: Request) -> Result<Encoder, ReplyStatus> {
+/// The results of a call; `None` if the call gets no reply.
+async fn dispatch(shared: &Arc<Shared>, request: Request) -> Result<Option<Encoder>, ReplyStatus> {
     let (program, version) = (request.program, request.version);
     // A datagram's source can be forged, so file handles and data travel only over TCP.
     let (is_stream, version3) = (!request.caller.is_datagram, shared.config.version3.is_on());
-    match (request.caller.service, program) {
+    let results = match (request.caller.service, program) {
         (Service::Nfs, nfs_wire::PROGRAM) if is_stream => {
             let serves_v3 = version3 || v3::is_for_data_server(shared, &request);
             let lowest = if serves_v3 { nfs_wire::v3::VERSION } else { nfs_wire::VERSION };
@@ -106,13 +108,14 @@ async fn dispatch(shared: &Arc<Shared>, request: Request) -> Result<Encoder, Rep
             }
         }
         (Service::Nfs, nfs_wire::mount::PROGRAM) if version3 && is_stream => {
-            Box::pin(mount::run(shared, request)).await
+            return Box::pin(mount::run(shared, request)).await;
         }
         (Service::Nfs, nfs_wire::nlm::PROGRAM) if version3 => Box::pin(nlm::run(shared, request)).await,
         (Service::Nfs, nfs_wire::nsm::PROGRAM) if version3 => Box::pin(nlm::run_nsm(shared, request)).await,
         (Service::Rpcbind { nfs_port }, nfs_wire::rpcbind::PROGRAM) => rpcbind::run(request, nfs_port),
         _ => Err(ReplyStatus::ProgramUnavailable),
-    }
+    };
+    results.map(Some)
 }
 
 async fn version_4(shared: &Arc<Shared>, request: Request) -> Result<Encoder, ReplyStatus> {

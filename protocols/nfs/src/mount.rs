@@ -4,7 +4,7 @@ use crate::auth::Caller;
 use crate::compound::{FileRef, OrStatus};
 use crate::dispatch::Request;
 use crate::server::Shared;
-use crate::status::name_status;
+use crate::status::{UNCERTAIN, name_status};
 use crate::v3::{context, retry_deferred};
 use nfs_wire::Status;
 use nfs_wire::mount::{Args, VERSION};
@@ -30,7 +30,8 @@ impl MountList {
     }
 }
 
-pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, ReplyStatus> {
+/// The results of a call; `None` if the client must send the call again.
+pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Option<Encoder>, ReplyStatus> {
     request.require_version(1, VERSION)?;
     let (caller, exports, mut e) = (&request.caller, shared.exports(), Encoder::new());
     match request.decode(Args::decode)? {
@@ -47,6 +48,12 @@ pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, Re
                 if mounts.len() < MOUNTS_MAX {
                     mounts.insert((caller.ip(), path.to_vec()), dir.export.id);
                 }
+            }
+            // MOUNT has no status that delays a client: mount.nfs gives up after each of them. A client sends
+            // the call again when its connection closes, and mount.nfs retries after a timeout.
+            Err(Status::Delay | Status::Grace | UNCERTAIN) => {
+                caller.line.broken.notify_one();
+                return Ok(None);
             }
             Err(Status::WrongSec) => return Err(ReplyStatus::Denied(AuthStat::TooWeak)),
             Err(status @ (Status::NoEnt | Status::Access | Status::NotDir | Status::NameTooLong)) => {
@@ -81,7 +88,7 @@ pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, Re
             e.bool(false);
         }
     }
-    Ok(e)
+    Ok(Some(e))
 }
 
 /// The flavor or pseudo flavor (RFC 2623 section 4.2).
