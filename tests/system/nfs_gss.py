@@ -5,7 +5,7 @@ import struct
 
 from realm import Initiator
 
-NFS, MOUNT = 100003, 100005
+NFS, MOUNT, NLM = 100003, 100005, 100021
 SERVICES = {"krb5": 1, "krb5i": 2, "krb5p": 3}
 TOO_WEAK, CREDENTIAL_PROBLEM, CONTEXT_PROBLEM = 5, 13, 14
 ACCESS, BAD_OWNER, WRONG_SEC = 13, 10039, 10016

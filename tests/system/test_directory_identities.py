@@ -5,9 +5,11 @@ import realm
 from botocore.exceptions import ClientError
 from harness import wait_for
 from kerberos_case import Case, failure_of
-from nfs_gss import MOUNT, xdr
+from nfs_gss import MOUNT, NLM, xdr
 
 DELAY = ("nfs", 10008)
+LOCK, CANCEL, UNLOCK = 2, 3, 4
+GRANTED = 0
 
 
 def setUpModule():
@@ -83,6 +85,14 @@ class Identities(Case):
         self.export("/both", "krb5p,sys")
         root = self.nfs()
         root.version_3(9, root.handle_of("default"), "below", 1, 0o777, 0, 0, 0, 0, 0)
+        root.create("default/below", "locked", mode=0o666)
+        lock = xdr("test", root.handle_of("both/below/locked"), "", 1, 0, 0, 0, 0)
+
+        def nlm(client, procedure, *arguments):
+            reply = client.call(NLM, 4, procedure, xdr("", *arguments))
+            reply.opaque()
+            return reply.word()
+
         self.daemon.plexus("share", "set", "default", "--groups", "staff@example.test")
         s3, ann, cache = self.key("ann"), kdc.kinit("ann"), self.daemon.data / "directory-cache"
         self.assertEqual(self.smbclient(ann, "ls"), "ok")
@@ -103,9 +113,14 @@ class Identities(Case):
         self.daemon.plexus("kerberos", "unmap", "bob@EXAMPLE.TEST")
 
         later = ["NT_STATUS_NO_LOGON_SERVERS", DELAY, DELAY]
+        self.assertEqual(nlm(root, LOCK, 0, 1, lock, 0, 1), GRANTED)
         self.slapd.stop()
         self.daemon.kill()
         self.daemon.start()
+        # Linux repeats neither a reclaim nor a CANCEL that is delayed.
+        uncached = self.with_16_groups(5002)
+        self.assertEqual(nlm(uncached, LOCK, 0, 1, lock, 1, 1), GRANTED, "a reclaim needs no groups")
+        self.assertEqual([nlm(uncached, CANCEL, 1, 1, lock), nlm(uncached, UNLOCK, lock)], [GRANTED, GRANTED])
         wait_for("the key", lambda: status_of(s3) == 200)
         self.assertEqual(answers(ann, 5001), ["ok", None, None])
         self.assertEqual(answers(kdc.kinit("bob"), 5002), later)

@@ -56,6 +56,15 @@ pub(crate) enum Sender {
     Kerberos(Authenticated),
 }
 
+/// Whether a call depends on the caller's permissions on files. The export's rules apply to every call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Permissions {
+    /// The call is delayed while the caller's user or groups cannot be looked up.
+    Needed,
+    /// The call does not wait for the directory. Its identity may be incomplete, and must decide no access.
+    Unneeded,
+}
+
 /// The sender of a call whose credential was accepted.
 pub(crate) struct Caller {
     sender: Sender,
@@ -135,7 +144,12 @@ impl Caller {
 
 impl Shared {
     /// Resolves a handle, if it is served to this caller.
-    pub(crate) async fn enter(&self, caller: &Caller, handle: Handle) -> Result<Place, Status> {
+    pub(crate) async fn enter(
+        &self,
+        caller: &Caller,
+        handle: Handle,
+        permissions: Permissions,
+    ) -> Result<Place, Status> {
         match handle {
             Handle::Pseudo(id) if self.exports().exists(id) => Ok(Place::Pseudo(id)),
             Handle::Pseudo(_) => Err(Status::Stale),
@@ -154,7 +168,7 @@ impl Shared {
                 if root.sign(file) != signature || !belongs.await.or_status()? {
                     return Err(Status::Stale);
                 }
-                let admitted = self.admit(caller, export, root, file).await?;
+                let admitted = self.admit(caller, export, root, file, permissions).await?;
                 self.check_inside(root, file).await?;
                 Ok(Place::File(FileRef { path_tag, ..admitted }))
             }
@@ -162,8 +176,13 @@ impl Shared {
     }
 
     /// As [`Self::enter`], for the versions that have no pseudo directories.
-    pub(crate) async fn enter_file(&self, caller: &Caller, handle: &[u8]) -> Result<FileRef, Status> {
-        match self.enter(caller, Handle::decode(handle).ok_or(Status::BadHandle)?).await? {
+    pub(crate) async fn enter_file(
+        &self,
+        caller: &Caller,
+        handle: &[u8],
+        permissions: Permissions,
+    ) -> Result<FileRef, Status> {
+        match self.enter(caller, Handle::decode(handle).ok_or(Status::BadHandle)?, permissions).await? {
             Place::File(file) => Ok(file),
             Place::Pseudo(_) => Err(Status::BadHandle),
         }
@@ -187,9 +206,10 @@ impl Shared {
         &self,
         caller: &Caller,
         export: &Arc<Exported>,
+        permissions: Permissions,
     ) -> Result<FileRef, Status> {
         let root = self.export_root(export).await?;
-        self.admit(caller, Arc::clone(export), root, root.dir).await
+        self.admit(caller, Arc::clone(export), root, root.dir, permissions).await
     }
 
     /// The root of an export as its anonymous user, whatever the caller's flavor. It is for MOUNT, which clients call
@@ -231,6 +251,7 @@ impl Shared {
         export: Arc<Exported>,
         root: ExportRoot,
         file: FileId,
+        permissions: Permissions,
     ) -> Result<FileRef, Status> {
         self.check_peer(caller, &export)?;
         let security = caller.security().ok_or(Status::WrongSec)?;
@@ -238,13 +259,15 @@ impl Shared {
             self.refuse(caller, &export, Refusal::Security(security));
             return Err(Status::WrongSec);
         }
+        let is_needed = permissions == Permissions::Needed;
         let cred = match &caller.sender {
+            Sender::Sys(sys) if !is_needed => export.cred(Cred::user(sys.uid, sys.gid)),
             Sender::Sys(sys) => {
                 let groups = self.groups_of(sys).await.map_err(|_| Status::Delay)?;
                 export.cred(Cred { uid: sys.uid, gid: sys.gid, groups })
             }
             Sender::Kerberos(Authenticated { user: Ok(Some(user)), .. }) => export.cred(user.cred.clone()),
-            Sender::Kerberos(Authenticated { user: Err(_), .. }) => return Err(Status::Delay),
+            Sender::Kerberos(Authenticated { user: Err(_), .. }) if is_needed => return Err(Status::Delay),
             Sender::Kerberos(_) | Sender::Nobody => export.anonymous(),
         };
         Ok(FileRef {

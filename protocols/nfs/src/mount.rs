@@ -1,6 +1,6 @@
 //! The MOUNT protocol: the first file handle of an NFSv3 client, and the lists of `showmount` (RFC 1813 appendix I).
 
-use crate::auth::Caller;
+use crate::auth::{Caller, Permissions};
 use crate::compound::{FileRef, OrStatus};
 use crate::dispatch::Request;
 use crate::server::Shared;
@@ -104,14 +104,9 @@ async fn find(shared: &Shared, caller: &Caller, path: &[u8]) -> Result<FileRef, 
     // The same answer as for an export that refuses the caller.
     let (export, below) = shared.exports().containing(&parts).ok_or(Status::Access)?;
     let is_listed = caller.security().is_some_and(|security| export.rules.security.contains(&security));
+    let permissions = if below.is_empty() { Permissions::Unneeded } else { Permissions::Needed };
     let mut dir = match is_listed || !export.rules.uses_kerberos() {
-        true => match shared.enter_export(caller, &export).await {
-            // MOUNT has no status that delays a client, and an export's root needs none of the caller's groups.
-            Err(Status::Delay) if is_listed && below.is_empty() => {
-                shared.enter_export_anonymously(caller, &export).await?
-            }
-            entered => entered?,
-        },
+        true => shared.enter_export(caller, &export, permissions).await?,
         false => shared.enter_export_anonymously(caller, &export).await?,
     };
     for name in below {

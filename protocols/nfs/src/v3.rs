@@ -10,7 +10,7 @@ mod filesystem;
 mod names;
 mod readdir;
 
-use crate::auth::Caller;
+use crate::auth::{Caller, Permissions};
 use crate::compound::{FileRef, OrStatus};
 use crate::dispatch::Request;
 use crate::layouts::handle::PREFIX;
@@ -155,7 +155,7 @@ impl Procedure<'_> {
     }
 
     async fn enter(&self, handle: &[u8]) -> Result<FileRef, Status> {
-        self.shared.enter_file(self.caller, handle).await
+        self.shared.enter_file(self.caller, handle, Permissions::Needed).await
     }
 
     async fn attr(&self, file: &FileRef) -> Result<Attr, Status> {

@@ -1,6 +1,7 @@
 //! What an operation has at hand: file handles, stateids, and for whom it is done.
 
 use super::Compound;
+use crate::auth::Permissions;
 use crate::exports::{ExportRoot, Exported, PseudoId};
 use crate::handle::Handle;
 use crate::seen::Sight;
@@ -148,7 +149,7 @@ impl Compound<'_> {
 
     /// The root of an export.
     pub(crate) async fn enter_export(&self, export: &Arc<Exported>) -> Result<Place, Status> {
-        self.shared.enter_export(self.caller, export).await.map(Place::File)
+        self.shared.enter_export(self.caller, export, Permissions::Needed).await.map(Place::File)
     }
 
     /// The stateid that is meant: "current" stands for that of an operation before.

@@ -1,7 +1,7 @@
 //! TEST, LOCK, CANCEL and UNLOCK.
 
 use super::hosts::{HostKey, HostRecord, HostState, Phase};
-use crate::auth::Caller;
+use crate::auth::{Caller, Permissions};
 use crate::compound::{FileRef, OrStatus};
 use crate::rpc_client::Remote;
 use crate::server::Shared;
@@ -41,7 +41,7 @@ fn kind(exclusive: bool) -> LockKind {
 impl Shared {
     /// The lock that is in the way, if any.
     pub(super) async fn test_lock(&self, caller: &Caller, args: &TestArgs) -> Result<Option<Holder>, Status> {
-        let file = self.enter_file(caller, &args.lock.fh).await?;
+        let file = self.enter_file(caller, &args.lock.fh, Permissions::Unneeded).await?;
         let Target { range, kind, svid, .. } = Target::new(&file, &args.lock, kind(args.exclusive))?;
         let host = self.known_host(&HostKey::new(caller, &args.lock.caller_name)).await;
         // A machine without locks stands for a client that has none.
@@ -64,10 +64,12 @@ impl Shared {
         args: &LockArgs,
         is_message: bool,
     ) -> Result<Stat, Status> {
-        let file = self.enter_file(caller, &args.lock.fh).await?;
+        // The rights of a reclaim were checked when the lock was first taken. A reclaim must not wait for the
+        // directory either: Linux gives up the lock if its reclaim is delayed.
+        let permissions = if args.reclaim { Permissions::Unneeded } else { Permissions::Needed };
+        let file = self.enter_file(caller, &args.lock.fh, permissions).await?;
         let file = if args.exclusive { file.writable()? } else { file };
         let target = Target::new(&file, &args.lock, kind(args.exclusive))?;
-        // The rights were checked when the lock was first taken.
         if !args.reclaim {
             self.may_lock(&file, args.exclusive).await?;
         }
@@ -135,7 +137,7 @@ impl Shared {
     }
 
     pub(super) async fn cancel_lock(&self, caller: &Caller, args: &CancelArgs) -> Result<Stat, Status> {
-        let file = self.enter_file(caller, &args.lock.fh).await?;
+        let file = self.enter_file(caller, &args.lock.fh, Permissions::Unneeded).await?;
         let target = Target::new(&file, &args.lock, kind(args.exclusive))?;
         if let Some(mut host) = self.known_host(&HostKey::new(caller, &args.lock.caller_name)).await {
             self.withdraw(&mut host, target).await?;
@@ -144,7 +146,7 @@ impl Shared {
     }
 
     pub(super) async fn unlock(&self, caller: &Caller, lock: &nlm::Lock) -> Result<Stat, Status> {
-        let file = self.enter_file(caller, &lock.fh).await?;
+        let file = self.enter_file(caller, &lock.fh, Permissions::Unneeded).await?;
         let target = Target::new(&file, lock, LockKind::Unlock)?;
         if let Some(mut host) = self.known_host(&HostKey::new(caller, &lock.caller_name)).await {
             for kind in [LockKind::Shared, LockKind::Exclusive] {
