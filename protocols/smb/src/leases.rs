@@ -4,12 +4,13 @@
 use crate::open::Open;
 use parking_lot::Mutex;
 use smb_wire::continuity::{LeaseContext, level};
+use smb_wire::flags::option;
 use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, RwLock};
 use tokio::time::Instant;
-use types::FileId;
+use types::{FileId, Name};
 use vfs::{CacheKey, CacheState, Caching};
 
 type Table = Mutex<HashMap<CacheKey, Weak<Lease>>>;
@@ -43,6 +44,25 @@ pub(crate) struct View {
     pub(crate) breaking: Option<Breaking>,
     opens: Vec<Weak<Open>>,
     file: Option<FileId>,
+    /// `None` for the root of a share.
+    name: Option<LeaseName>,
+    /// The client has asked to delete the file, and may use the key for another name.
+    pub(crate) deletes_on_close: bool,
+}
+
+/// The name that the client has given to a lease. A rename by another client does not change it.
+struct LeaseName {
+    /// The path of the file.
+    path: String,
+    /// The name of the stream, or else the last component of the path.
+    entry: Name,
+}
+
+impl LeaseName {
+    fn of(open: &Open) -> Option<LeaseName> {
+        let path = crate::path::spelled(&open.of_file().entry()?);
+        Some(LeaseName { path, entry: open.entry()?.name })
+    }
 }
 
 /// A break that the client has yet to acknowledge.
@@ -92,6 +112,22 @@ impl Lease {
         own.is_some() && own != file
     }
 
+    /// Whether a CREATE of `path`, which leads to the file or stream `entry`, may use the key (MS-SMB2 3.3.5.9.8).
+    pub(crate) fn admits(&self, path: &str, entry: Option<&Name>) -> bool {
+        let view = self.view.lock();
+        let has_name = view.name.as_ref().zip(entry).is_some_and(|(own, entry)| {
+            crate::path::names_file(path, &own.path) && own.entry.eq_ignore_case(entry)
+        });
+        has_name || view.deletes_on_close || view.opens.iter().all(|open| open.strong_count() == 0)
+    }
+
+    /// Follows a rename through one of the lease's opens (MS-SMB2 3.3.5.21.1).
+    pub(crate) fn follow_rename(&self, open: &Open) {
+        let name = LeaseName::of(open);
+        let mut view = self.view.lock();
+        (view.name, view.deletes_on_close) = (name, false);
+    }
+
     /// Adds an open that the core has given `state`. Fails if a concurrent CREATE has used the key for another file.
     pub(crate) fn join(
         &self,
@@ -99,16 +135,19 @@ impl Lease {
         asked: Option<LeaseContext>,
         state: CacheState,
     ) -> SmbResult<()> {
+        let name = LeaseName::of(open);
+        let deletes_on_close = open.state.lock().mode & option::DELETE_ON_CLOSE != 0;
         let mut view = self.view.lock();
         if view.file.is_none() {
             let (is_v2, parent) = asked.map_or((false, None), |asked| (asked.epoch.is_some(), asked.parent));
-            *view = View { is_v2, parent, file: Some(open.file), ..View::default() };
+            *view = View { is_v2, parent, file: Some(open.file), name, ..View::default() };
             (view.caching, view.epoch) = (state.caching, state.epoch);
         }
         if view.file != Some(open.file) {
             return Err(Status::INVALID_PARAMETER);
         }
         view.opens.push(Arc::downgrade(open));
+        view.deletes_on_close |= deletes_on_close;
         // Anything but an upgrade reaches the view as a break or an acknowledgement.
         if !state.is_breaking && view.caching.is_within(state.caching) {
             (view.caching, view.epoch) = (state.caching, state.epoch);

@@ -24,6 +24,12 @@ pub(crate) fn spelled(entry: &EntryPath) -> String {
     entry.prefix.clone() + &names::spelled(&entry.name)
 }
 
+/// Whether the path of a request, without its stream, is the path `file`.
+pub(crate) fn names_file(requested: &str, file: &str) -> bool {
+    let requested = requested.split(':').next().unwrap_or(requested).trim_end_matches('\\');
+    file.chars().map(names::upper).eq(requested.chars().map(names::upper))
+}
+
 /// A lookup that a CREATE has made along with those of the directories before it.
 pub(crate) struct Prefetched {
     dir: FileId,

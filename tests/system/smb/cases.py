@@ -29,6 +29,7 @@ from smbprotocol.open import (
     LockFlags,
     Open,
     SMB2LockElement,
+    SMB2QueryInfoRequest,
     SMB2SetInfoRequest,
 )
 from smbprotocol.session import Session, SMB2SessionSetupRequest
@@ -567,9 +568,18 @@ def a_lease_key_still_opens_its_name_after_a_replacement():
     divert_breaks(connection)
     tree = connect(connection)
 
-    def with_key(path, how):
+    def with_key(path, how, options=0):
         handle = Open(tree, path)
-        return handle, handle.create(2, READ, 0, SHARE_ALL, how, 0, [lease_context(key, 1)], 0xFF)
+        return handle, handle.create(2, READ | DELETE, 0, SHARE_ALL, how, options, [lease_context(key, 1)], 0xFF)
+
+    def send(handle, request, **fields):
+        for name, value in (fields | {"file_id": handle.file_id, "info_type": 1}).items():
+            request[name] = value
+        connection.receive(connection.send(request, tree.session.session_id, tree.tree_connect_id))
+
+    def rename(handle, name):
+        buffer = struct.pack("<16xI", 2 * len(name)) + name.encode("utf-16-le")
+        send(handle, SMB2SetInfoRequest(), file_info_class=10, buffer=buffer)
 
     _, granted = with_key("file", CreateDisposition.FILE_CREATE)
     assert granted
@@ -580,6 +590,23 @@ def a_lease_key_still_opens_its_name_after_a_replacement():
     os.rename(MOUNT / "other", MOUNT / "file")
     handle, granted = with_key("FILE", CreateDisposition.FILE_OPEN)
     assert not granted and handle.read(0, 9) == b"new"
+
+    # Only a rename under the lease moves its key, even if its open has learned of another rename.
+    key, new = os.urandom(16), CreateDisposition.FILE_CREATE
+    holder, _ = with_key("first", new)
+    rename(holder, "second")
+    with refused(NtStatus.STATUS_INVALID_PARAMETER):
+        with_key("first", new)
+    rename(existing(tree, "second", DELETE), "third")
+    send(holder, SMB2QueryInfoRequest(), file_info_class=18, output_buffer_length=4096)
+    assert not with_key("second", new)[1]
+
+    # The key of a file that is being deleted is free for any name.
+    send(holder, SMB2SetInfoRequest(), file_info_class=13, buffer=b"\1")
+    assert not with_key("fourth", new)[1]
+    key = os.urandom(16)
+    assert with_key("fifth", new, CreateOptions.FILE_DELETE_ON_CLOSE)[1]
+    assert not with_key("sixth", new)[1]
 
 
 globals()[CASE]()

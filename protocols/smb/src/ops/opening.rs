@@ -170,10 +170,14 @@ pub(super) async fn open_handle(
     if let Some(known) = cache.key.and_then(|key| call.server.leases.find(key))
         && known.is_of_other_file(existing)
     {
-        // A key belongs to a name (MS-SMB2 3.3.5.9.8), and another protocol may have replaced or removed the file of
+        // A key belongs to a name (MS-SMB2 3.3.5.9.8), and another client may have replaced or removed the file of
         // that name. The lease stays with the old file, so this open gets none.
-        let opens = known.opens();
-        if !opens.is_empty() && !opens.iter().any(|open| has_same_name(open, request, &target)) {
+        let entry = match &target {
+            HandleTarget::Existing { entry, .. } => entry.as_ref(),
+            HandleTarget::New { entry, .. } => Some(entry),
+            _ => None,
+        };
+        if !known.admits(&request.path, entry.map(|entry| &entry.name)) {
             return Err(Status::INVALID_PARAMETER);
         }
         (cache.key, cache.wanted) = (None, Caching::NONE);
@@ -215,17 +219,6 @@ pub(super) async fn open_handle(
     *progress.lock() =
         Progress { handle: Some(handle), lease: lease.zip(reply.cache), order, ..Progress::default() };
     Ok(reply)
-}
-
-/// Whether a CREATE names the path and the stream of `open`. The entry of a stream has the stream's name.
-fn has_same_name(open: &Open, request: &Create, target: &HandleTarget) -> bool {
-    let entry = match target {
-        HandleTarget::Existing { entry, .. } => entry.as_ref(),
-        HandleTarget::New { entry, .. } => Some(entry),
-        _ => None,
-    };
-    reconnect::is_named(open, &request.path)
-        && open.entry().zip(entry).is_some_and(|(own, entry)| own.name.eq_ignore_case(&entry.name))
 }
 
 fn leases_directories(call: &Call<'_>) -> bool {

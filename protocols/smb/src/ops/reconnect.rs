@@ -71,10 +71,9 @@ fn is_own(call: &Call<'_>, open: &Open, origin: &Origin) -> bool {
 }
 
 /// Whether a path, without its stream, is that of the open.
-pub(super) fn is_named(open: &Open, path: &str) -> bool {
+fn is_named(open: &Open, path: &str) -> bool {
     let own = open.of_file().entry().map(|entry| path::spelled(&entry)).unwrap_or_default();
-    let file = path.split(':').next().unwrap_or(path).trim_end_matches('\\');
-    own.chars().map(crate::names::upper).eq(file.chars().map(crate::names::upper))
+    path::names_file(path, &own)
 }
 
 fn lease_key(origin: &Origin) -> Option<CacheKey> {

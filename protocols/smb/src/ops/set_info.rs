@@ -40,7 +40,12 @@ pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) ->
             times::pin(open, &basic, &before);
             times::keep_ctime(call, open).await;
         }
-        FileChange::Rename(target) => Box::pin(rename::rename(call, open, &target)).await?,
+        FileChange::Rename(target) => {
+            Box::pin(rename::rename(call, open, &target)).await?;
+            if let Some(lease) = open.continuity.lease() {
+                lease.follow_rename(open);
+            }
+        }
         FileChange::Link(target) => Box::pin(rename::link(call, open, &target)).await?,
         FileChange::Disposition { delete } => set_disposition(call, open, delete).await?,
         FileChange::ExtendedAttributes(eas) => {
@@ -146,5 +151,9 @@ async fn set_disposition(call: &Call<'_>, open: &Open, delete: bool) -> SmbResul
         check_deletable(call, &getattr(call, open.file).await?).await?;
     }
     let deleter = delete.then(|| call.ctx.cred.clone());
-    open.apply(call.vfs, HandleOp::SetDeletePending(deleter)).await.map(drop).map_err(status)
+    open.apply(call.vfs, HandleOp::SetDeletePending(deleter)).await.map_err(status)?;
+    if let Some(lease) = open.continuity.lease() {
+        lease.view.lock().deletes_on_close |= delete;
+    }
+    Ok(())
 }
