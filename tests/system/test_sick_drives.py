@@ -43,9 +43,13 @@ class Full(SickDrives):
         wait_for("the withdrawal", lambda: daemon.get("/v1/status")["failures_left"]["metadata"] == 0)
         for number in range(8):
             upload(daemon, f"default/file-{number}", "text")
-        status = daemon.get("/v1/status")
-        self.assertEqual(status["health"], "degraded")
-        self.assertRegex(status["drive_faults"][0]["reason"], "drive-0 is full")
+
+        def reports_full_drive():
+            faults = daemon.get("/v1/status")["drive_faults"]
+            return faults and "drive-0 is full" in faults[0]["reason"]
+
+        wait_for("the drive's fault", reports_full_drive)
+        self.assertEqual(health(daemon), "degraded")
 
 
 @long_run("alerts")

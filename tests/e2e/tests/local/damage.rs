@@ -233,10 +233,13 @@ fn with_parity_a_shortened_log_is_refilled() {
 
 /// The tree of drive 0 with the largest table, and that table.
 fn largest_table(data: &Path) -> (PathBuf, PathBuf) {
+    tables(data).max_by_key(|(_, table)| fs::metadata(table).unwrap().len()).unwrap()
+}
+
+/// The table files of drive 0, each after its tree.
+fn tables(data: &Path) -> impl Iterator<Item = (PathBuf, PathBuf)> + use<> {
     let trees = children(&data.join("drive-0/map").join(TABLES));
-    let tables =
-        trees.flat_map(|tree| children(&tree.join("tables")).map(move |table| (tree.clone(), table)));
-    tables.max_by_key(|(_, table)| fs::metadata(table).unwrap().len()).unwrap()
+    trees.flat_map(|tree| children(&tree.join("tables")).map(move |table| (tree.clone(), table)))
 }
 
 /// Files and directories of drive 0 to delete, each with the path that a message must contain.
@@ -423,8 +426,16 @@ fn the_only_store_is_salvaged_once_its_loss_is_accepted() {
         [("early", early), ("large", file), ("late", late)]
     });
     daemon.kill().unwrap();
-    let table = largest_table(&data).1;
-    flip(&table, fs::read(&table).unwrap().windows(32).position(|it| it == &large[..32]).unwrap() as u64);
+    // A kill during a compaction leaves the value in a table that is not in use too, so each copy is damaged.
+    let copy_in = |(_, table): (PathBuf, PathBuf)| {
+        let at = fs::read(&table).unwrap().windows(32).position(|it| it == &large[..32])?;
+        Some((table, at as u64))
+    };
+    let copies: Vec<_> = tables(&data).filter_map(copy_in).collect();
+    assert!(!copies.is_empty());
+    for (table, at) in copies {
+        flip(&table, at);
+    }
     must_be_salvaged(&mut daemon, "may have lost records");
     daemon.kill().unwrap();
     daemon.revive().unwrap();
