@@ -18,4 +18,5 @@ featureGates: {KubeletInUserNamespace: true}
 # Nor does the host's free space matter.
 imageGCHighThresholdPercent: 100
 evictionHard: {nodefs.available: "0%"}
+# While this is off, cAdvisor measures no file system, so the kubelet has no pod statistics and no volume metrics.
 localStorageCapacityIsolation: false
