@@ -55,8 +55,8 @@ class SplitCreates(Case):
         def is_delegated(name):
             # A write would ask for the delegation.
             with (directory / name).open("wb"):
-                holders = json.loads(self.cluster.plexus("--json", "explain", "locks", f"default/delegated/{name}"))
-            return bool(holders["delegations"])
+                locks = json.loads(self.cluster.plexus("--json", "explain", "locks", f"default/delegated/{name}"))
+            return any(holder["kind"] == "write-behind" for holder in locks["holders"])
 
         # A slow reply brings no delegation.
         self.assertGreater(sum(is_delegated(f"empty{number}") for number in range(FILES)), FILES * 3 // 4)

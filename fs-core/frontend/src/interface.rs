@@ -44,7 +44,7 @@ async fn run<O: Operation>(
 }
 
 /// Runs an open with [`CreateHow::Guarded`], for a caller that has recalled nothing of a file at that name. With
-/// `delegates`, a file at another owner may come with its write-behind delegation.
+/// `delegates`, a file at another owner may come with a lease on its attributes, and its write-behind delegation.
 ///
 /// # Errors
 /// Those of the open, and [`FsError::NotDone`] if an earlier attempt has created the file. Other clients may be using

@@ -5,8 +5,6 @@ use crate::links::{Connected, To};
 use crate::opens::OpenFile;
 use fabric::FabricError;
 use futures_util::FutureExt;
-use rpc::callback::LEASE_TTL;
-use tokio::time::Instant;
 use types::{ByteRange, FsError};
 use vfs::*;
 
@@ -54,8 +52,7 @@ impl Shared {
             Some(gate) => Some(gate.write().await),
             None => None,
         };
-        let dir = if let OpenTarget::Entry { dir, .. } = request.target { Some(dir) } else { None };
-        let (recalls, asked) = (self.behind.recalls(), Instant::now());
+        let recalls = self.behind.recalls();
         let (mut reply, noting) = forwarded::open(self, ctx, request).await?;
         let file = reply.attr.file;
         if let Some(offset) = size.filter(|_| !reply.created) {
@@ -78,13 +75,8 @@ impl Shared {
             handle: None,
         });
         if let Some(grant) = noting.delegated {
-            // The reply to a resent create has no lease, and its delegation may have been recalled long ago.
-            // A file at another owner than its directory has no lease either. That owner delegates only at the first
-            // attempt, and within a lease's time it revokes nothing without a recall, even from a disconnected mount.
-            let is_forwarded =
-                dir.is_some_and(|dir| self.links.owner_of(To::File(dir)) != Some(noting.owner));
-            let is_recent = !reply.trust.is_zero() || is_forwarded && asked.elapsed() < LEASE_TTL;
-            let recalls = is_recent.then_some(recalls);
+            // A slow reply, or one to a resent create, has no lease, and its delegation may have been recalled long ago.
+            let recalls = (!reply.trust.is_zero()).then_some(recalls);
             if !self.behind.created((file, open), &ctx.cred, grant, recalls) {
                 // While the guard is held, there is no connection to another run of the owner.
                 if let Some(Ok(owner)) = self.links.reach(To::Owner(noting.owner)).now_or_never() {

@@ -135,7 +135,9 @@ impl Service {
             }
             Reply::Open(OpenReply { created: true, attr, trust, .. }) => {
                 let name = name(asked.name.as_ref(), attr.file, 1, false);
-                *trust = trusted(name.and_then(|_| attributes(attr.file, false)));
+                // The owner of a foreign file has leased its attributes already.
+                let is_leased = !trust.is_zero();
+                *trust = trusted(name.filter(|_| is_leased || attributes(attr.file, false).is_some()));
             }
             Reply::ReadDir(ReadDirReply { entries, .. }) if dir.is_some() => {
                 for DirEntry { name: found, file, attr, trust, .. } in entries {
@@ -246,9 +248,9 @@ impl Service {
             if let (Some(RequestNote::Delegate | RequestNote::DelegateAtAnyOwner), Reply::Open(opened)) =
                 (remark, &*heard)
                 && opened.created
-                && delegated.is_none()
+                && self.vfs.owners().owns(opened.attr.file)
             {
-                // A file without a lease is at another owner, or other clients work in its directory.
+                // Without a lease, other clients work in the file's directory.
                 let (file, grants) = (opened.attr.file, !opened.trust.is_zero());
                 delegated = Box::pin(new_files::delegate(&self.vfs, ctx.client, file, grants)).await;
             }

@@ -1,7 +1,7 @@
-//! Opens and delegates a new file in the call that creates it.
+//! Opens, leases and delegates a new file in the call that creates it.
 //!
 //! An exclusive create in a split directory sends its command to the owner of the name's part. The new file belongs to
-//! that owner too, so a separate open and a separate close would each cost another call.
+//! that owner too, so its open, the kernel's request for its attributes, and its close would each cost another call.
 
 use super::{Claim, steps};
 use crate::ops::owners::open_created;
@@ -11,31 +11,32 @@ use namespace::{Command, Outcome, Reply};
 use serde::{Deserialize, Serialize};
 use std::sync::OnceLock;
 use types::{DelegationId, FileId};
-use vfs::{ClientId, Ctx, Open, OpenReply, Verifier};
+use vfs::{ClientId, Ctx, GetAttrReply, Open, OpenReply, Verifier};
 
 /// A write-behind delegation, and the verifier of the writes under it.
 pub type Delegated = (DelegationId, Verifier);
 
-/// A call to an owner's own coherence layer, which delegates a file to the mount that has just created it.
+/// A call to an owner's own coherence layer, which delegates a file to the mount that has just created it. The reply
+/// has the file's attributes with their lease.
 #[derive(Serialize, Deserialize)]
 pub struct DelegateNewFile(pub ClientId, pub FileId);
 
 impl OwnerCall for DelegateNewFile {
     const TOPIC: Topic = Topic::NewFiles;
-    type Reply = Option<Delegated>;
+    type Reply = (GetAttrReply, Option<Delegated>);
 }
 
 /// An exclusive open, on its way with the command that creates its file.
 pub(crate) struct ExclusiveOpen<'a> {
     pub(crate) ctx: &'a Ctx,
     pub(crate) request: &'a Open,
-    /// Whether the client wants the file's delegation from another owner.
+    /// Whether the client wants the file's lease and delegation from another owner.
     pub(crate) delegates: bool,
     /// Set if another owner has run the command and the open.
     pub(crate) opened: OnceLock<Opened>,
 }
 
-/// An open of a new file, and its delegation.
+/// An open of a new file, and its delegation. The lease in the reply covers only the attributes, not yet the name.
 pub(crate) type Opened = (OpenReply, Option<Delegated>);
 
 /// An [`ExclusiveOpen`] in a call.
@@ -70,6 +71,8 @@ pub(super) async fn open(
     if !delegates {
         return Some((reply, None));
     }
-    let delegated = fe.owners().call(fe.owners().own(), DelegateNewFile(ctx.client, attr.file)).await;
-    Some((reply, delegated.ok().flatten()))
+    Some(match fe.owners().call(fe.owners().own(), DelegateNewFile(ctx.client, attr.file)).await {
+        Ok((GetAttrReply { attr, trust }, delegated)) => (OpenReply { attr, trust, ..reply }, delegated),
+        Err(_) => (reply, None),
+    })
 }

@@ -3,13 +3,17 @@
 use super::Coherent;
 use frontend::ClientRecords;
 use frontend::owners::holds::Delegated;
-use types::{FileId, FsError};
-use vfs::{ClientId, CreateHow, Ctx, FsResult, Open, OpenReply, OpenTarget, Operation, Target};
+use rpc::callback::LEASE_TTL;
+use types::{Cred, FileId, FsError, Leased};
+use vfs::{
+    ClientId, CreateHow, Ctx, FsResult, GetAttr, GetAttrReply, Open, OpenReply, OpenTarget, Operation,
+    Target, Vfs,
+};
 
 /// Runs an open that fails if its name exists. It disturbs no file, so it does not resolve the name, which may be in a
 /// part at another owner. Returns `None` for any other open, and for a resent one whose file exists.
 ///
-/// With `delegates`, the owner of such a part also delegates the file, unless other clients work in its directory.
+/// With `delegates`, the owner of such a part also leases and delegates the file, unless other clients work in its directory.
 pub(super) async fn open_exclusive(
     this: &Coherent,
     ctx: &Ctx,
@@ -36,6 +40,20 @@ pub(super) async fn open_exclusive(
     alone.replaced(ctx).await;
     this.known_parts.note_create(*dir, &reply.attr);
     Ok(Some((reply, delegated)))
+}
+
+/// This owner's part in a mount's create in the directory of another owner, which then leases the name.
+pub(super) async fn lease_and_delegate(
+    this: &Coherent,
+    client: ClientId,
+    file: FileId,
+) -> FsResult<(GetAttrReply, Option<Delegated>)> {
+    let (ctx, mark) = (Ctx { client, ..Ctx::new(Cred::root()) }, this.mark());
+    let attr = Vfs::getattr(this, &ctx, GetAttr { file }).await?.attr;
+    if this.grant(client, Leased::Attributes(file), mark, false).is_none() {
+        return Ok((GetAttrReply::untrusted(attr), None));
+    }
+    Ok((GetAttrReply { attr, trust: LEASE_TTL }, delegate(this, client, file, true).await))
 }
 
 /// Delegates a file of this owner to the client that has created it. Without `grants`, only finds the delegation of

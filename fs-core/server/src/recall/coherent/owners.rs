@@ -79,10 +79,7 @@ impl Coherent {
         let weak = Arc::downgrade(&this);
         this.owners().handle(move |DelegateNewFile(client, file)| {
             let this = weak.upgrade();
-            async move {
-                let this = this.ok_or(FsError::Delay)?;
-                Ok(new_files::delegate(&this, client, file, true).await)
-            }
+            async move { new_files::lease_and_delegate(&*this.ok_or(FsError::Delay)?, client, file).await }
         });
         this
     }
