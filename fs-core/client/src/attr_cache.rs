@@ -303,9 +303,9 @@ impl AttrCache {
         self.state.lock().heard = Some(asked);
     }
 
-    /// Whether the cache was used recently.
-    pub(crate) fn is_used(&self) -> bool {
-        self.state.lock().used.is_some_and(|used| used.elapsed() < EXTENDED_LEASE_TTL)
+    /// Whether the cache was last used less than `period` ago.
+    pub(crate) fn is_used_within(&self, period: Duration) -> bool {
+        self.state.lock().used.is_some_and(|used| used.elapsed() < period)
     }
 
     /// Clears the cache, because callbacks from the daemon may have been missed.

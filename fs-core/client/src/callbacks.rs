@@ -8,7 +8,7 @@ use env::SpawnIn;
 use futures_util::future::join_all;
 use rpc::callback::Callback;
 use rpc::callback::FenceEpoch;
-use rpc::callback::{Invalidation, open_lease};
+use rpc::callback::{EXTENDED_LEASE_TTL, Invalidation, open_lease};
 use rpc::wire::{Answer, Call};
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -20,16 +20,25 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::{ByteRange, FileId, Leased};
-use vfs::{BoxFuture, FindReply, FsResult, GetAttrReply, HeadCallback, LookupReply, ReadDirReply, Reply};
+use vfs::{
+    BoxFuture, FindReply, FsResult, GetAttrReply, HeadCallback, LookupReply, OpenReply, ReadDirReply, Reply,
+};
 
 /// The interval between heartbeats: a fraction of the kernel's cache TTL.
-const HEARD_AGAIN: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval once the cache has not been used for [`IDLE_AFTER`]. A late heartbeat only empties the cache.
+const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_AFTER: Duration = Duration::from_secs(3);
 
 /// Shortens the TTLs in the reply to a request sent at `asked`: leases count from then, not from the reply.
 pub(crate) fn since(asked: Instant, mut reply: FsResult<Reply>) -> FsResult<Reply> {
     let count = |trust: &mut Duration| *trust = trust.saturating_sub(asked.elapsed());
     match &mut reply {
-        Ok(Reply::GetAttr(GetAttrReply { trust, .. }) | Reply::Find(FindReply::Missing { trust })) => {
+        Ok(
+            Reply::GetAttr(GetAttrReply { trust, .. })
+            | Reply::Find(FindReply::Missing { trust })
+            | Reply::Open(OpenReply { trust, .. }),
+        ) => {
             count(trust);
         }
         Ok(
@@ -193,7 +202,7 @@ pub(crate) async fn keep_heard(shared: Arc<Shared>) {
     loop {
         shared.known.wanted.notified().await;
         let mut is_first = true;
-        while shared.known.is_used() {
+        while shared.known.is_used_within(EXTENDED_LEASE_TTL) {
             shared.links.all().iter().for_each(|link| link.wanted.notify_one());
             let Ok(owners) = shared.links.connected(|_| true).await else { return };
             let (asked, mut is_heard, mut calls) =
@@ -216,7 +225,8 @@ pub(crate) async fn keep_heard(shared: Arc<Shared>) {
             }
             // The first heartbeat only begins the contact, and the cache is useless until the second.
             if !std::mem::take(&mut is_first) {
-                env::ticks::tick(HEARD_AGAIN).await;
+                let is_busy = shared.known.is_used_within(IDLE_AFTER);
+                env::ticks::tick(if is_busy { HEARTBEAT_INTERVAL } else { IDLE_HEARTBEAT_INTERVAL }).await;
             }
         }
         shared.known.clear();
