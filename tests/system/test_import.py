@@ -562,9 +562,6 @@ class Ganesha(ImportCase):
         self.assertLess(self.relay.passed, 30 * MIB)
         self.assertEqual(describe(self.copy()), describe(self.old))
         self.assertIn("shows no ACLs", result["warnings"][0])
-        self.node.plexus("acl", "set", "default/new", "--allow", "uid:4321=modify")
-        self.assertIn("allow uid:4321 ", self.run_import("repeat", 1)["warnings"][-1])
-        wait_for("the logged ACL", lambda: self.node.has_logged("allow uid:4321 "))
 
     def test_a_subvolume_with_the_number_of_its_parent_is_copied(self) -> None:
         inner, outer = (struct.pack(">Q", (self.old / name).stat().st_ino) for name in ["a/b", "a"])
@@ -700,6 +697,9 @@ class AnotherPlexus(ImportCase):
         self.run_import(f"smb://127.0.0.1:{source.ports['smb.']}/default", "default/new", "--user", "boss", "--password-stdin")
         new = self.copy()
         self.assertEqual((os.readlink(new / "link"), contents(new)), ("a/small", contents(old)))
+        self.node.plexus("acl", "set", "default/new", "--allow", "uid:4321=modify")
+        self.assertIn("allow uid:4321 ", str(self.run_import("repeat", 2).get("warnings")))
+        wait_for("the logged ACL", lambda: self.node.has_logged("allow uid:4321 "))
 
 
 class TemporaryCredentials(ImportCase):
