@@ -15,7 +15,7 @@ mod steps;
 
 pub use claims::{Claim, under};
 pub(crate) use claims::{submit, submit_at};
-pub use new_files::{DelegateNewFile, Delegated};
+pub use new_files::{Delegated, NewFileCall};
 pub(crate) use new_files::{ExclusiveOpen, Opened};
 pub use steps::AwaitSessions;
 pub(crate) use steps::Step;

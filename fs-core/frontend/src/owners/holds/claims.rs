@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 use tokio::task::futures::TaskLocalFuture;
-use types::{FsError, Slot};
+use types::{Feature, FsError, Slot};
 use vfs::{FsResult, OwnerId};
 
 tokio::task_local! {
@@ -177,8 +177,19 @@ pub(crate) async fn submit_at(
     }
     let ticket = holds.ticket();
     claims.push(Claim { holder: holds.owners().own(), run: holds.0.run, ticket, status: Arc::default() });
-    let call = FileCall::Submit(claims.clone(), command.encode()?, open.map(ExclusiveOpen::forwarded));
-    let result = holds.0.kept.during(ticket, holds.call::<(Outcome, Option<Opened>)>(owner, call)).await;
+    let (sent, encoded) = (claims.clone(), command.encode()?);
+    let call = async {
+        let Some(open) = open.filter(|_| fe.supports(Feature::ForeignShareModes)) else {
+            return holds.call::<Outcome>(owner, FileCall::Submit(sent, encoded)).await;
+        };
+        let call = FileCall::SubmitAndOpen(sent, encoded, open.forwarded());
+        let (outcome, opened) = holds.call::<(Outcome, Option<Opened>)>(owner, call).await?;
+        if let Some(opened) = opened {
+            open.opened.get_or_init(|| opened);
+        }
+        Ok(outcome)
+    };
+    let result = holds.0.kept.during(ticket, call).await;
     if matches!(result, Err(FsError::Uncertain)) {
         claims.iter().for_each(|claim| claim.status.is_in_doubt.store(true, Ordering::Release));
         // The command may have changed an inode of this owner, and left an orphan or an intent to drain.
@@ -189,11 +200,7 @@ pub(crate) async fn submit_at(
             Box::pin(fe.watches().pass_events_on()).await;
         }
     }
-    let (outcome, opened) = result?;
-    if let (Some(open), Some(opened)) = (open, opened) {
-        open.opened.get_or_init(|| opened);
-    }
-    Ok(outcome)
+    result
 }
 
 /// The shard owner's side of [`submit`].

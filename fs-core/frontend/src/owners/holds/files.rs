@@ -38,13 +38,16 @@ pub(crate) enum FileCall {
     StoreFetched(FsId, Bytes, Vec<Move>),
     /// Reads or stores a part of the changes between two snapshots.
     Replica(crate::snapshots::ReplicaCall),
-    /// Submits an encoded command under these claims, and opens the file that it creates. Replies with the
-    /// [`namespace::Outcome`] and an optional [`new_files::Opened`]. Needs `Spreading`.
-    Submit(Vec<Claim>, Bytes, Option<Box<ForwardedOpen>>),
+    /// Submits an encoded command under these claims. Replies with its [`namespace::Outcome`].
+    /// Needs `Spreading`, which release 0.12 has.
+    Submit(Vec<Claim>, Bytes),
     /// Replies whether an open denies writing a file that the caller holds. Needs `ForeignShareModes`.
     DeniesWriting(FileId),
     /// Replies with [`locking::Locks::is_reserved`]. Needs `ForeignShareModes`.
     IsReserved(FileId),
+    /// Like `Submit`, and opens the file that the command creates. Replies with the [`namespace::Outcome`] and an
+    /// optional [`new_files::Opened`]. Needs `ForeignShareModes`.
+    SubmitAndOpen(Vec<Claim>, Bytes, Box<ForwardedOpen>),
 }
 
 impl OwnerCall for FileCall {
@@ -85,17 +88,12 @@ impl Frontend {
             FileCall::Propose(claims, proposal) => {
                 return encode(&claims::accept(self, &claims, proposal).await?);
             }
-            FileCall::Submit(claims, command, open) => {
-                let command = Command::decode(&command).ok_or(FsError::Invalid)?;
-                // The caller may have heard of an upgrade's switch first.
-                if self.cluster_version() < command.action.required_version() {
-                    return Err(FsError::Delay);
-                }
-                let outcome = claims::under(claims.clone(), Box::pin(self.submit(&command, false))).await?;
-                let opened = match open {
-                    Some(open) => Box::pin(new_files::open(self, claims, (&command, &outcome), *open)).await,
-                    None => None,
-                };
+            FileCall::Submit(claims, command) => {
+                return encode(&Box::pin(submit_forwarded(self, claims, &command)).await?.1);
+            }
+            FileCall::SubmitAndOpen(claims, command, open) => {
+                let (command, outcome) = Box::pin(submit_forwarded(self, claims.clone(), &command)).await?;
+                let opened = Box::pin(new_files::open(self, claims, (&command, &outcome), *open)).await;
                 return encode(&(outcome, opened));
             }
             FileCall::DeniesWriting(file) => {
@@ -145,6 +143,21 @@ impl Frontend {
             }
         }
     }
+}
+
+/// Submits the encoded command of another owner.
+async fn submit_forwarded(
+    fe: &Frontend,
+    claims: Vec<Claim>,
+    encoded: &Bytes,
+) -> FsResult<(Command, namespace::Outcome)> {
+    let command = Command::decode(encoded).ok_or(FsError::Invalid)?;
+    // The caller may have heard of an upgrade's switch first.
+    if fe.cluster_version() < command.action.required_version() {
+        return Err(FsError::Delay);
+    }
+    let outcome = claims::under(claims, Box::pin(fe.submit(&command, false))).await?;
+    Ok((command, outcome))
 }
 
 /// An inode that is held at its owner.

@@ -16,14 +16,18 @@ use vfs::{ClientId, Ctx, GetAttrReply, Open, OpenReply, Verifier};
 /// A write-behind delegation, and the verifier of the writes under it.
 pub type Delegated = (DelegationId, Verifier);
 
-/// A call to an owner's own coherence layer, which delegates a file to the mount that has just created it. The reply
-/// has the file's attributes with their lease.
+/// A call to an owner's own coherence layer, about a file that a mount has created.
 #[derive(Serialize, Deserialize)]
-pub struct DelegateNewFile(pub ClientId, pub FileId);
+pub enum NewFileCall {
+    /// Delegates the file. The reply also has its attributes with their lease.
+    Delegate(ClientId, FileId),
+    /// Recalls the delegation that an earlier attempt may have got. Its reply was lost, so no close would return it.
+    Recall(ClientId, FileId),
+}
 
-impl OwnerCall for DelegateNewFile {
+impl OwnerCall for NewFileCall {
     const TOPIC: Topic = Topic::NewFiles;
-    type Reply = (GetAttrReply, Option<Delegated>);
+    type Reply = Option<(GetAttrReply, Option<Delegated>)>;
 }
 
 /// An exclusive open, on its way with the command that creates its file.
@@ -62,8 +66,16 @@ pub(super) async fn open(
     ForwardedOpen { ctx, request, delegates }: ForwardedOpen,
 ) -> Option<Opened> {
     let Ok(Reply::Created { attr, created: true, .. }) = outcome else { return None };
+    let (owners, file) = (fe.owners(), attr.file);
+    if !owners.owns(file) {
+        return None;
+    }
     // Other clients may be using the file of an earlier attempt, and nothing has been recalled from them.
-    if is_replayed(command, attr) || !fe.owners().owns(attr.file) {
+    if is_replayed(command, attr) {
+        if delegates {
+            // This fails only when the owner stops, and the delegation ends with it.
+            let _ = owners.call(owners.own(), NewFileCall::Recall(ctx.client, file)).await;
+        }
         return None;
     }
     let opening = Box::pin(open_created(fe, &ctx, &request, attr));
@@ -71,8 +83,10 @@ pub(super) async fn open(
     if !delegates {
         return Some((reply, None));
     }
-    Some(match fe.owners().call(fe.owners().own(), DelegateNewFile(ctx.client, attr.file)).await {
-        Ok((GetAttrReply { attr, trust }, delegated)) => (OpenReply { attr, trust, ..reply }, delegated),
-        Err(_) => (reply, None),
+    Some(match owners.call(owners.own(), NewFileCall::Delegate(ctx.client, file)).await {
+        Ok(Some((GetAttrReply { attr, trust }, delegated))) => {
+            (OpenReply { attr, trust, ..reply }, delegated)
+        }
+        Ok(None) | Err(_) => (reply, None),
     })
 }

@@ -2,8 +2,8 @@
 
 use super::Coherent;
 use frontend::ClientRecords;
-use frontend::owners::holds::Delegated;
-use rpc::callback::LEASE_TTL;
+use frontend::owners::holds::{Delegated, NewFileCall};
+use rpc::callback::{Callback, LEASE_TTL};
 use types::{Cred, FileId, FsError, Leased};
 use vfs::{
     ClientId, CreateHow, Ctx, FsResult, GetAttr, GetAttrReply, Open, OpenReply, OpenTarget, Operation,
@@ -43,7 +43,23 @@ pub(super) async fn open_exclusive(
 }
 
 /// This owner's part in a mount's create in the directory of another owner, which then leases the name.
-pub(super) async fn lease_and_delegate(
+pub(super) async fn answer(
+    this: &Coherent,
+    call: NewFileCall,
+) -> FsResult<Option<(GetAttrReply, Option<Delegated>)>> {
+    match call {
+        NewFileCall::Delegate(client, file) => lease_and_delegate(this, client, file).await.map(Some),
+        NewFileCall::Recall(client, file) => {
+            if let Some(id) = this.delegating.held_by(client, file) {
+                // A mount that misses this gets another recall when a client needs the file.
+                let _ = this.listeners.notify(client, Callback::Recall { file, id });
+            }
+            Ok(None)
+        }
+    }
+}
+
+async fn lease_and_delegate(
     this: &Coherent,
     client: ClientId,
     file: FileId,

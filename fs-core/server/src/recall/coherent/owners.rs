@@ -5,7 +5,7 @@ use super::smb_leases::cache_use;
 use super::{Coherent, Recall, new_files, page_caches};
 use bytes::Bytes;
 use frontend::owners::holds::{
-    AwaitSessions, DelegateNewFile, HeldNames, Hold, Outcome, Ticket, first_id, without_effect,
+    AwaitSessions, HeldNames, Hold, NewFileCall, Outcome, Ticket, first_id, without_effect,
 };
 use frontend::owners::{decode, encode};
 use frontend::{ClientRecords, Frontend, OwnerCall, Owners, Topic};
@@ -77,9 +77,9 @@ impl Coherent {
             async move { this.ok_or(FsError::Delay)?.all_are_back(&ctx).await }
         });
         let weak = Arc::downgrade(&this);
-        this.owners().handle(move |DelegateNewFile(client, file)| {
+        this.owners().handle(move |call: NewFileCall| {
             let this = weak.upgrade();
-            async move { new_files::lease_and_delegate(&*this.ok_or(FsError::Delay)?, client, file).await }
+            async move { new_files::answer(&*this.ok_or(FsError::Delay)?, call).await }
         });
         this
     }
