@@ -135,12 +135,16 @@ impl Rights {
         // The kernel has just found the name missing. An exclusive create spares the server another search.
         let guarded = Some(Create { how: CreateHow::Guarded, ..create.clone() });
         let mut first = self.vfs.open(&self.ctx, Open { create: guarded, ..request.clone() }).await;
-        if create.how == CreateHow::Unchecked && matches!(first, Err(FsError::Exists)) {
-            if self.owners.is_idmapped() {
+        if create.how == CreateHow::Unchecked {
+            match (&first, self.owners.is_idmapped()) {
                 // The server does not know the caller, so only the kernel can check a file that exists already.
-                return Err(FsError::Stale);
+                (Err(FsError::Exists), true) => return Err(FsError::Stale),
+                // Without space, a create is refused before its name is checked.
+                (Err(FsError::Exists | FsError::NoSpace), false) => {
+                    first = Box::pin(self.vfs.open(&self.ctx, request.clone())).await;
+                }
+                _ => {}
             }
-            first = Box::pin(self.vfs.open(&self.ctx, request.clone())).await;
         }
         if !self.may_repeat(&first) {
             return first;

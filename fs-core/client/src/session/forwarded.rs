@@ -12,6 +12,7 @@ use crate::links::{RecoveryGuard, To};
 use bytes::Bytes;
 use fabric::FabricError;
 use rpc::wire::{Answer, Call};
+use tokio::time::Instant;
 use types::{Cred, FileId, FsError};
 use vfs::*;
 
@@ -21,11 +22,13 @@ pub(super) async fn open(shared: &Shared, ctx: &Ctx, request: Open) -> FsResult<
     let (Reply::Open(reply), guard) = shared.change(ctx, request.into()).await? else {
         return Err(FsError::Io);
     };
-    let delegated = guard.delegated;
+    let (delegated, replied) = (guard.delegated, Instant::now());
     if let Some(mut guard) = confirm(shared, ctx.client, (reply.attr.file, reply.open), guard).await? {
         // The tenure that has the open has also granted the delegation.
         guard.delegated = delegated;
-        return Ok((reply, guard));
+        // The lease ran on while the file's owner was out of reach. Once it has ended, the delegation is returned too.
+        let trust = reply.trust.saturating_sub(replied.elapsed());
+        return Ok((OpenReply { trust, ..reply }, guard));
     }
     let target = OpenTarget::File(reply.attr.file);
     let again = Open { target, access, deny, create: None, truncate: false, reclaim, for_execution };
