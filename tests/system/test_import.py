@@ -172,8 +172,9 @@ class LocalDirectory(ImportCase):
         os.setxattr(self.old, "system.posix_acl_default", posix_acl(44321))
         for _ in range(2):
             self.assertNotIn("warnings", self.run_import(self.old, "default/new"))
-        self.node.plexus("acl", "set", "default/new", "--allow", "uid:4321=modify")
-        self.assertRegex(str(self.run_import(self.old, "default/new").get("warnings")), "replace the ACL .*allow uid:4321 ")
+        self.node.plexus("acl", "set", "default/new", *(f"--allow=uid:{uid}=modify" for uid in range(4321, 4351)))
+        warnings = str(self.run_import(self.old, "default/new").get("warnings"))
+        self.assertRegex(warnings, "replace the ACL .*allow uid:4321 .*allow uid:4350 ")
 
     def test_a_killed_import_is_completed_and_repeats_move_only_differences(self) -> None:
         old, new = self.old, self.copy()

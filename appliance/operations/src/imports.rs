@@ -105,6 +105,12 @@ fn add(rows: &mut Vec<Row>, mut new: Row) -> Result<Row, ControlError> {
     Ok(new)
 }
 
+/// The table of imports has a limited size. The log has all entries of a replaced ACL.
+fn shortened(warning: String) -> String {
+    const CHARS_MAX: usize = 600;
+    if warning.chars().count() > CHARS_MAX { format!("{warning:.CHARS_MAX$} ...") } else { warning }
+}
+
 impl Importer {
     /// Loads the table.
     pub fn open(
@@ -163,7 +169,7 @@ impl Importer {
         new.error = error.map(|text| text.chars().take(500).collect());
         if let Some(progress) = self.progress_of(&new) {
             new.counts = counts_of(&progress);
-            new.warnings = progress.warnings();
+            new.warnings = progress.warnings().into_iter().map(shortened).collect();
             new.problems = progress.problems().into_iter().take(40).map(problem).collect();
             while json_bytes(&new) > json_bytes(&new.request) + RESULT_BYTES_MAX
                 && new.problems.pop().is_some()

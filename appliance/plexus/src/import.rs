@@ -200,6 +200,7 @@ async fn copy_directory(
     let source = LocalDirectory::open(source).map_err(|error| failure(format!("{url}: {error}")))?;
     let mut pass = import::run(Arc::new(source), target, options, progress.clone());
     let (spinner, mut interrupt) = (crate::progress::spinner("starting"), Box::pin(tokio::signal::ctrl_c()));
+    let mut has_warned = false;
     let (state, error) = loop {
         tokio::select! {
             result = &mut pass => break match result {
@@ -209,6 +210,11 @@ async fn copy_directory(
             },
             _ = &mut interrupt => break (ImportState::Stopped, None),
             () = sleep(POLL_INTERVAL) => spinner.set_message(summary(&counts_of(&progress))),
+        }
+        // A pass that is killed prints no report, and the next pass no longer sees the old ACL.
+        if !has_warned && let Some(warning) = progress.replaced_acl() {
+            spinner.suspend(|| eprintln!("warning: {}", printable(&warning)));
+            has_warned = true;
         }
     };
     let (target, ended, counts) = (name.to_owned(), Some(unix_now()), counts_of(&progress));

@@ -24,8 +24,10 @@ pub(crate) async fn check(
                 command.push_str(" --below inherit");
             }
             let name = quoted(&request.name);
+            let option =
+                if lists.depositors.is_empty() { "" } else { " but with --access-based-enumeration" };
             format!(
-                "{path} exists, so nothing was changed; add the rights with `{command}`, set the share without them, \
+                "{path} exists, so nothing was changed; add the rights with `{command}`, set the share without them{option}, \
                  and check it with `plexus share access {name}`"
             )
         }

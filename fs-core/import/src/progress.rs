@@ -73,6 +73,11 @@ impl Progress {
         problems
     }
 
+    /// The warning that has the former ACL of the top directory, once that ACL is replaced.
+    pub fn replaced_acl(&self) -> Option<String> {
+        self.replaced_acl.lock().clone()
+    }
+
     /// What an administrator should know even of a complete pass.
     pub fn warnings(&self) -> Vec<String> {
         let overwritten = self.overwritten.lock().clone().map(|(path, count)| {
@@ -80,7 +85,7 @@ impl Progress {
                 "replaced files that a user or another import may have written: {count}, first {path:.100}"
             )
         });
-        let replaced_acl = self.replaced_acl.lock().clone();
+        let replaced_acl = self.replaced_acl();
         self.warnings
             .lock()
             .iter()

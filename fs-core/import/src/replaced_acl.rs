@@ -4,9 +4,6 @@ use crate::Permissions;
 use crate::pass::Pass;
 use types::{Ace, Attr, Who};
 
-/// The report is stored in a table of limited size. The log has all entries.
-const REPORTED_CHARS_MAX: usize = 600;
-
 fn describe(ace: &Ace) -> String {
     let who = match &ace.who {
         Who::Owner => "owner@".to_owned(),
@@ -36,7 +33,6 @@ impl Pass {
         );
         // After a restart, the continued pass no longer sees the old ACL.
         tracing::warn!(path = ?self.target.path, "import: {text}");
-        let rest = if text.len() > REPORTED_CHARS_MAX { " ..." } else { "" };
-        *self.progress.replaced_acl.lock() = Some(format!("{text:.REPORTED_CHARS_MAX$}{rest}"));
+        *self.progress.replaced_acl.lock() = Some(text);
     }
 }
