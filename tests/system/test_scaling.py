@@ -271,10 +271,22 @@ class Load(threading.Thread):
                 (reader / f"in-{name}").rmdir()
                 with contextlib.suppress(FileNotFoundError):
                     (reader / f"file-{self.rounds - 20}").unlink()
+                self.fill_split_directory(writer / "split", reader / "split")
                 self.rounds += 1
                 time.sleep(0.1)
         except (AssertionError, OSError) as error:
             self.error = error
+
+    def fill_split_directory(self, writer, reader):
+        """The directory's owner forwards most of these changes, to owners of either release."""
+        writer.mkdir(exist_ok=True)
+        names = [f"{self.rounds}-{number}" for number in range(8)]
+        for name in names:
+            with (writer / name).open("x") as file:
+                file.write(name)
+        assert [(reader / name).read_text() for name in names] == names
+        for name in names[4:]:
+            (reader / name).unlink()
 
     def goes_on(self):
         goal = self.rounds + 6
@@ -287,7 +299,7 @@ class UpgradeCase(Nodes):
     def upgrade(self, options, flags, owners, is_direct):
         """Upgrades, rolls back and upgrades the nodes one by one, under the load of an old and a new mount."""
         old = Path(os.environ["PLEXUS_OLD_PROGRAMS"])
-        nodes = self.form(4, options, *flags, programs=old)
+        nodes = self.form(4, f"directory.split = 32\n{options}", *flags, programs=old)
         mounts = [self.fuse(nodes[0])]
         nodes[1].programs = PROGRAMS
         mounts.append(self.fuse(nodes[1]))
