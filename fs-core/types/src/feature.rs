@@ -161,6 +161,7 @@ features! {
         CalendarSchedules: "a schedule with a time of day",
         UserDetails: "a user's full name, disabling a user, or a minimum password length",
         PortSurvey: "watching the ports of other nodes",
+        ForwardedOpens: "opening a new file in the call that creates it at another owner",
     }
 }
 

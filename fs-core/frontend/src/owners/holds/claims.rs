@@ -179,7 +179,7 @@ pub(crate) async fn submit_at(
     claims.push(Claim { holder: holds.owners().own(), run: holds.0.run, ticket, status: Arc::default() });
     let (sent, encoded) = (claims.clone(), command.encode()?);
     let call = async {
-        let Some(open) = open.filter(|_| fe.supports(Feature::ForeignShareModes)) else {
+        let Some(open) = open.filter(|_| fe.supports(Feature::ForwardedOpens)) else {
             return holds.call::<Outcome>(owner, FileCall::Submit(sent, encoded)).await;
         };
         let call = FileCall::SubmitAndOpen(sent, encoded, open.forwarded());

@@ -46,7 +46,7 @@ pub(crate) enum FileCall {
     /// Replies with [`locking::Locks::is_reserved`]. Needs `ForeignShareModes`.
     IsReserved(FileId),
     /// Like `Submit`, and opens the file that the command creates. Replies with the [`namespace::Outcome`] and an
-    /// optional [`new_files::Opened`]. Needs `ForeignShareModes`.
+    /// optional [`new_files::Opened`]. Needs `ForwardedOpens`.
     SubmitAndOpen(Vec<Claim>, Bytes, Box<ForwardedOpen>),
 }
 
