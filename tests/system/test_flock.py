@@ -99,3 +99,15 @@ class AcrossProtocols(Case):
             fcntl.lockf(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
             fcntl.flock(self.file, fcntl.LOCK_UN)
             fcntl.flock(self.file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+class InterruptedWait(Case):
+    def test_a_lock_ends_with_its_file_after_another_wait_was_interrupted(self):
+        node = self.daemon()
+        here, there = (self.fuse(node) / "file" for _ in range(2))
+        # The file is new, so it is delegated, and its close returns the delegation.
+        with here.open("w") as holder:
+            fcntl.flock(holder, fcntl.LOCK_EX)
+            with here.open() as file:
+                self.assertEqual(subprocess.run(["flock", "-w", "0.1", "0"], stdin=file, check=False).returncode, 1)
+        self.assertEqual(subprocess.run(["flock", "-w", "20", there, "true"], check=False).returncode, 0)

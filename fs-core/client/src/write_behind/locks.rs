@@ -43,6 +43,8 @@ pub(super) struct FileLocks {
 struct ReportedLocks {
     /// `None`: the daemon's view is unknown.
     locks: Option<Locks>,
+    /// Whether the mount has decided a request since. The delegation must then not be returned without a report.
+    lacks_decision: bool,
     since: Instant,
 }
 
@@ -97,9 +99,9 @@ impl FileLocks {
         self.told.is_some() && self.sent == 0
     }
 
-    /// Whether the daemon is known to be missing a local decision.
+    /// Whether the daemon may be missing a local decision.
     pub(super) fn differ(&self) -> bool {
-        self.told.as_ref().is_some_and(|told| told.locks.is_some())
+        self.told.as_ref().is_some_and(|told| told.lacks_decision)
     }
 
     /// Whether a report to the daemon is due now.
@@ -111,9 +113,12 @@ impl FileLocks {
         let before = if self.told.is_none() { Some(self.held.clone()) } else { None };
         let answer = apply(&mut self.held, event);
         if before.as_ref().is_some_and(|before| *before != self.held) {
-            self.told = Some(ReportedLocks { locks: before, since: Instant::now() });
+            self.told = Some(ReportedLocks { locks: before, lacks_decision: true, since: Instant::now() });
         } else if self.told.as_ref().is_some_and(|told| told.locks.as_ref() == Some(&self.held)) {
             self.told = None;
+        } else if let Some(told) = &mut self.told {
+            // Even an unlock that changes nothing here may take back what the daemon has granted to a cancelled wait.
+            told.lacks_decision = true;
         }
         answer
     }
@@ -128,7 +133,7 @@ impl FileLocks {
     /// Marks the daemon's view as unknown.
     fn doubt(&mut self) {
         let since = self.told.as_ref().map_or_else(Instant::now, |told| told.since);
-        self.told = Some(ReportedLocks { locks: None, since });
+        self.told = Some(ReportedLocks { locks: None, lacks_decision: self.differ(), since });
     }
 
     /// Records the daemon's reply. The daemon may have executed other requests in flight before this one.
@@ -539,6 +544,17 @@ mod tests {
             }
             prop_assert_eq!(anew, all);
         }
+    }
+
+    #[test]
+    fn a_local_decision_is_owed_to_the_daemon_while_its_view_is_unknown() {
+        let mut locks = FileLocks::default();
+        locks.doubt();
+        assert!(!locks.differ());
+        locks.decide(Event::ReleaseOwner { owner: LockOwner { client: ClientId(1), owner: 1 }.into() });
+        assert!(locks.differ());
+        locks.doubt();
+        assert!(locks.differ());
     }
 
     #[test]
