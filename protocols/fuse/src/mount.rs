@@ -6,6 +6,7 @@ use crate::options::MountOptions;
 use crate::page_state::PageState;
 use crate::wire::{Device, Handler, negotiate};
 use crate::{fusermount, kernel, locked_pages};
+use env::SpawnOn;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -146,7 +147,9 @@ impl Mount {
                 kernel::take_away(&at);
             }
             now.send_replace(Life::Unmounted);
-            runtime.block_on(say_farewell(&*vfs, options.client));
+            // In a task, because a timer on this thread would panic if the runtime shut down meanwhile.
+            let (vfs, client) = (vfs.clone(), options.client);
+            let _ = runtime.block_on(runtime.spawn_boxed(async move { say_farewell(&*vfs, client).await }));
             now.send_replace(Life::Ended(result));
         })?;
         Ok(session)
