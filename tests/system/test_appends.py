@@ -8,8 +8,9 @@ import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from harness import Case
+from harness import Case, wait_for
 
 # Prints what a mapping of the file shows after an append through another descriptor.
 MAPPED = """
@@ -72,6 +73,19 @@ class Appends(Case):
         for _ in range(8):
             self.assertEqual(write_asynchronously(log, data), len(data))
         self.assertTrue((top / "log").read_bytes() == data * 8)
+
+    def test_a_stalled_thread_of_the_mount_does_not_reorder_the_parts(self):
+        top, data = self.fuse(self.daemon()), os.urandom(6 << 20)
+        log = self.open_log(top, os.O_DIRECT)
+        threads = Path(f"/proc/{self.last_mount.pid}/task").iterdir()
+        reader = next(it for it in threads if (it / "comm").read_text() == "fuse-0\n")
+        # This thread then holds each request that it has read for half a second.
+        stall = ["strace", "-qq", "-o", "/dev/null", "-e", "inject=read:delay_exit=500000", "-p", reader.name]
+        self.addCleanup(self.enterContext(subprocess.Popen(stall)).kill)
+        wait_for("strace", lambda: "TracerPid:\t0\n" not in (reader / "status").read_text())
+        for _ in range(4):
+            self.assertEqual(write_asynchronously(log, data), len(data))
+        self.assertTrue((top / "log").read_bytes() == data * 4)
 
     def test_a_failed_asynchronous_append_keeps_those_of_other_mounts(self):
         daemon = self.daemon()

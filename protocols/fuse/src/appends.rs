@@ -6,6 +6,8 @@
 //! - It sends all parts of a large write at once, and several threads receive them. Here they take turns by offset.
 //! - After a failure it truncates the file to that offset, which would remove the appends of other mounts.
 
+use crate::arrivals::Arrivals;
+use crate::head::Head;
 use crate::pages::Pages;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +15,11 @@ use tokio::time::{Instant, sleep};
 use types::FileId;
 use vfs::OpenId;
 
-/// How long a part at an unexpected offset waits for an earlier one to be received.
-const GAP_TIMEOUT: Duration = Duration::from_millis(100);
+/// How many polls a part at an unexpected offset waits for an earlier one to be received. Polls are counted instead of
+/// time, because a pause of the whole process must not end the wait.
+const GAP_POLLS: u32 = 50;
+/// The limit instead of [`GAP_POLLS`] while an earlier request is known to be missing.
+const MISSING_REQUEST_POLLS: u32 = 10_000;
 /// The kernel's truncate follows the failure at once. A later one is the program's own.
 const ROLLBACK_WINDOW: Duration = Duration::from_secs(2);
 /// A request of this length may be one part of a larger write.
@@ -53,10 +58,21 @@ pub(crate) struct Append {
     file: FileId,
     unfinished: Option<OpenId>,
     offset: u64,
+    arrivals: Arc<Arrivals>,
+    /// The kernel's number of the request.
+    number: u64,
 }
 
 impl Append {
-    pub(crate) fn begin(pages: Arc<Pages>, file: FileId, open: OpenId, offset: u64, length: u32) -> Append {
+    pub(crate) fn begin(
+        head: &Head,
+        number: u64,
+        file: FileId,
+        open: OpenId,
+        offset: u64,
+        length: u32,
+    ) -> Append {
+        let (pages, arrivals) = (head.pages.clone(), head.arrivals.clone());
         pages.with_appends(file, |appends, _| {
             if appends.pending.is_empty() {
                 (appends.first, appends.failed) = (offset, None);
@@ -69,21 +85,24 @@ impl Append {
             appends.has_parts |= length >= PART_BYTES_MIN;
             appends.pending.push(offset);
         });
-        Append { pages, file, unfinished: Some(open), offset }
+        Append { pages, file, unfinished: Some(open), offset, arrivals, number }
     }
 
     /// Waits for the earlier parts of the same write. Returns false if one has failed.
     pub(crate) async fn turn(&self) -> bool {
-        let mut deadline = Instant::now() + GAP_TIMEOUT;
+        let mut polls = 0;
         loop {
+            // This comes first, because an earlier part is pending once its request has arrived.
+            let waits_for_gap = polls < GAP_POLLS
+                || (polls < MISSING_REQUEST_POLLS && self.arrivals.lacks_one_before(self.number));
             let state = self.pages.with_appends(self.file, |appends, size| {
                 let is_next = appends.pending.iter().all(|other| *other >= self.offset);
                 (appends.failed.is_some(), is_next, self.offset <= size || self.offset == appends.written_end)
             });
             match state {
                 Some((true, ..)) => return false,
-                Some((_, false, _)) => deadline = Instant::now() + GAP_TIMEOUT,
-                Some((_, _, false)) if Instant::now() < deadline => {}
+                Some((_, false, _)) => polls = 0,
+                Some((_, _, false)) if waits_for_gap => polls += 1,
                 _ => return true,
             }
             sleep(POLL_INTERVAL).await;

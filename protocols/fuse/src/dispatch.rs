@@ -35,6 +35,10 @@ impl Handler for Head {
         if dispatch(self, request, args, reply).is_none() {
             tracing::warn!(opcode = request.opcode, "the kernel sent a truncated request");
         }
+        // These two have the number of another request, or one that the mount has chosen.
+        if !matches!(request.opcode, INTERRUPT | NOTIFY_REPLY) {
+            self.arrivals.note(request.unique);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::acl_cache::AclCache;
 use crate::answer::Desk;
+use crate::arrivals::Arrivals;
 use crate::caller::Callers;
 use crate::gone::Gone;
 use crate::interrupts::Interrupts;
@@ -34,6 +35,7 @@ pub(crate) struct Head {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) numbers: Numbers,
     pub(crate) options: MountOptions,
+    pub(crate) arrivals: Arc<Arrivals>,
     pub(crate) callers: Callers,
     pub(crate) lockers: Arc<Lockers>,
     pub(crate) interrupts: Arc<Interrupts>,
@@ -94,6 +96,7 @@ impl Head {
             pins,
             access_times: (options.relatime && !options.read_only).then(Arc::default),
             options,
+            arrivals: Arc::default(),
             callers: Callers::default(),
             lockers: Arc::default(),
             interrupts: Arc::default(),

@@ -14,6 +14,7 @@ mod access_times;
 mod acl_cache;
 mod answer;
 mod appends;
+mod arrivals;
 mod caller;
 mod dispatch;
 mod entries;

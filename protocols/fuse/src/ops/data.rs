@@ -115,7 +115,7 @@ pub(crate) fn write(
     }
     // The kernel's idea of the end may be old. Pages of a mapping have their place already.
     let appends = flags.contains(OFlags::APPEND) && how & WRITE_CACHE == 0;
-    let append = appends.then(|| Append::begin(head.pages.clone(), file, open, offset, length));
+    let append = appends.then(|| Append::begin(head, request.unique, file, open, offset, length));
     let (range, is_direct) = (ByteRange::new(offset, length.into()), how & HAS_LOCK_OWNER != 0);
     let offset = if appends { WriteOffset::End } else { WriteOffset::At(offset) };
     let durability = if flags.contains(OFlags::SYNC) {
