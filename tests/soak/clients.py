@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import fcntl
 import os
 import socket
 import subprocess
@@ -133,6 +134,16 @@ class Mount:
         with contextlib.suppress(FileNotFoundError):
             (self.root / path).rmdir()
         self.sync_directory(path)
+
+    def interrupt_lock_wait(self, path: str) -> int:
+        """Locks a new file, and returns the status of a second locker that gives up."""
+        with (self.root / path).open("wb") as holder, (self.root / path).open("rb") as waiter:
+            fcntl.flock(holder, fcntl.LOCK_EX)
+            return subprocess.call(["flock", "--wait", "0.1", "0"], stdin=waiter)
+
+    def lock(self, path: str) -> None:
+        with (self.root / path).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def attributes(self, path: str) -> list[bytes]:
         return [os.getxattr(self.root / path, it) for it in os.listxattr(self.root / path) if it.startswith("user.")]

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 
 from .. import faults
-from ..clients import Session
+from ..clients import Endpoint, Session
 from ..model import Doubt
 from ..step import Step, action
 from ..verdict import check, require, retry
@@ -69,6 +69,29 @@ def reclaim_revoked_lock(step: Step) -> None:
         retry("a reclaim", partial(reclaims, ports[1], *rival))
     step.join()
     site.wait_until_healthy()
+
+
+@action(None, weight=0.6)
+def abandon_lock_wait(step: Step) -> None:
+    """A mount's program gives up its wait for a lock, and the holder closes the file. Another mount must get the lock."""
+    site, name, attempts = step.site, step.name("locked"), itertools.count()
+    node = site.nodes[step.pick("node", range(len(site.nodes)))]
+    here, there = (
+        partial(step.world.agents[it].call, Endpoint(it, "default", "root", str(data)))
+        for it, data in [("fuse", node.data), ("write-behind", site.nodes[0].data)]
+    )
+
+    def interrupt() -> str:
+        path = f"{name}-{next(attempts)}"
+        check(here("interrupt_lock_wait", path) != 0, f"two programs hold the lock of {path}")
+        return path
+
+    step.launch()
+    path = retry("an interrupted wait for a lock", interrupt)
+    retry("the lock of a closed file", partial(there, "lock", path))
+    for mount in here, there:
+        mount("close")
+    site.remove("file_delete", path=f"default/{path}")
 
 
 @action(None, weight=0.6)
