@@ -138,17 +138,26 @@ async fn what_is_written_behind_outlives_the_daemon_before_others_see_the_file()
     drop(daemon);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn others_go_on_without_what_a_mount_that_is_gone_had_written_behind() {
-    let daemon = Daemon::start();
-    let (one, two) = (listening(&daemon, 1).await, listening(&daemon, 2).await);
-    let opened = create(&one, daemon.model.root(), "f").await;
-    let file = opened.attr.file;
-    let written = append_behind(&daemon, &one, &opened).await;
-    let sent = at_the_daemon(&daemon, file).await.len();
-    drop(one);
+#[test]
+fn others_go_on_without_what_a_mount_that_is_gone_had_written_behind() {
+    let (daemon, others) = (Daemon::start(), Runtime::new().unwrap());
+    let two = others.block_on(listening(&daemon, 2));
+    // The mount stands still outside `block_on`, so its timer cannot flush before the mount ends.
+    let stopped = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (one, file, written) = stopped.block_on(async {
+        let one = listening(&daemon, 1).await;
+        let opened = create(&one, daemon.model.root(), "f").await;
+        let written = append_behind(&daemon, &one, &opened).await;
+        (one, opened.attr.file, written)
+    });
+    let sent = at_the_daemon_now(&others, &daemon, file).len();
+    {
+        let _entered = stopped.enter();
+        drop(one);
+    }
+    drop(stopped);
     let begun = Instant::now();
-    assert_eq!(size(&two, 2, file).await, sent);
+    assert_eq!(others.block_on(size(&two, 2, file)), sent);
     assert!(sent < written && begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
     drop(daemon);
 }
