@@ -10,7 +10,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import Case, wait_for
+from harness import Case, long_run, wait_for
 
 # Prints what a mapping of the file shows after an append through another descriptor.
 MAPPED = """
@@ -74,18 +74,42 @@ class Appends(Case):
             self.assertEqual(write_asynchronously(log, data), len(data))
         self.assertTrue((top / "log").read_bytes() == data * 8)
 
+    def stall_a_thread(self, seconds):
+        """One thread of the last mount then holds each request that it has read, until the returned process ends."""
+        threads = Path(f"/proc/{self.last_mount.pid}/task").iterdir()
+        reader = next(it for it in threads if (it / "comm").read_text() == "fuse-0\n")
+        delay = f"inject=read:delay_exit={int(seconds * 1e6)}"
+        strace = self.enterContext(subprocess.Popen(["strace", "-qq", "-o", "/dev/null", "-e", delay, "-p", reader.name]))
+        self.addCleanup(strace.kill)
+        wait_for("strace", lambda: "TracerPid:\t0\n" not in (reader / "status").read_text())
+        return strace
+
     def test_a_stalled_thread_of_the_mount_does_not_reorder_the_parts(self):
         top, data = self.fuse(self.daemon()), os.urandom(6 << 20)
         log = self.open_log(top, os.O_DIRECT)
-        threads = Path(f"/proc/{self.last_mount.pid}/task").iterdir()
-        reader = next(it for it in threads if (it / "comm").read_text() == "fuse-0\n")
-        # This thread then holds each request that it has read for half a second.
-        stall = ["strace", "-qq", "-o", "/dev/null", "-e", "inject=read:delay_exit=500000", "-p", reader.name]
-        self.addCleanup(self.enterContext(subprocess.Popen(stall)).kill)
-        wait_for("strace", lambda: "TracerPid:\t0\n" not in (reader / "status").read_text())
+        self.stall_a_thread(0.5)
         for _ in range(4):
             self.assertEqual(write_asynchronously(log, data), len(data))
         self.assertTrue((top / "log").read_bytes() == data * 4)
+
+    @long_run("slow")
+    def test_an_append_fails_if_a_part_stays_missing(self):
+        daemon, data = self.daemon(), os.urandom(8 << 20)
+        other, top = self.fuse(daemon), self.fuse(daemon)
+        log = self.open_log(top, os.O_DIRECT)
+        os.write(log, b"old")
+        strace = self.stall_a_thread(40)
+        # The thread may be given only the last part, which no other part waits for.
+        whole = 0
+        while (result := write_asynchronously(log, data)) == len(data) and whole < 3:
+            whole += 1
+            self.assertTrue((other / "log").read_bytes() == b"old" + data * whole)
+        strace.kill()
+        self.assertEqual(result, -errno.EIO)
+        os.write(log, b"new")
+        found = (other / "log").read_bytes()
+        self.assertEqual((found[:3], found[-3:]), (b"old", b"new"))
+        self.assertTrue((data * (whole + 1)).startswith(found[3:-3]))
 
     def test_a_failed_asynchronous_append_keeps_those_of_other_mounts(self):
         daemon = self.daemon()

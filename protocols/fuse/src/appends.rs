@@ -18,8 +18,10 @@ use vfs::OpenId;
 /// How many polls a part at an unexpected offset waits for an earlier one to be received. Polls are counted instead of
 /// time, because a pause of the whole process must not end the wait.
 const GAP_POLLS: u32 = 50;
-/// The limit instead of [`GAP_POLLS`] while an earlier request is known to be missing.
+/// The limit instead of [`GAP_POLLS`] while an earlier request is known to be missing. The append then fails.
 const MISSING_REQUEST_POLLS: u32 = 10_000;
+/// A request that was missing for this long before a part arrived belongs to another write.
+const MISSING_REQUEST_AGE_MAX: Duration = Duration::from_secs(10);
 /// The kernel's truncate follows the failure at once. A later one is the program's own.
 const ROLLBACK_WINDOW: Duration = Duration::from_secs(2);
 /// A request of this length may be one part of a larger write.
@@ -36,6 +38,8 @@ pub(crate) struct Appends {
     pub(crate) written_end: u64,
     /// The open of the last append, if that has failed, and when its last part ended.
     failed: Option<(OpenId, Instant)>,
+    /// The highest number of a request that has failed. A part that arrives later with a lower number fails too.
+    failed_request: u64,
     /// Whether the kernel may have split an append.
     has_parts: bool,
     /// As `failed`, if the file `has_parts`. Later requests keep it, since they may belong to the same write.
@@ -74,7 +78,7 @@ impl Append {
     ) -> Append {
         let (pages, arrivals) = (head.pages.clone(), head.arrivals.clone());
         pages.with_appends(file, |appends, _| {
-            if appends.pending.is_empty() {
+            if appends.pending.is_empty() && number > appends.failed_request {
                 (appends.first, appends.failed) = (offset, None);
             }
             appends.first = appends.first.min(offset);
@@ -88,13 +92,13 @@ impl Append {
         Append { pages, file, unfinished: Some(open), offset, arrivals, number }
     }
 
-    /// Waits for the earlier parts of the same write. Returns false if one has failed.
+    /// Waits for the earlier parts of the same write. Returns false if one has failed or stays missing.
     pub(crate) async fn turn(&self) -> bool {
-        let mut polls = 0;
+        let (mut polls, now) = (0, Instant::now());
+        let since = now.checked_sub(MISSING_REQUEST_AGE_MAX).unwrap_or(now);
         loop {
             // This comes first, because an earlier part is pending once its request has arrived.
-            let waits_for_gap = polls < GAP_POLLS
-                || (polls < MISSING_REQUEST_POLLS && self.arrivals.lacks_one_before(self.number));
+            let waits_for_gap = polls < GAP_POLLS || self.arrivals.lacks_one_before(self.number, since);
             let state = self.pages.with_appends(self.file, |appends, size| {
                 let is_next = appends.pending.iter().all(|other| *other >= self.offset);
                 (appends.failed.is_some(), is_next, self.offset <= size || self.offset == appends.written_end)
@@ -102,6 +106,7 @@ impl Append {
             match state {
                 Some((true, ..)) => return false,
                 Some((_, false, _)) => polls = 0,
+                Some((_, _, false)) if waits_for_gap && polls == MISSING_REQUEST_POLLS => return false,
                 Some((_, _, false)) if waits_for_gap => polls += 1,
                 _ => return true,
             }
@@ -118,6 +123,9 @@ impl Drop for Append {
     fn drop(&mut self) {
         self.pages.with_appends(self.file, |appends, _| {
             appends.pending.retain(|other| *other != self.offset);
+            if self.unfinished.is_some() {
+                appends.failed_request = appends.failed_request.max(self.number);
+            }
             appends.failed = self.unfinished.map(|open| (open, Instant::now())).or(appends.failed);
             appends.failed_part = appends.failed.filter(|_| appends.has_parts).or(appends.failed_part);
         });

@@ -3,55 +3,82 @@
 //! The kernel numbers its requests in steps of two. A request whose caller is killed before it is read leaves a gap
 //! for good, so a wait for a missing request needs a limit.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
 
 const STEP: u64 = 2;
-/// How many of the latest requests are remembered.
-const SLOTS: u64 = 4096;
+/// How many of the latest gaps are remembered.
+const GAPS_MAX: usize = 16_384;
 /// The number of the first request after `FUSE_INIT`, which is not dispatched.
 const FIRST: u64 = 2 * STEP;
 
-/// The highest number that has arrived for each slot.
-pub(crate) struct Arrivals(Box<[AtomicU64]>);
+#[derive(Default)]
+pub(crate) struct Arrivals(Mutex<State>);
 
-impl Default for Arrivals {
-    fn default() -> Arrivals {
-        Arrivals((0..SLOTS).map(|_| AtomicU64::new(0)).collect())
+#[derive(Default)]
+struct State {
+    highest: u64,
+    /// The requests below `highest` that have not arrived, and when each was overtaken.
+    gaps: BTreeMap<u64, Instant>,
+}
+
+impl State {
+    fn next(&self) -> u64 {
+        self.highest.saturating_add(STEP).max(FIRST)
     }
 }
 
 impl Arrivals {
-    fn slot(&self, number: u64) -> &AtomicU64 {
-        &self.0[(number / STEP % SLOTS) as usize]
-    }
-
     /// Records that a request has been dispatched.
     pub(crate) fn note(&self, number: u64) {
-        self.slot(number).fetch_max(number, Ordering::Release);
+        let mut state = self.0.lock();
+        let next = state.next();
+        if number < next {
+            state.gaps.remove(&number);
+            return;
+        }
+        state.highest = number;
+        for distance in 1..=((number - next) / STEP).min(GAPS_MAX as u64) {
+            state.gaps.insert(number - distance * STEP, Instant::now());
+            if state.gaps.len() > GAPS_MAX {
+                state.gaps.pop_first();
+            }
+        }
     }
 
-    /// Whether one of the requests shortly before `number` has yet to be dispatched.
-    pub(crate) fn lacks_one_before(&self, number: u64) -> bool {
-        let earlier = (1..SLOTS).map_while(|distance| number.checked_sub(distance * STEP));
-        earlier
-            .take_while(|other| *other >= FIRST)
-            .any(|other| self.slot(other).load(Ordering::Acquire) < other)
+    /// Whether a request before `number` has yet to be dispatched. Requests that were overtaken before `since` do not
+    /// count.
+    pub(crate) fn lacks_one_before(&self, number: u64, since: Instant) -> bool {
+        let state = self.0.lock();
+        state.next() < number || state.gaps.range(..number).next_back().is_some_and(|(_, at)| *at >= since)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
-    fn a_gap_is_seen_until_it_is_filled_or_old() {
-        let arrivals = Arrivals::default();
+    fn a_gap_is_seen_until_it_is_filled() {
+        let (arrivals, start) = (Arrivals::default(), Instant::now());
+        assert!(!arrivals.lacks_one_before(4, start) && arrivals.lacks_one_before(6, start));
         [4, 8, 12].into_iter().for_each(|number| arrivals.note(number));
-        assert!(!arrivals.lacks_one_before(6) && arrivals.lacks_one_before(8));
+        assert!(!arrivals.lacks_one_before(6, start) && arrivals.lacks_one_before(8, start));
         arrivals.note(6);
-        assert!(!arrivals.lacks_one_before(8) && arrivals.lacks_one_before(12));
-        (7..SLOTS + 5).for_each(|count| arrivals.note(count * STEP));
-        assert!(arrivals.lacks_one_before((SLOTS + 4) * STEP));
-        assert!(!arrivals.lacks_one_before((SLOTS + 5) * STEP));
+        assert!(!arrivals.lacks_one_before(8, start) && arrivals.lacks_one_before(12, start));
+        (7..100_000).for_each(|count| arrivals.note(count * STEP));
+        assert!(arrivals.lacks_one_before(12, start), "later requests hide the gap");
+        assert!(!arrivals.lacks_one_before(12, Instant::now() + Duration::from_secs(1)));
+        arrivals.note(10);
+        assert!(!arrivals.lacks_one_before(200_000, start));
+    }
+
+    #[test]
+    fn the_gaps_are_bounded() {
+        let arrivals = Arrivals::default();
+        [1 << 40, 1 << 41].into_iter().for_each(|number| arrivals.note(number));
+        assert_eq!(arrivals.0.lock().gaps.len(), GAPS_MAX);
     }
 }
