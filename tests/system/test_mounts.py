@@ -9,10 +9,11 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Case
+from harness import Case, requires
 from test_quotas import quotas
 
 DAY = 86400
+CAN_EXPIRE_NAMES = tuple(int(part) for part in re.findall(r"\d+", os.uname().release)[:2]) >= (6, 2)
 
 
 def link(descriptor, path):
@@ -76,7 +77,7 @@ class Mounts(Case):
         (theirs / "old/kept").rename(theirs / "new/kept")
         (ours / "new/kept").stat()
         self.assertEqual(os.readlink(f"/proc/self/fd/{below}"), str(ours / "new/kept/below"))
-        if tuple(int(part) for part in re.findall(r"\d+", os.uname().release)[:2]) < (6, 2):
+        if not CAN_EXPIRE_NAMES:
             self.skipTest("the rest needs Linux 6.2")
 
         done = threading.Event()
@@ -95,6 +96,24 @@ class Mounts(Case):
             finally:
                 done.set()
             renaming.result()
+
+    @requires(CAN_EXPIRE_NAMES, "Linux 6.2")
+    def test_a_repeated_rename_finds_directories_that_another_mount_has_swapped(self):
+        daemon = self.daemon()
+        ours, theirs = self.fuse(daemon), self.fuse(daemon)
+        for name in ["a/1", "b/2"]:
+            (ours / name).mkdir(parents=True)
+        inode = (theirs / "b/2").stat().st_ino
+        for source, target in [("a/1", "spare"), ("b/2", "a/1"), ("spare", "b/2")]:
+            (theirs / source).rename(theirs / target)
+        for _ in range(20):
+            try:
+                (ours / "a/1").rename(ours / "b/2")
+                break
+            except OSError as error:
+                self.assertEqual(error.errno, errno.ESTALE)
+                time.sleep(0.2)
+        self.assertEqual((os.listdir(theirs / "a"), (theirs / "b/2").stat().st_ino), ([], inode))
 
     def test_a_slow_process_does_not_bring_back_the_old_attributes_of_a_directory(self):
         directory = self.fuse(self.daemon()) / "directory"

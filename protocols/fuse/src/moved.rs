@@ -135,7 +135,11 @@ impl MovedDirectories {
     }
 
     /// Prepares the reply to a lookup that has found an inode.
-    pub(crate) async fn before_entry(&self, name: (FileId, &OsStr), found: &mut LookupReply) -> FsResult<()> {
+    pub(crate) async fn before_entry(
+        self: &Arc<Self>,
+        name: (FileId, &OsStr),
+        found: &mut LookupReply,
+    ) -> FsResult<()> {
         if self.is_tracked(&found.attr) && !self.may_cache(name).await? {
             (found.trust, found.name_trust) = (Duration::ZERO, Duration::ZERO);
         }
@@ -206,27 +210,39 @@ impl MovedDirectories {
     }
 
     /// Drops the former name of what a lookup has found in `parent`, if the kernel has failed to move it.
-    async fn drop_former_name(&self, parent: FileId, found: &mut LookupReply) {
+    async fn drop_former_name(self: &Arc<Self>, parent: FileId, found: &mut LookupReply) {
         let Some(former) = self.former_name(parent, &found.attr) else { return };
         // The leases run out during the waits below.
         (found.trust, found.name_trust) = (Duration::ZERO, Duration::ZERO);
         self.drop_name(&former).await;
     }
 
-    async fn drop_name(&self, former: &Arc<Entry>) {
+    async fn drop_name(self: &Arc<Self>, former: &Arc<Entry>) {
         // Expiry shows that the name is cached and the lock is available. It does no harm if it happens late.
-        let expired = self.notify(former, Device::expire, None).await.map_err(|error| error.kind());
+        let (this, name) = (self.clone(), former.clone());
+        let mut expiring = Box::pin(async move { this.notify(&name, Device::expire, None).await });
+        if let Ok(expired) = tokio::time::timeout(LOCK_WAIT, &mut expiring).await {
+            return self.invalidate(former, expired).await;
+        }
+        // The caller may hold the lock itself, and would hold it again each time it repeats its system call.
+        let (this, former) = (self.clone(), former.clone());
+        tokio::spawn(async move { this.invalidate(&former, expiring.await).await });
+    }
+
+    async fn invalidate(&self, former: &Arc<Entry>, expired: io::Result<()>) {
+        let expired = expired.map_err(|error| error.kind());
         if !matches!(expired, Ok(()) | Err(ErrorKind::NotFound)) {
             return;
         }
         let running = self.table.lock().begin_invalidation(former);
         if running.is_some() && expired.is_ok() {
             // If this fails, the move may still succeed.
-            let _ = self.notify(former, Device::invalidate_entry, running).await;
+            let _ =
+                tokio::time::timeout(LOCK_WAIT, self.notify(former, Device::invalidate_entry, running)).await;
         }
     }
 
-    /// `running` is dropped when the kernel has handled the notification, which may be after the timeout.
+    /// `running` is dropped when the kernel has handled the notification, even if the caller has stopped waiting.
     async fn notify(
         &self,
         entry: &Arc<Entry>,
@@ -240,7 +256,7 @@ impl MovedDirectories {
             let _held = (permit, running);
             send(&device, parent, &entry.name)
         });
-        tokio::time::timeout(LOCK_WAIT, sending).await??
+        sending.await?
     }
 }
 
@@ -256,7 +272,7 @@ mod tests {
 
     /// A table with the former name `d`, and the kernel's end of its device. That takes one notification, and blocks
     /// the next until it is read.
-    fn with_former_name() -> (MovedDirectories, Arc<Entry>, UnixDatagram) {
+    fn with_former_name() -> (Arc<MovedDirectories>, Arc<Entry>, UnixDatagram) {
         let (device, kernel) = UnixDatagram::pair().unwrap();
         device.set_nonblocking(true).unwrap();
         while device.send(&[0; NOTIFICATION_BYTES]).is_ok() {}
@@ -267,7 +283,7 @@ mod tests {
         let moved = MovedDirectories::new(Some(Arc::new(Device(device.into()))), numbers);
         let former = Arc::new(Entry { dir: OLD_PARENT, name: "d".into() });
         moved.table.lock().former.insert(former.clone(), FileId { ino: InodeId(7), ..OLD_PARENT });
-        (moved, former, kernel)
+        (Arc::new(moved), former, kernel)
     }
 
     // The paused clock does not advance by itself while a thread sends a notification.
