@@ -138,6 +138,7 @@ impl Shared {
             let ask = Call::Locks { client: self.options.client(), file, id, held };
             match client.call(ask, Bytes::new(), None).await {
                 Ok((Answer::IsOurs(true), _)) => return asking.told(),
+                Ok((Answer::IsOurs(false), _)) if asking.is_needless() => return,
                 Err(FabricError::Closed | FabricError::TimedOut) => client.close(),
                 Err(FabricError::Busy) => pauses.pause().await,
                 _ => {

@@ -429,6 +429,11 @@ impl<'a> RemoteLockGuard<'a> {
         Some((of.delegation()?, of.locks.all(self.file).collect()))
     }
 
+    /// Whether a queued close has returned the delegation since, and the daemon lacks no local decision.
+    pub(crate) fn is_needless(&self) -> bool {
+        self.behind.table.lock().edit(self.file, |of| of.delegation().is_none() && !of.locks.differ())
+    }
+
     /// Records that the daemon accepted the report.
     pub(crate) fn told(self) {
         self.behind.table.lock().edit(self.file, |of| of.locks.told = None);
