@@ -57,7 +57,8 @@ pub struct ClientOptions {
     /// The age at which unstable data is committed in the background. By then the daemon has written it back
     /// by itself.
     pub commit_after: Duration,
-    /// How long to retry a request that the daemon defers, before returning the error to the caller.
+    /// How long to retry a request that the daemon defers, before returning the error to the caller. A mount
+    /// retries the release of a lock without a limit.
     pub patience: Duration,
     /// For a head session that serves a floating address. Once the address has moved, the owner refuses the
     /// session, and its requests wait until [`crate::VfsClient::abandon`].

@@ -118,6 +118,18 @@ impl Model {
         self.state().refused_ends = times;
     }
 
+    /// The next `times` lock requests and releases get `Delay`, and have no effect.
+    pub fn defer_locks(&self, times: u32) {
+        self.state().deferred_locks = times;
+    }
+
+    fn check_deferred_lock(&self) -> FsResult<()> {
+        let mut state = self.state();
+        let Some(left) = state.deferred_locks.checked_sub(1) else { return Ok(()) };
+        state.deferred_locks = left;
+        Err(FsError::Delay)
+    }
+
     async fn stalled(&self) {
         let stall = self.state().stall.take();
         if let Some(until) = stall {
@@ -524,6 +536,7 @@ impl Vfs for Model {
     }
 
     async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
+        self.check_deferred_lock()?;
         self.lock_or_wait(ctx, request).await
     }
 
@@ -532,6 +545,7 @@ impl Vfs for Model {
     }
 
     async fn release_owner(&self, _ctx: &Ctx, request: ReleaseOwner) -> FsResult<()> {
+        self.check_deferred_lock()?;
         self.state().release_owner(&request)
     }
 

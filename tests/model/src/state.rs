@@ -30,6 +30,8 @@ pub(crate) struct State {
     pub(crate) lost_replies: VecDeque<FsError>,
     /// Ends of clients that fail before the next one that does not.
     pub(crate) refused_ends: u32,
+    /// Lock requests and releases that are deferred before the next one that is not.
+    pub(crate) deferred_locks: u32,
     pub(crate) refused_commit: Option<FsError>,
     pub(crate) stall: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
@@ -49,6 +51,7 @@ impl State {
             replay: Replay::default(),
             lost_replies: VecDeque::new(),
             refused_ends: 0,
+            deferred_locks: 0,
             refused_commit: None,
             stall: None,
         };

@@ -60,6 +60,9 @@ impl Shared {
         // When the daemon first asked for a retry, and whether an earlier attempt may have taken effect.
         let (mut put_off, mut is_repeated) = (None, false);
         let mut pauses = Backoff::new();
+        // The mount has already forgotten a lock that it releases, so nothing would release it after a timeout.
+        let is_release =
+            matches!(request, Request::ReleaseOwner(_) | Request::Lock(Lock { kind: LockKind::Unlock, .. }));
         let effects = request.effects();
         let places = &effects.targets;
         // This comes first, so that a concurrent grant of a tree either sees the change or is released by it.
@@ -99,7 +102,8 @@ impl Shared {
             };
             match answer {
                 Ok((Err(FsError::Delay | FsError::Grace | FsError::Uncertain), _))
-                    if put_off.get_or_insert_with(Instant::now).elapsed() < self.options.patience =>
+                    if is_release
+                        || put_off.get_or_insert_with(Instant::now).elapsed() < self.options.patience =>
                 {
                     is_repeated = true
                 }

@@ -47,6 +47,28 @@ async fn lock_alone(daemon: &Daemon, vfs: &VfsClient, opened: &OpenReply, owner:
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deferred_release_is_repeated_beyond_the_timeout() {
+    let daemon = Daemon::start();
+    let options = ClientOptions { patience: Duration::ZERO, ..ClientOptions::new(1) };
+    let vfs = VfsClient::connect(daemon.address(), options).await.unwrap();
+    let opened = create(&vfs, daemon.model.root(), "f").await;
+    let (file, exclusive) = (opened.attr.file, lock(&opened, (1, 1), LockKind::Exclusive));
+    daemon.model.defer_locks(1);
+    assert_eq!(take(&vfs, exclusive.clone()).await, Err(FsError::Delay));
+    for is_unlock in [true, false] {
+        take(&vfs, exclusive.clone()).await.unwrap();
+        assert!(at_the_daemon(&daemon, file).await);
+        daemon.model.defer_locks(2);
+        if is_unlock {
+            take(&vfs, lock(&opened, (1, 1), LockKind::Unlock)).await.unwrap();
+        } else {
+            vfs.release_owner(&ctx_of(1), ReleaseOwner { file, owner: exclusive.owner }).await.unwrap();
+        }
+        assert!(!at_the_daemon(&daemon, file).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn others_meet_the_locks_that_a_mount_has_decided_on() {
     let daemon = Daemon::start();
     let (one, two) = (listening(&daemon, 1).await, listening(&daemon, 2).await);
