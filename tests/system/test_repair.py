@@ -94,6 +94,23 @@ class OneNode(Repair):
         daemon.plexus("drive", "remove", 4)
         self.check()
 
+    def test_a_start_that_reads_a_damaged_block_uses_the_other_store(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        # A start reads the records of all filesystems, and these fill most of the table.
+        names = [f"{number}".rjust(50, "x") for number in range(40)]
+        for name in names:
+            daemon.request("POST", "/v1/filesystems", {"name": name})
+        daemon.process.terminate()
+        daemon.process.wait()
+        table = max(daemon.data.glob("drive-0/map/shards.4/0.*/tables/*"), key=lambda it: it.stat().st_size)
+        damaged = bytearray(table.read_bytes())
+        damaged[len(damaged) // 2] ^= 0xFF
+        table.write_bytes(damaged)
+        daemon.start()
+        settled(daemon, lambda now: now["integrity"]["repaired"])
+        listed = daemon.plexus("filesystem", "list")
+        self.assertEqual([name for name in names if name not in listed], [])
+
     def lose_a_stripe(self, daemon):
         """Returns the places of its chunks."""
         self.put(daemon, 6)

@@ -8,6 +8,7 @@ mod frontend_start;
 mod local_mounts;
 mod node_start;
 mod owner;
+mod store_health;
 mod task;
 
 use crate::args::Options;

@@ -4,6 +4,7 @@
 //! where they are, as a crash would, so the next owner's recovery is that of a daemon restart.
 
 use super::frontend_start::{repair_settings, start_frontend};
+use super::store_health::StoreHealth;
 use super::task::Task;
 use super::{Context, STOP_TIMEOUT};
 use control::documents::Documents;
@@ -69,8 +70,8 @@ impl Serving {
     }
 }
 
-/// The task that serves each tenure of this node. It fails if a standalone node cannot begin its first tenure, or
-/// cannot store its buffered writes when it is stopped.
+/// The task that serves each tenure of this node. It fails if a standalone node cannot begin its first tenure on any
+/// store replica, or cannot store its buffered writes when it is stopped.
 pub(super) type Owner = Task<Result<(), String>>;
 
 pub(super) fn start(context: &Arc<Context>) -> Owner {
@@ -95,6 +96,7 @@ async fn run_group(context: Arc<Context>, group: OwnerId, mut stopped: Shutdown)
             () = stopped.fired() => return Ok(()),
             tenure = context.node.tenure(group) => tenure,
         };
+        let stores = StoreHealth::of(&context.node);
         let served = serve_on_own_runtime(&context, &tenure, stopped.clone()).await;
         let was_serving = group == OwnerId::FIRST && context.serving.send_replace(None).is_some();
         let has_served = was_serving || context.heads.borrow().is_some();
@@ -105,7 +107,13 @@ async fn run_group(context: Arc<Context>, group: OwnerId, mut stopped: Shutdown)
         }
         if let Err(error) = served {
             if context.node.is_standalone() && (!has_served || stopped.is_fired()) {
-                return Err(error.to_string());
+                // A read fails if it meets damage in a store, but the next attempt reads another replica.
+                let replaced = timeout(RETRY_PAUSE, stores.until_replaced(&context.node));
+                if stopped.is_fired() || replaced.await.is_err() {
+                    return Err(error.to_string());
+                }
+                tracing::warn!(%error, "starting again with another replica of the metadata store");
+                continue;
             }
             tracing::error!(%error, group = group.0, "cannot start as the owner; will retry");
             sleep(RETRY_PAUSE).await;
