@@ -129,18 +129,18 @@ pub struct Load {
 impl Load {
     /// For numbers that are published.
     pub const FULL: Load = Load {
-        sequential_bytes: 1024 * MIB,
+        sequential_bytes: 512 * MIB,
         synced_bytes: 64 * MIB,
-        small_bytes: 256 * MIB,
-        seconds: 10,
-        files_alone: 2000,
-        files_each: 1000,
-        repeat_seconds: 2.0,
-        tree_files: 1500,
-        samples: 4000,
+        small_bytes: 128 * MIB,
+        seconds: 5,
+        files_alone: 1000,
+        files_each: 500,
+        repeat_seconds: 1.0,
+        tree_files: 1000,
+        samples: 2000,
         large_files: 100_000,
-        dlio_samples: 4800,
-        dbench_seconds: 20,
+        dlio_samples: 3200,
+        dbench_seconds: 10,
     };
     /// For the pass that counts: what an operation costs does not need many of them.
     pub const COUNTED: Load = Load {
