@@ -19,6 +19,8 @@ use tempfile::TempDir;
 /// Output of a script beyond this is dropped.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 const LOOK: Duration = Duration::from_millis(10);
+/// The dynamic loader replaces `$LIB` with the distribution's directory for libraries.
+const LIBFAKETIME: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
 
 /// Why a script has no status.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +67,8 @@ pub struct Guest {
     tap: Option<String>,
     /// The sockets of this guest and of the one that it is wired to.
     cable: Option<[PathBuf; 2]>,
+    /// The guest's seconds in one real second, unless its clock is real.
+    clock_rate: Option<f64>,
 }
 
 /// What a script left.
@@ -102,6 +106,7 @@ impl Guest {
             network: true,
             tap: None,
             cable: None,
+            clock_rate: None,
         }
     }
 
@@ -160,6 +165,14 @@ impl Guest {
     #[must_use]
     pub fn cable(mut self, own: &Path, peer: &Path) -> Guest {
         self.cable = Some([own.to_owned(), peer.to_owned()]);
+        self
+    }
+
+    /// Slows down all clocks of the guest to `rate` seconds in a real second, so that the timeouts of its kernel
+    /// and programs suit an emulated processor. [`Guest::limit`] stays in real time. Only in QEMU.
+    #[must_use]
+    pub fn clock_rate(mut self, rate: f64) -> Guest {
+        self.clock_rate = Some(rate);
         self
     }
 
@@ -266,6 +279,10 @@ impl Guest {
             ))
             .arg("-virtfs")
             .arg(share(job, "job"));
+        if let Some(rate) = self.clock_rate {
+            command.env("LD_PRELOAD", LIBFAKETIME).env("FAKETIME", format!("+0 x{rate}"));
+            command.envs([("FAKETIME_DISABLE_SHM", "1"), ("NO_FAKE_STAT", "1")]);
+        }
         if let Some([own, peer]) = &self.cable {
             let (own, peer) = (own.display(), peer.display());
             let cable =

@@ -97,7 +97,8 @@ fn rdma_over_soft_roce() {
     let scratch = scratch.path();
     fs::copy(harness::repository().join("tests/system/harness.py"), scratch.join("harness.py")).unwrap();
     let guests = [("server", "client"), ("client", "server")].map(|(role, peer)| {
-        let guest = Guest::qemu().memory_mb(3072).limit(Duration::from_secs(1800));
+        // In real time, an emulated handshake can take longer than the second that RDMA gets.
+        let guest = Guest::qemu().memory_mb(3072).clock_rate(0.25).limit(Duration::from_secs(1800));
         let guest = guest.host(plexusd.parent().unwrap()).shared(scratch);
         let script = concat!("#!/usr/bin/python3 -B\n", include_str!("../../../system/soft_roce.py"));
         guest.cable(&scratch.join(role), &scratch.join(peer)).start(script, &[role]).unwrap()
