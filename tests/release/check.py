@@ -43,7 +43,7 @@ def still_holds(result: Result | None, since: str | None) -> bool:
 
 def execute(run: str) -> Result | None:
     """Returns `None` if the run lacks something that it needs."""
-    commit, log, build_times = tested_commit(), LOGS / f"{run}.log", LOGS / "build-times"
+    commit, log, build_times = tested_commit(), LOGS / f"{run}.log", LOGS / f"{run}.build-times"
     build_times.write_text("")
     environment, began = {**os.environ, "PLEXUS_BUILD_TIMES": str(build_times)}, time.monotonic()
     with log.open("w") as output:
@@ -90,8 +90,7 @@ def main() -> bool:
             print(f"passed on {results[run].commit[:8]}")
             continue
         if result := execute(run):
-            results[run] = result
-            record.store(results)
+            record.add(run, result)
         if not (result and result.passed):
             open_runs.append(run)
     print(f"release-check: {len(runs) - len(open_runs)} of {len(runs)} runs have passed", *open_runs, sep="\n    ")

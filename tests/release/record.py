@@ -1,5 +1,6 @@
 """The latest result of each long run, and the table of the status page that is generated from these results."""
 
+import fcntl
 import json
 import re
 import tomllib
@@ -46,6 +47,13 @@ def parts() -> dict[str, list[str]]:
 
 def load() -> dict[str, Result]:
     return {run: Result(**fields) for run, fields in json.loads(RESULTS.read_text()).items()}
+
+
+def add(run: str, result: Result) -> None:
+    """Keeps the results that other checks have added meanwhile."""
+    with PARTS.open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        store(load() | {run: result})
 
 
 def store(results: dict[str, Result]) -> None:
