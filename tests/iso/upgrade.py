@@ -1,7 +1,7 @@
 """upgrade.py ISO KEY [OLD]: installs by the questions, with their default answers, and upgrades without a root login.
 
-KEY has signed ISO. With OLD, an ISO from before release keys, that is installed and then upgraded by booting ISO.
-Without it, ISO is installed and then upgraded from the console.
+KEY has signed ISO. OLD, an unsigned ISO of the last release, is installed and then upgraded by booting ISO.
+Without OLD, ISO is installed and then upgraded from the console.
 """
 
 import os
@@ -51,7 +51,7 @@ def install(machine, iso):
 
 
 def boot(machine, console, slot, menu_keys=None):
-    """Starts the machine when it has stopped. `slot` must become the default; a release before 0.8 reports none."""
+    """Starts the machine when it has stopped. `slot` must become the default."""
     machine.wait()
     machine.start()
     if menu_keys:
@@ -64,9 +64,8 @@ def boot(machine, console, slot, menu_keys=None):
     def confirmed():
         return [it["name"] for it in console.ok("GET", "/v1/system")["slots"] if it["running"] and it["next_boot"]]
 
-    if slot:
-        assert until("the confirmation", confirmed) == [slot]
-        assert console.ok("GET", "/v1/system")["release_keys"] == [fingerprint(KEY)]
+    assert until("the confirmation", confirmed) == [slot]
+    assert console.ok("GET", "/v1/system")["release_keys"] == [fingerprint(KEY)]
 
 
 def power_off(machine):
@@ -111,7 +110,7 @@ def from_an_old_release(machine):
     assert before["version"] == after["version"] < after["newest_version"], after
 
     roll_back(console)
-    boot(machine, console, None)
+    boot(machine, console, "a")
     assert console.ok("GET", "/v1/upgrade") == before
     power_off(machine)
 
