@@ -3,7 +3,7 @@
 //! The stream has no task. A read or write that cannot proceed reaps completions and connection events, and
 //! then waits for the descriptors of both. Either descriptor wakes the reader and the writer.
 
-use crate::abi::{EVENT_DISCONNECTED, EVENT_ESTABLISHED};
+use crate::abi::{EVENT_DISCONNECTED, EVENT_ESTABLISHED, EVENT_REJECTED};
 use crate::credits::{Credits, HEADER_BYTES, Kind};
 use crate::manager::poll_event;
 use crate::queue_pair::{QueuePair, Received};
@@ -105,7 +105,8 @@ impl Stream {
         while let Poll::Ready(event) = poll_event(&mut self.queue_pair.id, &mut cx)? {
             match event.kind {
                 EVENT_ESTABLISHED => {}
-                EVENT_DISCONNECTED => {
+                // A peer that closes before the connection manager's last message has arrived sends a rejection.
+                EVENT_DISCONNECTED | EVENT_REJECTED => {
                     // The peer's last messages precede the work requests that the disconnection has flushed.
                     let error = self.reap().err().filter(|error| error.kind() == ErrorKind::InvalidData);
                     self.close(error);
