@@ -100,6 +100,7 @@ impl ClusterHandler {
     /// gives neither a stale answer nor an error: its clients resend to the next owner.
     #[must_use]
     pub fn new(vfs: Arc<Coherent>, options: ServeOptions, has_lease: HasLease) -> ClusterHandler {
+        let has_lease = vfs.page_caches.watch_lease(has_lease);
         let lease = Arc::new(LeaseGate { has_lease, has_ended: AtomicBool::new(false) });
         let mounts = Service::new(vfs.clone(), options.clone());
         let heads = Heads::new(vfs, options, mounts.clone(), lease.clone());

@@ -340,7 +340,7 @@ impl Handler<Call, Answer> for Service {
             Call::Hello { client, mounted, listens } => {
                 let hello = self.hello(peer, client, mounted);
                 if listens {
-                    self.vfs.page_caches.remove_mount(client);
+                    self.vfs.page_caches.reconnected(client);
                     Box::pin(self.vfs.subscribers().reconnected(client, process_of(peer))).await;
                 }
                 hello

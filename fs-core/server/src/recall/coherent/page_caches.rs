@@ -5,14 +5,20 @@
 //! acknowledges the change when they have dropped the range. Notifying afterwards leaves no race: a page is either
 //! dropped, or was read after the change.
 
-use super::{Coherent, TERM};
-use futures_util::FutureExt;
+mod notification;
+
+use super::{Coherent, NOBODY};
+use crate::sessions::cluster::HasLease;
+use env::awake;
 use futures_util::future::join_all;
 use locking::Need;
+use notification::Notification;
 use parking_lot::Mutex;
 use rpc::callback::Callback;
-use std::collections::{HashMap, HashSet};
-use std::pin::pin;
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use tokio::time::Instant;
 use types::{ByteRange, FileId, FsError};
 use vfs::{ClientId, Ctx, FsResult};
 
@@ -28,8 +34,19 @@ pub(crate) struct PageCaches(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     /// The mounts that can decode [`Callback::Changed`].
-    mounts: HashSet<ClientId>,
+    mounts: HashMap<ClientId, Registration>,
     states: HashMap<(FileId, ClientId), State>,
+    /// Tells whether this owner has its leader lease.
+    has_lease: Option<Weak<dyn Fn() -> bool + Send + Sync>>,
+    /// When a call or a notification last found this owner without its leader lease.
+    isolated_at: Arc<Mutex<Option<Instant>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Registration {
+    Current,
+    /// The mount has had a new connection since this time, and has yet to register on it.
+    Pending(Instant),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,20 +61,44 @@ enum State {
 
 impl PageCaches {
     pub(crate) fn add_mount(&self, client: ClientId) {
-        self.0.lock().mounts.insert(client);
+        self.0.lock().mounts.insert(client, Registration::Current);
     }
 
-    /// Call when a mount ends or reconnects. It then registers again, unless it has come through a relay of release
-    /// 0.12, and revalidates its open files by itself.
+    /// Returns a `has_lease` that also records each lapse of the leader lease, for as long as the caller keeps it.
+    pub(crate) fn watch_lease(&self, has_lease: HasLease) -> HasLease {
+        let mut table = self.0.lock();
+        let isolated_at = table.isolated_at.clone();
+        let watched: HasLease = Arc::new(move || {
+            let is_held = has_lease();
+            if !is_held {
+                *isolated_at.lock() = Some(awake::now());
+            }
+            is_held
+        });
+        table.has_lease = Some(Arc::downgrade(&watched));
+        watched
+    }
+
+    /// Call when a mount reconnects. It then registers again, unless it has come through a relay of release 0.12, and
+    /// revalidates its open files by itself.
+    pub(crate) fn reconnected(&self, client: ClientId) {
+        let mut table = self.0.lock();
+        if let Some(registration) = table.mounts.get_mut(&client) {
+            *registration = Registration::Pending(awake::now());
+            table.states.retain(|(_, holder), _| *holder != client);
+        }
+    }
+
+    /// Call when a mount ends.
     pub(crate) fn remove_mount(&self, client: ClientId) {
         let mut table = self.0.lock();
-        if table.mounts.remove(&client) {
+        if table.mounts.remove(&client).is_some() {
             table.states.retain(|(_, holder), _| *holder != client);
         }
     }
 
     fn is_mount(&self, client: ClientId) -> bool {
-        self.0.lock().mounts.contains(&client)
+        self.0.lock().mounts.contains_key(&client)
     }
 
     /// Call before `client` reads or opens `file`.
@@ -96,7 +137,7 @@ pub(super) fn subscribers(this: &Coherent, client: ClientId, file: FileId) -> Ve
     let mut readers = this.inner.readers_elsewhere(file, client);
     if !readers.is_empty() {
         let table = this.page_caches.0.lock();
-        readers.retain(|reader| table.mounts.contains(reader));
+        readers.retain(|reader| table.mounts.contains_key(reader));
         readers.sort_unstable();
         readers.dedup();
     }
@@ -148,19 +189,12 @@ pub(super) async fn unless_failed<T>(
 }
 
 async fn notify(this: &Coherent, client: ClientId, file: FileId, range: ByteRange) {
-    let timeout = TERM.saturating_sub(this.listeners.silent_for(client));
-    // This fails at once for a mount without a connection, which revalidates when it returns.
-    let mut answer = pin!(this.listeners.ask(client, |question| {
-        this.page_caches.note_callback((file, client), question);
-        Callback::Changed { file, range, question }
-    }));
-    if env::awake::timeout_at(env::awake::now() + timeout, &mut answer).await.is_err() {
-        // Under this lock, an answer has either been delivered or will find the state.
-        let mut table = this.page_caches.0.lock();
-        if answer.now_or_never().is_none() {
-            table.states.insert((file, client), State::Overdue);
-        }
-    }
+    // When the owner shuts down, the mounts revalidate at its successor.
+    let may_return =
+        || !this.closed.load(Ordering::Acquire) && subscribers(this, NOBODY, file).contains(&client);
+    Notification { caches: &this.page_caches, listeners: &this.listeners, client, file, range }
+        .deliver(may_return)
+        .await;
 }
 
 /// Handles the answer to a [`Callback::Changed`].
