@@ -34,7 +34,7 @@ class Machine:
     def start(self, uefi=False, iso=None, answers=None):
         forwards = "".join(f",hostfwd=tcp:127.0.0.1:{host}-:{guest}" for guest, host in self.ports.items())
         command = ["qemu-system-x86_64", "-M", "q35", "-accel", "tcg,tb-size=512", "-m", "3072", "-no-reboot"]
-        command += ["-cpu", "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt", "-display", "none", "-nodefaults", "-vga", "std"]
+        command += ["-cpu", "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq", "-display", "none", "-nodefaults", "-vga", "std"]
         command += ["-serial", "stdio", "-device", "virtio-rng-pci", "-device", "virtio-scsi-pci"]
         command += ["-netdev", f"user,id=n,restrict=on,ipv6=off{forwards}", "-device", "virtio-net-pci,netdev=n,romfile="]
         command += ["-bios", "/usr/share/ovmf/OVMF.fd"] if uefi else []
