@@ -27,7 +27,7 @@ test-full:
 	@tests/scripts/test-full "$(PART)"
 
 release-check:
-	@python3 -uB tests/release/check.py $(if $(SINCE),--since $(SINCE)) $(PART)
+	@python3 -uB tests/release/check.py $(if $(SINCE),--since $(SINCE)) $(if $(JOBS),--jobs $(JOBS)) $(PART)
 
 soak:
 	@$(if $(PROGRAMS),PLEXUS_PROGRAMS="$(PROGRAMS)") tests/scripts/soak $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(SOAK)

@@ -2,23 +2,26 @@
 # The functions of the long runs, which source this file in the repository's root. All runs test the same optimised
 # programs with the test programs of `make test`, so two builds serve most of them.
 
+lock=$PWD/target/long-run.lock
+
 # unavailable REASON: ends a run that lacks something which it cannot install. The release check records "not run".
 unavailable() {
   echo "not run: $*" >&2
   exit 77
 }
 
-# building COMMAND...: runs a command whose time the release check leaves out of the run's duration.
+# building COMMAND...: runs a command whose time the release check leaves out of the run's duration. Runs that overlap
+# take turns, because they install into the same places.
 building() {
   began=$(date +%s)
-  "$@" || return
+  mkdir -p "${lock%/*}"
+  (flock 9 && "$@" 9>&-) 9>"$lock" || return
   [ -z "${PLEXUS_BUILD_TIMES:-}" ] || echo $(($(date +%s) - began)) >>"$PLEXUS_BUILD_TIMES"
 }
 
-# Builds the tests, and the optimised programs unless PLEXUS_PROGRAMS names a directory with programs.
+# Builds the optimised programs, unless PLEXUS_PROGRAMS names a directory with programs.
 build_programs() {
   building packaging/build-console
-  building tests/scripts/build-tests
   if [ -z "${PLEXUS_PROGRAMS:-}" ]; then
     building cargo build --locked --release -p plexusd -p plexus -p plexus-csi -p plexus-client -p harness
     PLEXUS_PROGRAMS=${CARGO_TARGET_DIR:-target}/release
@@ -32,6 +35,7 @@ harness() {
   if [ -x "$PLEXUS_PROGRAMS/harness" ]; then
     "$PLEXUS_PROGRAMS/harness" "$@"
   else
+    building tests/scripts/build-tests
     "${CARGO_TARGET_DIR:-target}/debug/harness" "$@"
   fi
 }
@@ -48,11 +52,12 @@ cargo_test() (
 
 # workspace_tests ARGUMENT...: like cargo_test, with the build of `make test`.
 workspace_tests() (
+  building tests/scripts/build-tests
   RUSTC_WORKSPACE_WRAPPER="$PWD/tests/scripts/compile-and-lint" cargo_test --workspace "$@"
 )
 
 # e2e_tests FILTER...: runs the ignored tests of tests/e2e that match.
 e2e_tests() { workspace_tests --test e2e -- --ignored --nocapture "$@"; }
 
-# system_tests RUN: runs the tests of tests/system that are marked for a long run.
-system_tests() { workspace_tests --test system -- --long "$1"; }
+# system_tests RUN [OPTION...]: runs the tests of tests/system that are marked for a long run.
+system_tests() { harness system --long "$@"; }

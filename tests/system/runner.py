@@ -2,7 +2,7 @@
 
 An entry is a class, named `tier::Policies` for `Policies` in test_tier.py. A method with a mark of its own is an
 entry of its own. Entries with a mark are ignored unless they are asked for. Each entry runs in its own process, because
-some enter namespaces.
+some enter namespaces. Most entries mostly wait, so one more runs at a time than there are processors.
 
     cargo test -p system -- tier::                the entries of test_tier.py that are in `make test`
     cargo test -p system -- --ignored tier::      its other entries
@@ -11,9 +11,13 @@ some enter namespaces.
 
 import argparse
 import importlib
+import os
 import subprocess
 import sys
+import tempfile
+import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -92,25 +96,34 @@ def run_here(tests):
     return result.wasSuccessful() and result.testsRun > 0 and not result.skipped
 
 
-def run_in_child(tests):
-    return subprocess.run([sys.executable, "-B", __file__, RUN, *tests], check=False).returncode == 0
+def run_in_child(entry):
+    """Prints the output in one piece at the end. A pipe would stay open as long as any daemon that the tests leave."""
+    command, began = [sys.executable, "-B", __file__, RUN, *entry.tests], time.monotonic()
+    with tempfile.TemporaryFile("w+", errors="replace") as output:
+        status = subprocess.call(command, stdout=output, stderr=output)
+        output.seek(0)
+        summary = f"test {entry.name} ... {'FAILED' if status else 'ok'} ({time.monotonic() - began:.0f} s)"
+        print(f"{output.read()}{summary}\n", end="", flush=True)
+    return status == 0
 
 
 def run(entries, options):
-    # nextest names one entry exactly, and then only the module of that entry has been imported.
-    passes = run_here if options.exact and len(options.filters) == 1 else run_in_child
-    passed, failed, ignored = [], [], []
-    for entry in entries:
+    def is_skipped(entry):
         is_asked_for = options.ignored or options.include_ignored or (options.long and not entry.unavailable)
-        if entry.ignored and not is_asked_for:
-            outcome, text = ignored, f"ignored, {entry.unavailable or f'run by the long run {entry.long_run}'}"
-        elif passes(entry.tests):
-            outcome, text = passed, "ok"
-        else:
-            outcome, text = failed, "FAILED"
-        outcome.append(entry.name)
-        print(f"test {entry.name} ... {text}", flush=True)
-    print(f"\ntest result: {len(passed)} passed; {len(failed)} failed; {len(ignored)} ignored", *failed, sep="\n    ")
+        return entry.ignored and not is_asked_for
+
+    ignored = [entry for entry in entries if is_skipped(entry)]
+    chosen = [entry for entry in entries if not is_skipped(entry)]
+    for entry in ignored:
+        print(f"test {entry.name} ... ignored, {entry.unavailable or f'run by the long run {entry.long_run}'}", flush=True)
+    # nextest names one entry exactly, and then only the module of that entry has been imported.
+    if options.exact and len(options.filters) == 1:
+        passes = [run_here(entry.tests) for entry in chosen]
+    else:
+        with ThreadPoolExecutor(options.test_threads) as pool:
+            passes = list(pool.map(run_in_child, chosen))
+    failed = [entry.name for entry, has_passed in zip(chosen, passes, strict=True) if not has_passed]
+    print(f"\ntest result: {sum(passes)} passed; {len(failed)} failed; {len(ignored)} ignored", *failed, sep="\n    ")
     return not failed
 
 
@@ -123,8 +136,9 @@ def main():
     parser.add_argument("--skip", action="append", default=[])
     for flag in ["--list", "--exact", "--ignored", "--include-ignored"]:
         parser.add_argument(flag, action="store_true")
-    # Such as --nocapture: output is never captured, and entries run one at a time.
-    for option in ["--format", "--test-threads", "--color"]:
+    parser.add_argument("--test-threads", type=int, default=len(os.sched_getaffinity(0)) + 1, metavar="COUNT")
+    # These have no effect: the output is always shown.
+    for option in ["--format", "--color"]:
         parser.add_argument(option, help=argparse.SUPPRESS)
     for flag in ["--nocapture", "--no-capture", "--show-output", "--quiet", "--bench"]:
         parser.add_argument(flag, action="store_true", help=argparse.SUPPRESS)
@@ -133,8 +147,8 @@ def main():
     if options.list:
         print("".join(f"{entry.name}: test\n" for entry in entries), end="")
         return True
-    if options.long and not entries:
-        parser.error(f"no test is marked for the long run {options.long}")
+    if options.long and all(entry.unavailable for entry in entries):
+        parser.error(f"no test that can run here is marked for the long run {options.long}")
     return run(entries, options)
 
 

@@ -9,6 +9,7 @@ import runner
 from harness import GUEST, REPOSITORY
 
 sys.path.append(str(REPOSITORY / "tests/release"))
+import check
 import record
 
 PARTS_MAX = 20
@@ -45,7 +46,7 @@ finally:
 class Tooling(unittest.TestCase):
     def test_each_long_run_that_a_mark_names_runs_its_tests(self):
         for name in {entry.long_run for entry in runner.discover()} - {None}:
-            selects = rf"(system_tests {name}|marked-tests.py {name}\))\n"
+            selects = rf"(system_tests {name}|marked-tests.py {name}\))[ \n]"
             self.assertRegex((REPOSITORY / "tests/long" / name).read_text(), selects)
 
     def test_each_long_run_is_in_one_part_of_the_release_check(self):
@@ -66,6 +67,17 @@ class Tooling(unittest.TestCase):
             ({"a": good, "b": good}, "passes"),
         ]:
             self.assertEqual(record.outcome(["a", "b"], results), outcome)
+
+    def test_runs_overlap_unless_they_share_a_part_or_need_the_machine(self):
+        waiting = ["soak", "tier", "pnfs"]
+        for running, expected in [
+            ([], "soak"),
+            (["kills"], "tier"),
+            (["clones"], "pnfs"),
+            (["rdma"], None),
+            (["kills", "api"], None),
+        ]:
+            self.assertEqual(check.next_run(waiting, running, jobs=2), expected, running)
 
     def test_the_summaries_of_all_runners_are_counted(self):
         result = record.Result(False, "c", 1)

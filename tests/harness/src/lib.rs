@@ -31,6 +31,7 @@ pub mod s3_listing;
 pub mod s3_request;
 mod s3_tests;
 mod steady;
+mod system;
 mod target;
 mod workload;
 
@@ -57,4 +58,5 @@ pub use programs::{
 pub use pynfs::{Known, Pynfs, PynfsError, PynfsReport};
 pub use s3_tests::{S3Tests, S3TestsError, S3TestsReport};
 pub use steady::{Steady, Task, counted};
+pub use system::run_system_tests;
 pub use workload::{Workload, WorkloadError, verify};

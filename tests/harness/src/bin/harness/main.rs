@@ -17,6 +17,7 @@ mod pynfs;
 mod reserve;
 mod s3_tests;
 mod steady_work;
+mod system;
 
 use clap::Parser;
 use std::process::ExitCode;
@@ -32,6 +33,7 @@ enum Tool {
     PowerCuts(power_cuts::Arguments),
     Pynfs(pynfs::Arguments),
     S3Tests(s3_tests::Arguments),
+    System(system::Arguments),
 
     // The workers.
     CoherenceWorker(coherence_worker::Arguments),
@@ -51,6 +53,7 @@ fn main() -> ExitCode {
         Tool::PowerCuts(arguments) => power_cuts::main(arguments),
         Tool::Pynfs(arguments) => pynfs::main(arguments),
         Tool::S3Tests(arguments) => s3_tests::main(arguments),
+        Tool::System(arguments) => system::main(arguments),
         Tool::CoherenceWorker(arguments) => coherence_worker::main(arguments),
         Tool::CutWorkload(arguments) => cut_workload::main(arguments),
         Tool::DoorsWorker(arguments) => doors_worker::main(arguments),
