@@ -264,7 +264,7 @@ class Together(TierCase):
         self.assertGreater(os.statvfs(top).f_blocks * 4096, 1 << 40)
         fsx = None
         if "FSX" in os.environ:
-            command = [os.environ["FSX"], "-q", "-N", os.environ["FSX_OPERATIONS"], "-l", str(4 * MIB)]
+            command = [os.environ["FSX"], "-q", "-N", os.environ.get("FSX_OPERATIONS", "5000"), "-l", str(4 * MIB)]
             command += os.environ.get("FSX_OPTIONS", "").split()
             fsx = self.enterContext(subprocess.Popen([*command, "-P", self.scratch, top / "fsx"]))
             self.addCleanup(fsx.kill)
