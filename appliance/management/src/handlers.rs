@@ -134,7 +134,7 @@ impl ManagementHandler for Front {
     }
 
     async fn removals(&self) -> Result<admin::Removals, ControlError> {
-        Ok(admin::Removals { removals: self.daemon.status().await?.removing })
+        Ok(admin::Removals { removals: self.removals_of_present_tenants().await? })
     }
 
     async fn tenant(&self) -> Result<admin::TenantReport, ControlError> {

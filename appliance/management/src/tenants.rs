@@ -67,6 +67,19 @@ impl Front {
         Ok(all)
     }
 
+    /// The removals in progress, without those of an earlier tenant whose name another has taken.
+    pub(super) async fn removals_of_present_tenants(&self) -> Result<Vec<Removal>, ControlError> {
+        let mut removals = self.daemon.status().await?.removing;
+        let filesystems = self.daemon.filesystems().await?.filesystems;
+        // The numbers of filesystems only grow, and a tenant keeps its first filesystem.
+        removals.retain(|removal| {
+            let tenant = tenant::of(&removal.name);
+            tenant == DEFAULT
+                || filesystems.iter().any(|it| tenant::of(&it.name) == tenant && it.id < removal.id)
+        });
+        Ok(removals)
+    }
+
     async fn check_addresses(&self, addresses: &[String]) -> Result<(), ControlError> {
         for text in addresses {
             let ip = row::parse_ip(text)?;
