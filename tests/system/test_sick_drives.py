@@ -52,7 +52,6 @@ class Full(SickDrives):
         self.assertEqual(health(daemon), "degraded")
 
 
-@long_run("alerts")
 class Frozen(SickDrives):
     """Each drive is frozen and then filled under load. A freeze blocks all writes, but no read."""
 
@@ -90,17 +89,22 @@ class Frozen(SickDrives):
         wait_for("the second withdrawal", lambda: has_fault("is full") and failures_left() == 0)
         self.load(daemon, "full")
 
+    @long_run("alerts")
     def test_the_first_of_three_drives(self):
         self.check(3, "2+1", 0)
 
+    @long_run("alerts")
     def test_the_second_of_three_drives(self):
         self.check(3, "2+1", 1)
 
+    @long_run("alerts")
     def test_the_third_of_three_drives(self):
         self.check(3, "2+1", 2)
 
+    @long_run("alerts")
     def test_the_first_drive_of_a_mirror(self):
         self.check(2, "1+1", 0)
 
+    @long_run("alerts")
     def test_the_second_drive_of_a_mirror(self):
         self.check(2, "1+1", 1)
