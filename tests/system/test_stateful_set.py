@@ -26,7 +26,7 @@ class Pods(Case):
         self.addCleanup(lambda: self.kill(*self.pods))
         (self.scratch / "hosts").touch()
         subprocess.run(["mount", "--bind", self.scratch / "hosts", "/etc/hosts"], check=True)
-        self.addCleanup(subprocess.run, ["umount", "/etc/hosts"], check=True)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", "/etc/hosts"], check=True)
         self.create_secret()
 
     def create_secret(self) -> None:
