@@ -173,9 +173,10 @@ class Controller(Server):
         self.tool("group", "addunixattrs", "Domain Users", "6000")
 
     def start(self):
-        services = "--option=server services=rpc,ldap,cldap,kdc,dns"
+        # Provisioning makes the server its own DNS forwarder, so a query for an outside name would circle until it times out.
+        options = ["--option=server services=rpc,ldap,cldap,kdc,dns", "--option=dns forwarder="]
         # It ends when its standard input is closed, so it cannot outlive the test.
-        self.launch(["samba", "-i", "-M", "single", "-s", self.conf, services], [53, 88, 135, 389, 636])
+        self.launch(["samba", "-i", "-M", "single", "-s", self.conf, *options], [53, 88, 135, 389, 636])
 
     def tool(self, *arguments):
         return run("samba-tool", *arguments, "-s", self.conf)
