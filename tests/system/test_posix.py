@@ -13,7 +13,6 @@ from harness import Case, Owners, long_run
 FSX_DIRECTORIES = 4
 
 
-@long_run("posix")
 class Suites(Case):
     def check(self, daemon):
         # pjdfstest runs as other users too.
@@ -33,9 +32,11 @@ class Suites(Case):
         self.assertEqual([run.wait() for run in runs], [0] * FSX_DIRECTORIES)
         daemon.plexus("fsck")
 
+    @long_run("posix")
     def test_one_node(self):
         self.check(self.daemon(size="2G"))
 
+    @long_run("posix")
     def test_three_nodes(self):
         cluster = Owners(self.scratch / "node", "", "1G")
         self.addCleanup(cluster.kill)
