@@ -51,7 +51,11 @@ fn the_daemon_registers_with_a_running_rpcbind() {
             self.0.kill().and_then(|()| self.0.wait()).unwrap();
         }
     }
-    shell("mkdir /run/rpcbind");
+    // The unpacked program lacks the user that its package would create.
+    shell(
+        "mkdir /run/rpcbind && cp /etc/passwd /run && echo _rpc:x:65534:65534::/:/bin/false >>/run/passwd
+        mount --bind /run/passwd /etc/passwd",
+    );
     let _rpcbind = Rpcbind(command("rpcbind").arg("-f").spawn().unwrap());
     shell("timeout 60 sh -c 'until rpcinfo -p 127.0.0.1; do sleep 0.1; done'");
     // A killed daemon leaves its entries, here with another port.
