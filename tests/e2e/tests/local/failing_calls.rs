@@ -116,19 +116,24 @@ fn a_call_on_the_log_that_fails_loses_nothing() {
     Killed::new("").fail_each(1, |path| path.extension().is_some_and(|it| it == "raftlog"));
 }
 
+/// Other drives are like the first, and the maps of other shards are like the map of shard 0.
+fn is_first(path: &Path) -> bool {
+    let parts: Vec<_> = path.iter().map(|part| part.to_str().unwrap()).collect();
+    match parts[..] {
+        ["drive-0", "map", _, copy, ..] => copy.starts_with("0."),
+        [top, ..] => top == "drive-0" || !top.starts_with("drive-"),
+        [] => true,
+    }
+}
+
 #[test]
 #[ignore = "minutes: run by the long run failing-calls"]
-fn no_call_that_fails_loses_anything() {
-    // Other drives are as the first, and the maps of other shards as that of shard 0.
-    let is_first = |path: &Path| {
-        let parts: Vec<_> = path.iter().map(|part| part.to_str().unwrap()).collect();
-        match parts[..] {
-            ["drive-0", "map", _, copy, ..] => copy.starts_with("0."),
-            [top, ..] => top == "drive-0" || !top.starts_with("drive-"),
-            [] => true,
-        }
-    };
-    for flags in ["", "--drives 4 --protection 2+1"] {
-        Killed::new(flags).fail_each(4, is_first);
-    }
+fn no_call_that_fails_loses_anything_on_one_drive() {
+    Killed::new("").fail_each(4, is_first);
+}
+
+#[test]
+#[ignore = "minutes: run by the long run failing-calls"]
+fn no_call_that_fails_loses_anything_with_parity() {
+    Killed::new("--drives 4 --protection 2+1").fail_each(4, is_first);
 }
