@@ -56,6 +56,14 @@ workspace_tests() (
   RUSTC_WORKSPACE_WRAPPER="$PWD/tests/scripts/compile-and-lint" cargo_test --workspace "$@"
 )
 
+# simulations TARGET FILTER...: runs the ignored tests that match, optimised. TARGET is --lib or --test=NAME. The
+# choice of packages is always the same, so that one build serves all runs.
+simulations() (
+  target=$1
+  shift
+  cargo_test --release -p sim -p drive -p metadata "$target" -- --ignored --nocapture "$@"
+)
+
 # e2e_tests FILTER...: runs the ignored tests of tests/e2e that match.
 e2e_tests() { workspace_tests --test e2e -- --ignored --nocapture "$@"; }
 
