@@ -48,6 +48,7 @@ class Mount:
     def __init__(self, endpoint: Endpoint) -> None:
         node = Path(endpoint.address).parent
         self.unsynced = contextlib.ExitStack()
+        self.readers: dict[str, int] = {}
         self.root = Path(tempfile.mkdtemp(prefix="mount-", dir=node.parents[1]))
         command = [harness.PROGRAMS / "plexus", "--data", endpoint.address, "mount", endpoint.name, self.root]
         command += ["-o", "write_behind"] if endpoint.protocol == "write-behind" else []
@@ -62,6 +63,9 @@ class Mount:
     def close(self) -> None:
         with contextlib.suppress(OSError):
             self.unsynced.close()
+        for descriptor in self.readers.values():
+            with contextlib.suppress(OSError):
+                os.close(descriptor)
         subprocess.run(["umount", "--no-canonicalize", "--lazy", self.root], check=False)
         self.process.communicate()
 
@@ -81,6 +85,16 @@ class Mount:
 
     def read(self, path: str) -> bytes:
         return (self.root / path).read_bytes()
+
+    def read_page_cache(self, path: str) -> bytes:
+        """Uses sendfile(2), which trusts the size that the kernel knows. The file stays open until the client is closed."""
+        if path not in self.readers:
+            self.readers[path] = os.open(self.root / path, os.O_RDONLY)
+        with open(os.memfd_create("copy"), "rb", buffering=0) as copy:
+            while os.sendfile(copy.fileno(), self.readers[path], copy.tell(), 1 << 20):
+                pass
+            copy.seek(0)
+            return copy.read()
 
     def create(self, path: str, data: bytes) -> None:
         with self.synced(path, "wb") as file:

@@ -1,12 +1,14 @@
-"""Clients that have lost their locks, their export or their unsynced data, and come back too late."""
+"""Clients whose locks, export, cached pages or unsynced data are out of date."""
 
 import contextlib
 import itertools
 import os
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from .. import faults
 from ..clients import Endpoint, Session
@@ -35,6 +37,51 @@ def shared_file(step: Step) -> Iterator[tuple[str, str, str]]:
     for export in exports:
         step.site.remove("export_remove", path=f"/{export}")
     step.site.remove("file_delete", path=f"default/{name}")
+
+
+def two_mounts(step: Step) -> list[Callable[..., Any]]:
+    """Mounts of a filesystem outside the model. Each takes the name and the arguments of a method of `Mount`."""
+    nodes = step.site.nodes
+    return [
+        partial(step.world.agents[it].call, Endpoint(it, "default", "root", str(node.data)))
+        for it, node in [("fuse", nodes[step.pick("node", range(len(nodes)))]), ("write-behind", nodes[0])]
+    ]
+
+
+@action(None, weight=0.6)
+def append_under_open_reader(step: Step) -> None:
+    """A mount appends while a node is cut off. Another mount's page cache must show each acknowledged append."""
+    site, path, content = step.site, step.name("growing"), b"start"
+    require(site.is_cluster and "cut" in step.world.features)
+    reader, writer = two_mounts(step)
+    require(draws := step.parts("cuts", 1, 1))
+    cut, seconds = faults.cut(step.world, site, step.volume, draws[0]), step.pick("seconds", [1, 2, 4])
+    retry("a new file", partial(writer, "create", path, content))
+    retry("the first read", partial(reader, "read_page_cache", path))
+    step.launch(may_fail=True)
+    has_ended = threading.Event()
+
+    def strike() -> None:
+        try:
+            with cut:
+                time.sleep(seconds)
+            # The mounts reconnect and the shards move in this time.
+            time.sleep(2)
+        finally:
+            has_ended.set()
+
+    step.in_background(strike)
+    while not has_ended.wait(0.02):
+        piece = b"%09d\n" % len(content) * 300
+        retry("an append", partial(writer, "write", path, len(content), piece))
+        content += piece
+        seen = retry("a read", partial(reader, "read_page_cache", path))
+        check(seen == content, f"a page cache has missed an append: {len(seen)} bytes of {len(content)}")
+    for mount in reader, writer:
+        mount("close")
+    step.join()
+    site.wait_until_healthy()
+    site.remove("file_delete", path=f"default/{path}")
 
 
 @action(None, weight=0.6)
@@ -75,11 +122,7 @@ def reclaim_revoked_lock(step: Step) -> None:
 def abandon_lock_wait(step: Step) -> None:
     """A mount's program gives up its wait for a lock, and the holder closes the file. Another mount must get the lock."""
     site, name, attempts = step.site, step.name("locked"), itertools.count()
-    node = site.nodes[step.pick("node", range(len(site.nodes)))]
-    here, there = (
-        partial(step.world.agents[it].call, Endpoint(it, "default", "root", str(data)))
-        for it, data in [("fuse", node.data), ("write-behind", site.nodes[0].data)]
-    )
+    here, there = two_mounts(step)
 
     def interrupt() -> str:
         path = f"{name}-{next(attempts)}"
