@@ -43,6 +43,10 @@ impl Clients {
                 && let Some(minor0) = &mut state.minor0
             {
                 minor0.confirms = [confirm, minor0.confirms[0]];
+                // This renews no lease (RFC 7530 section 9.5), so a conflict may still end the client. But its
+                // courtesy time begins again, or the id could expire before the client has had time to use it.
+                state.renewed =
+                    state.renewed.max(now.checked_sub(self.bounds.lease).unwrap_or(state.renewed));
                 drop(state);
                 if let Some(unconfirmed) = records.unconfirmed {
                     table.end(unconfirmed, ended);
@@ -81,7 +85,12 @@ impl Clients {
         Ok(Arc::clone(client))
     }
 
-    fn confirm_minor_0(&self, client: &Arc<Client>, now: Instant, ended: &mut Ended) -> Result<(), Status> {
+    pub(super) fn confirm_minor_0(
+        &self,
+        client: &Arc<Client>,
+        now: Instant,
+        ended: &mut Ended,
+    ) -> Result<(), Status> {
         let mut table = self.table();
         let mut state = client.state();
         if state.ended {

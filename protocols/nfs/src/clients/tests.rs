@@ -67,6 +67,21 @@ fn now() -> Instant {
 }
 
 #[test]
+fn a_silent_client_that_sets_its_id_again_expires_only_for_a_conflict() {
+    let (clients, start, mut ended) = (clients(), now(), Ended::new());
+    let (lease, second) = (clients.bounds.lease, Duration::from_secs(1));
+    let set = |time| clients.setclientid(&owner(b"a", 1), Some(0), time, &mut Ended::new()).unwrap().clientid;
+    let id = set(start);
+    clients.confirm_minor_0(&clients.client(id).unwrap(), start, &mut ended).unwrap();
+    let courtesy_end = start + 2 * lease;
+    assert_eq!(set(courtesy_end), id);
+    clients.expire(courtesy_end + second, 2 * lease, None, &mut ended);
+    assert!(ended.is_empty());
+    clients.expire(courtesy_end + second, lease, None, &mut ended);
+    assert_eq!(ended.len(), 1);
+}
+
+#[test]
 fn a_client_that_restarts_loses_its_state_when_it_confirms() {
     let clients = clients();
     let mut ended = Ended::new();
