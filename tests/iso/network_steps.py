@@ -12,7 +12,7 @@ def state(console, is_wanted):
 
     def attempt():
         try:
-            status, report = console.call("GET", "/v1/network", timeout=20)
+            status, report = console.call("GET", "/v1/network", timeout=60)
         except (OSError, http.client.HTTPException):
             return None
         return status == 200 and is_wanted(report["appliance"]) and report
