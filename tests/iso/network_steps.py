@@ -79,5 +79,5 @@ def check_after_boot(machine, console):
     """The bond has stayed, and the unconfirmed change has not. Then the local screen returns to DHCP."""
     report = state(console, lambda it: not it["trial"] and it["dns_in_use"] == [DNS])
     assert "restarted" in report["appliance"]["undone"] and links(report)["bond0"] == ["10.0.2.15/24"], report
-    machine.ssh("systemd-run --on-active=2 sh -c '(echo n; echo; echo; echo) | plexus-system screen'")
+    machine.ssh("systemd-run --on-active=2 sh -c '(echo n; echo; echo; echo; echo -) | plexus-system screen'")
     until("DHCP", lambda: list(links(state(console, lambda it: not it["undone"])).values()) == [["10.0.2.15/24"]])
