@@ -367,6 +367,13 @@ class Interfaces(LibraryCase):
         print(f"{each_kib:.0f} KiB for each client")
         self.assertLess(each_kib, 128)
         self.assertNotIn("client_limit", node.alerts())
+        # All clients dial at once now, and must not displace each other's handshakes for ever.
+        node.kill()
+        node.start()
+        begun = time.monotonic()
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(lambda rank: clients[rank].pipe(f"ranks/{rank}", b"again"), range(count)))
+        print(f"all clients have written {time.monotonic() - begun:.0f} s after a restart")
 
     def test_a_restarted_owner_waits_for_no_dead_reader(self) -> None:
         node = self.daemon()

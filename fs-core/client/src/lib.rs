@@ -29,6 +29,7 @@ mod callbacks;
 mod cancelled_locks;
 mod channels;
 mod connection;
+mod dial_pauses;
 mod flush;
 mod heads;
 mod hosts;

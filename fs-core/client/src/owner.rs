@@ -183,6 +183,24 @@ impl Finder {
         address: fabric::Address,
         reached: Option<Vec<NodeKey>>,
     ) -> Result<Found, ConnectError> {
+        // Only clients with a token come in thousands. A relay also closes a connection if it finds no owner.
+        let Some(token) = self.token.clone().filter(|_| reached.is_none()) else {
+            return self.dial(address, reached).await;
+        };
+        let node = NodeKey::of(&address);
+        token.pauses.wait(node).await;
+        let outcome = self.dial(address, None).await;
+        let error = if let Err(ConnectError::Unreachable(error)) = &outcome { Some(error) } else { None };
+        token.pauses.note(node, error);
+        outcome
+    }
+
+    #[env::boxed]
+    async fn dial(
+        self,
+        address: fabric::Address,
+        reached: Option<Vec<NodeKey>>,
+    ) -> Result<Found, ConnectError> {
         let (is_relayed, token) =
             (reached.is_some(), self.token.as_ref().map(|token| (token.secret(), self.client)));
         let target = Target { owner: self.owner, token, reached: reached.unwrap_or_default() };

@@ -1,16 +1,17 @@
 //! Reaches a cluster with a mount token, from a machine that is not one of its nodes.
 
 use crate::connection::{ConnectError, Connection, Greeting, Nodes};
+use crate::dial_pauses::{DialPauses, is_dropped};
 use crate::hosts::Seeds;
 use bytes::Bytes;
 use env::SpawnIn;
 use fabric::{Client, FabricError, Trust};
 use parking_lot::Mutex;
+use rpc::relay::NodeKey;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::wire::Answer;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +44,7 @@ pub struct TokenAccess {
     listing: AsyncMutex<()>,
     admission: Mutex<Option<Admission>>,
     refused: AtomicBool,
+    pub(crate) pauses: DialPauses,
 }
 
 impl TokenAccess {
@@ -81,6 +83,7 @@ impl TokenAccess {
             listing: AsyncMutex::new(()),
             admission: Mutex::default(),
             refused: AtomicBool::new(false),
+            pauses: DialPauses::default(),
         });
         tokio::select! {
             biased;
@@ -92,7 +95,7 @@ impl TokenAccess {
 
     async fn wait_for_node_list(&self) -> Result<(), ConnectError> {
         let begun = Instant::now();
-        while let Err(error) = self.list_nodes().await {
+        while let Err(error) = self.list_nodes(self.addresses()).await {
             let limit = match error {
                 ConnectError::NoOwner(_) => START_TIMEOUT,
                 ConnectError::NoCluster(_) => REACH_TIMEOUT,
@@ -120,7 +123,10 @@ impl TokenAccess {
         let _listing = self.listing.lock().await;
         loop {
             sleep(REFRESH_PAUSE).await;
-            if let Err(error) = self.list_nodes().await {
+            let mut addresses = self.addresses();
+            // The search for the owner dials those nodes as often as they can bear.
+            addresses.retain(|address| !self.pauses.has(NodeKey::of(address)));
+            if let Err(error) = self.list_nodes(addresses).await {
                 tracing::debug!(%error, "cannot list the cluster's nodes");
             }
         }
@@ -145,32 +151,28 @@ impl TokenAccess {
             .collect()
     }
 
-    async fn list_nodes(&self) -> Result<(), ConnectError> {
+    async fn list_nodes(&self, addresses: Vec<fabric::Address>) -> Result<(), ConnectError> {
         let mut attempts = JoinSet::new();
-        for address in self.addresses() {
-            let secret = self.secret;
+        for address in addresses {
+            let (secret, pauses, node) = (self.secret, self.pauses.clone(), NodeKey::of(&address));
             attempts.spawn_boxed(async move {
-                let client: Client<ListNodes, NodeList> =
-                    address.connect(token_mount::NODES_SERVICE, token_mount::nodes_limits()).await?;
-                client.call(ListNodes { secret }, Bytes::new(), Some(LIST_TIMEOUT)).await
+                pauses.wait(node).await;
+                let outcome = ask_for_nodes(&address, secret).await;
+                pauses.note(node, outcome.as_ref().err());
+                outcome
             });
         }
         let (mut is_unknown, mut is_starting, mut errors) = (false, false, BTreeSet::new());
         while let Some(Ok(outcome)) = attempts.join_next().await {
             match outcome {
-                Ok((Some(nodes), _)) => {
+                Ok(Some(nodes)) => {
                     *self.learned.lock() = nodes;
                     return Ok(());
                 }
                 // This node's copy of the tokens may be out of date.
-                Ok((None, _)) => is_unknown = true,
-                Err(FabricError::Closed | FabricError::Refused(_)) => is_starting = true,
-                // A node drops the oldest handshakes when many clients connect at once.
-                Err(FabricError::Io(error))
-                    if matches!(error.kind(), ConnectionReset | UnexpectedEof | BrokenPipe) =>
-                {
-                    is_starting = true;
-                }
+                Ok(None) => is_unknown = true,
+                Err(FabricError::Refused(_)) => is_starting = true,
+                Err(error) if is_dropped(&error) => is_starting = true,
                 Err(error) => drop(errors.insert(error.to_string())),
             }
         }
@@ -224,4 +226,10 @@ impl TokenAccess {
         }
         Ok(())
     }
+}
+
+async fn ask_for_nodes(address: &fabric::Address, secret: [u8; 32]) -> Result<NodeList, FabricError> {
+    let client: Client<ListNodes, NodeList> =
+        address.connect(token_mount::NODES_SERVICE, token_mount::nodes_limits()).await?;
+    Ok(client.call(ListNodes { secret }, Bytes::new(), Some(LIST_TIMEOUT)).await?.0)
 }
