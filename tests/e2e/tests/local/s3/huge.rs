@@ -64,7 +64,8 @@ fn put_together(size: &Size) {
     let file = script(&scene, "huge.py", SCRIPT);
     let step = |scene: &Scene, arguments: &[&str]| run(&mut program(scene, size, &mounted, &file), arguments);
     step(&scene, &["source"]);
-    let before = settled(&scene, size, |_| true);
+    // The parts of the source are deleted after the reply.
+    let before = settled(&scene, size, |now| now.used == size.source);
 
     // Parts count while they are there, and go with an upload that is given up.
     let upload = step(&scene, &["abandon"]);
