@@ -114,7 +114,7 @@ impl Draw {
                 Step::MakeFolder { at: self.fresh_place(door, there), mode: self.random.pick(&FOLDER_MODES) }
             }
             81..84 => Step::RemoveFolder { at: self.place(door, there, &[Kind::Folder]) },
-            84..91 => Step::Unlink { at: self.place(door, there, &[Kind::File, Kind::Symlink, Kind::Fifo]) },
+            84..91 => return self.unlink(door, there),
             91..100 => return self.rename(door, there),
             100..104 => {
                 let from = self.place(door, there, &[Kind::File]);
@@ -224,6 +224,15 @@ impl Draw {
             return None;
         }
         Some(Step::Open { held, at, flags, mode: self.random.pick(&FILE_MODES) })
+    }
+
+    fn unlink(&mut self, door: Door, there: &[Thing]) -> Option<Step> {
+        let at = self.place(door, there, &[Kind::File, Kind::Symlink, Kind::Fifo]);
+        // The server is not told when a FIFO is opened, so an NFS client renames an open FIFO instead of removing it.
+        let number = self.number(door, &at, there);
+        let is_open_fifo = |open: &Open| open.kind == Kind::Fifo && Some(open.number) == number;
+        (door != Door::Nfs || !self.open[index(door)].values().any(is_open_fifo))
+            .then_some(Step::Unlink { at })
     }
 
     fn rename(&mut self, door: Door, there: &[Thing]) -> Option<Step> {
