@@ -104,6 +104,14 @@ impl History {
         sessions.for_each(|session| session.has_crashed = true);
     }
 
+    /// Whether `id` is a head session whose node would answer the heartbeats of `node` now.
+    pub(crate) fn answers_heartbeats(&self, id: u128, node: u64) -> bool {
+        self.sessions.get(&id).is_some_and(|session| {
+            let is_cut_off = self.outages.get(&(session.machine, node)) == Some(&self.now);
+            session.machine != super::MOUNT && !session.has_crashed && !is_cut_off
+        })
+    }
+
     /// The owner on `node` has stored this list of sessions.
     pub(crate) fn stored(&mut self, node: u64, list: &str) {
         let (event, mut dropped) = (self.next_event(), Vec::new());

@@ -108,6 +108,10 @@ async fn own(
     }
     let registry =
         MountRegistry::of_group(&owner.files, stored.as_deref(), save(&owner, epoch, world)).unwrap();
+    let observed = Arc::downgrade(world);
+    let registry = registry.with_heartbeats(move |session| {
+        observed.upgrade().is_some_and(|world| world.lock().history.answers_heartbeats(session.0, voter))
+    });
     let vfs = Coherent::for_cluster(owner.files.clone(), registry).among_owners();
     let (options, leased) = (ServeOptions { instance: epoch.into(), client_lease: LEASE }, tenure.clone());
     let handler = ClusterHandler::new(vfs.clone(), options, Arc::new(move || leased.has_lease()));
