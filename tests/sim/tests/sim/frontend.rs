@@ -37,6 +37,7 @@ mod restart;
 pub(crate) mod rig;
 mod scaling;
 mod scrub;
+mod seeds;
 mod sizes;
 mod snapshots;
 mod split;

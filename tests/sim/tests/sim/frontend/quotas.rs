@@ -5,6 +5,7 @@ mod owners;
 use crate::frontend::rig::{
     Real, Rig, attr, commit, directory, file, name, refused, root, truncate, unlink, write,
 };
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use env::{Random, SeededRandom};
 use frontend::{QuotaInfo, QuotaLimit, QuotaLimits, QuotaTarget, TENANT_QUOTAS};
 use model::Model;
@@ -312,16 +313,13 @@ async fn usage_equals_a_walk_after_faults_and_crashes() {
     }
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn quotas_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 8)..).take(number("PLEXUS_SEEDS", 1000) as usize) {
-        println!("seed {seed}");
+fn quotas_of_many_seeds() {
+    run_seeds(chosen_seeds(8, 1000), async |seed| {
         against_the_model(seed).await;
         under_faults(seed).await;
-    }
+    });
 }
 
 #[tokio::test(start_paused = true)]

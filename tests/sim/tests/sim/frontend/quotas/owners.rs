@@ -3,6 +3,7 @@
 use super::{BLOCK, Change, change_quota, compare, hard, replayed, scope, settled};
 use crate::frontend::owners::owner_count;
 use crate::frontend::rig::{Rig, commit, directory, file, refused, unlink, write};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use env::{Random, SeededRandom};
 use frontend::{QuotaInfo, QuotaTarget, TENANT_QUOTAS};
 use model::Model;
@@ -84,16 +85,13 @@ async fn verdicts_equal_the_model_on_split_shards() {
     against_the_model(4, true).await;
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn verdicts_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 7)..).take(number("PLEXUS_SEEDS", 20) as usize) {
-        println!("seed {seed}");
+fn verdicts_of_many_seeds() {
+    run_seeds(chosen_seeds(7, 20), async |seed| {
         against_the_model(seed, false).await;
         against_the_model(seed, true).await;
-    }
+    });
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use super::model::Tree;
 use crate::frontend::owners::Tenure;
 use crate::frontend::rig::{Rig, attr, close, commit, file, name, open, read, refused, root, unlink, write};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use ::archive::{Archiver, Status};
 use env::{Random, SeededRandom};
 use frontend::{ArchiveReader, ArchivedRuns, ArrivalError};
@@ -210,15 +211,12 @@ async fn a_filesystem_that_changes_while_its_data_arrive_equals_the_model() {
     assert!(run(0).await + run(1).await > 20, "the data arrived too early");
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn arrivals_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 2)..).take(number("PLEXUS_SEEDS", 40) as usize) {
-        println!("seed {seed}");
+fn arrivals_of_many_seeds() {
+    run_seeds(chosen_seeds(2, 40), async |seed| {
         run(seed).await;
-    }
+    });
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use super::model::Tree;
 use crate::frontend::quotas::{hard, settled};
 use crate::frontend::rig::{Real, Rig, attr, commit, file, name, read, refused, root, unlink, write};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use frontend::{QuotaTarget, RemoveError};
@@ -167,15 +168,12 @@ async fn a_removal_survives_extents_whose_pieces_it_has_deleted() {
     run(18, 200).await;
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn clones_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 8)..).take(number("PLEXUS_SEEDS", 1000) as usize) {
-        println!("seed {seed}");
+fn clones_of_many_seeds() {
+    run_seeds(chosen_seeds(8, 1000), async |seed| {
         run(seed, 200).await;
-    }
+    });
 }
 
 /// A planted bug: commands do not know that a snapshot has clones, and so move its extents in place.

@@ -3,6 +3,7 @@
 use super::model::Tree;
 use crate::frontend::owners::{Tenure, owner_count};
 use crate::frontend::rig::{Rig, attr, clear, close, directory, file, open, read, refused, write};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use ::archive::Archiver;
 use crypto::Key;
 use env::{Random, SeededRandom};
@@ -222,16 +223,13 @@ async fn all_features_equal_the_model_on_split_shards() {
     run(0, 250, true).await;
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn all_features_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 3)..).take(number("PLEXUS_SEEDS", 20) as usize) {
-        println!("seed {seed}");
+fn all_features_of_many_seeds() {
+    run_seeds(chosen_seeds(3, 20), async |seed| {
         run(seed, 400, false).await;
         run(seed, 400, true).await;
-    }
+    });
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use crate::frontend::rig::{
 use ::archive::{ArchiveError, Archiver, Keep, Link, Replicator, Sent};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
-use futures_util::future::{BoxFuture, LocalBoxFuture};
+use futures_util::future::BoxFuture;
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,25 +154,6 @@ impl<'a> Archive<'a> {
         self.finish(fs).await;
         FileId::root(fs)
     }
-}
-
-/// Runs each seed in a runtime of its own, which ends the tasks of its dead owners, and names all that fail.
-fn run_seeds(seeds: std::ops::Range<u64>, run: fn(u64) -> LocalBoxFuture<'static, ()>) {
-    let fails = |seed: &u64| {
-        println!("seed {seed}");
-        let runtime =
-            || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-        std::panic::catch_unwind(|| runtime().unwrap().block_on(run(*seed))).is_err()
-    };
-    let failed: Vec<u64> = seeds.filter(fails).collect();
-    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
-}
-
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-fn chosen_seeds(count: u64) -> std::ops::Range<u64> {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let first = number("PLEXUS_SEED").unwrap_or(0);
-    first..first + number("PLEXUS_SEEDS").unwrap_or(count)
 }
 
 fn noise(length: usize, seed: u64) -> Vec<u8> {

@@ -4,6 +4,7 @@
 
 use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, clear, commit, file, read, write};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use crypto::Key;
 use env::{Random, SeededRandom};
 use frontend::{TierJobKind, TierPolicy};
@@ -161,13 +162,10 @@ async fn all_features_together_equal_the_model_and_nothing_is_left() {
     assert!(tiered > 100_000, "only {tiered} bytes were in the tier");
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
-#[tokio::test(start_paused = true)]
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn tiering_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 6)..).take(number("PLEXUS_SEEDS", 200) as usize) {
-        println!("seed {seed}");
+fn tiering_of_many_seeds() {
+    run_seeds(chosen_seeds(6, 200), async |seed| {
         run(seed, 400).await;
-    }
+    });
 }

@@ -1,8 +1,9 @@
 //! The diff misses nothing: copies and restored archives equal their snapshots in bytes, holes and attributes.
 
 use super::faults::side;
-use super::{Archive, Side, chosen_seeds, noise, run_seeds};
+use super::{Archive, Side, noise};
 use crate::frontend::rig::{commit, directory, file, read, root, truncate, write};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use env::{Random, SeededRandom};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -159,11 +160,11 @@ async fn run(seed: u64) {
 
 #[test]
 fn copies_and_incremental_archives_equal_their_snapshots() {
-    run_seeds(0..3, |seed| Box::pin(run(seed)));
+    run_seeds(0..3, run);
 }
 
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn increments_of_many_seeds() {
-    run_seeds(chosen_seeds(300), |seed| Box::pin(run(seed)));
+    run_seeds(chosen_seeds(0, 300), run);
 }

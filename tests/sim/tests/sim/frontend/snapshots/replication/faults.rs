@@ -1,7 +1,8 @@
 //! Kills and partitions on both sides during transfers, with a fail-over and a reversal in every seed.
 
-use super::{Side, Tree, chosen_seeds, policy, run_seeds};
+use super::{Side, Tree, policy};
 use crate::frontend::rig::Rig;
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use ::archive::{Keep, Link, Replicator};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
@@ -188,17 +189,17 @@ async fn run(seed: u64, splits: bool) {
 
 #[test]
 fn the_copy_always_equals_a_snapshot_of_the_source() {
-    run_seeds(0..4, |seed| Box::pin(run(seed, false)));
+    run_seeds(0..4, async |seed| run(seed, false).await);
 }
 
 #[test]
 fn a_transfer_goes_on_and_is_reversed_on_split_shards() {
-    run_seeds(0..2, |seed| Box::pin(run(seed, true)));
+    run_seeds(0..2, async |seed| run(seed, true).await);
 }
 
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn replication_of_many_seeds() {
-    run_seeds(chosen_seeds(1000), |seed| Box::pin(run(seed, false)));
-    run_seeds(chosen_seeds(200), |seed| Box::pin(run(seed, true)));
+    run_seeds(chosen_seeds(0, 1000), async |seed| run(seed, false).await);
+    run_seeds(chosen_seeds(0, 200), async |seed| run(seed, true).await);
 }
