@@ -276,8 +276,8 @@ impl Diff<'_> {
         {
             let is_modified = match subject {
                 Subject::Inode(_) => compared(&old) != compared(&new),
-                // Moving data changes extents, but not their inode.
-                Subject::Extent(_) => old != new,
+                // Background work moves and trims extents. It may rewrite the inode, but never these two fields.
+                Subject::Extent(_) => (old.change, old.ctime) != (new.change, new.ctime),
                 _ => true,
             };
             self.modified.extend(is_modified.then_some((ino, (new.kind, new.links, new.parent()))));

@@ -2,6 +2,7 @@
 
 use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, clear};
+use crate::frontend::seeds::{chosen_seeds, run_seeds};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use frontend::{DiffWindow, PathChange};
@@ -156,15 +157,18 @@ async fn every_snapshot_equals_the_model_and_nothing_is_left() {
     }
 }
 
-/// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
+/// In this seed, background work rewrites the extents and the inode of a file after a snapshot.
 #[tokio::test(start_paused = true)]
+async fn a_diff_leaves_out_what_only_background_work_has_changed() {
+    run(22, 400, None).await;
+}
+
+#[test]
 #[ignore = "run by the long run feature-seeds"]
-async fn snapshots_of_many_seeds() {
-    let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
-    for seed in (number("PLEXUS_SEED", 16)..).take(number("PLEXUS_SEEDS", 1000) as usize) {
-        println!("seed {seed}");
+fn snapshots_of_many_seeds() {
+    run_seeds(chosen_seeds(16, 1000), async |seed| {
         run(seed, 400, None).await;
-    }
+    });
 }
 
 /// A planted bug: a sweep forgets the older snapshots, and so frees stripes that they need.
