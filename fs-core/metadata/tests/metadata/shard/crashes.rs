@@ -108,7 +108,9 @@ async fn any_batching_gives_the_same_map_and_replies() {
         let mut got = Vec::new();
         for some in commands().chunks(at_once) {
             let submits = some.iter().map(|c| Box::pin(shard.submit(c.clone())));
-            got.extend(futures_util::future::join_all(submits).await.into_iter().map(Result::unwrap));
+            // If the task used up its budget among the submits, Tokio would queue the rest in another order.
+            let answered = tokio::task::unconstrained(futures_util::future::join_all(submits)).await;
+            got.extend(answered.into_iter().map(Result::unwrap));
         }
         assert_eq!(got, replies, "{at_once} at once");
         assert_eq!(content(&shard.view().unwrap()), last, "{at_once} at once");
