@@ -64,6 +64,10 @@ def listen_at(node, address):
     file.write_text("\n".join([*kept, f'cluster.listen = "{address}"', ""]))
 
 
+def has_logged(node, text):
+    return any(text in file.read_bytes() for file in node.data.glob("drive-0/**/*.raftlog"))
+
+
 def tear_tail(node):
     with max(node.data.glob("drive-0/**/*.raftlog")).open("ab") as file:
         file.write(b"a torn record")
@@ -135,6 +139,8 @@ class LostMajority(RecoveryCase):
         key, mount = first.s3_key(), self.fuse(first)
         (mount / "kept").symlink_to("target")
         self.wait_until_healthy()
+        # Two voters acknowledge a change, and the third may get it later.
+        wait_for("the link at the third voter", lambda: has_logged(survivor, b"kept"))
         survivor.kill()
         self.create_filesystem(first, "forgotten")
         forgotten = store(mount / "forgotten")
