@@ -7,12 +7,10 @@
 #![forbid(unsafe_code)]
 
 pub mod corpus;
-#[cfg(feature = "core")]
 mod damage;
 mod parts;
 mod targets;
 
-#[cfg(feature = "core")]
 pub use damage::damaged;
 pub use targets::{TARGETS, Target};
 
