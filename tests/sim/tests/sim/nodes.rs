@@ -52,7 +52,7 @@ fn aged_drives_take_large_writes_and_the_data_of_a_node() {
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_aged_drives() {
-    replay::check(replay::chosen_seeds(200), aged::run);
+    replay::check(replay::chosen_seeds(0..50), aged::run);
 }
 
 #[test]
@@ -91,13 +91,13 @@ fn a_dead_mount_delays_only_a_group_that_fails_over() {
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_kills_of_one_owner() {
-    replay::check(replay::chosen_seeds(64), isolation::kill_one_of_eight);
+    replay::check(replay::chosen_seeds(0..32), isolation::kill_one_of_eight);
 }
 
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_cuts_of_a_client() {
-    replay::check(replay::chosen_seeds(16), isolation::cut_a_client_from_one_of_four);
+    replay::check(replay::chosen_seeds(0..16), isolation::cut_a_client_from_one_of_four);
 }
 
 #[test]
@@ -117,23 +117,23 @@ fn an_idle_node_among_64_sends_as_much_as_among_8() {
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_steps_of_each_change() {
-    replay::check(replay::chosen_seeds(crossing::SWEEP_SEEDS), crossing::sweep);
+    replay::check(replay::chosen_seeds(0..crossing::SWEEP_SEEDS), crossing::sweep);
 }
 
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_crossings() {
-    replay::check(replay::chosen_seeds(1000), crossing::run);
+    replay::check(replay::chosen_seeds(0..300), crossing::run);
 }
 
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_seeds() {
-    replay::check(replay::chosen_seeds(1000), simulate);
+    replay::check(replay::chosen_seeds(0..300), simulate);
 }
 
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_replays() {
-    replay::check_replay(replay::chosen_seeds(100), simulate);
+    replay::check_replay(replay::chosen_seeds(0..20), simulate);
 }

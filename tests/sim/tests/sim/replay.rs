@@ -153,11 +153,11 @@ pub(crate) fn finds(symptom: &str, first: u64, simulate: fn(u64)) -> bool {
     found.inspect(|seed| println!("seed {seed} finds it")).is_some()
 }
 
-/// `PLEXUS_SEED` is the first seed and `PLEXUS_SEEDS` their number; by default, the first `count`.
-pub(crate) fn chosen_seeds(count: u64) -> Range<u64> {
-    let first = number("PLEXUS_SEED");
-    let count = number("PLEXUS_SEEDS").unwrap_or(if first.is_some() { 1 } else { count });
-    first.unwrap_or(0)..first.unwrap_or(0) + count
+/// `PLEXUS_SEED` is the first seed and `PLEXUS_SEEDS` their number; without them, the seeds are `default`.
+pub(crate) fn chosen_seeds(default: Range<u64>) -> Range<u64> {
+    let (first, count) =
+        number("PLEXUS_SEED").map_or((default.start, default.end - default.start), |first| (first, 1));
+    first..first + number("PLEXUS_SEEDS").unwrap_or(count)
 }
 
 fn number(variable: &str) -> Option<u64> {

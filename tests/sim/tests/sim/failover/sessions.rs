@@ -54,13 +54,13 @@ fn clients_keep_what_was_acknowledged() {
 #[test]
 #[ignore = "run by the long run replication-seeds"]
 fn chosen_seeds() {
-    replay::check(replay::chosen_seeds(1000), simulate);
+    replay::check(replay::chosen_seeds(0..1000), simulate);
 }
 
 #[test]
 #[ignore = "run by the long run replication-seeds"]
 fn chosen_replays() {
-    replay::check_replay(replay::chosen_seeds(100), simulate);
+    replay::check_replay(replay::chosen_seeds(0..100), simulate);
 }
 
 #[test]

@@ -5,7 +5,8 @@ mod owners;
 use crate::frontend::rig::{
     Real, Rig, attr, commit, directory, file, name, refused, root, truncate, unlink, write,
 };
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use env::{Random, SeededRandom};
 use frontend::{QuotaInfo, QuotaLimit, QuotaLimits, QuotaTarget, TENANT_QUOTAS};
 use model::Model;
@@ -316,7 +317,7 @@ async fn usage_equals_a_walk_after_faults_and_crashes() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn quotas_of_many_seeds() {
-    run_seeds(chosen_seeds(8, 1000), async |seed| {
+    run_seeds(chosen_seeds(8..1008), async |seed| {
         against_the_model(seed).await;
         under_faults(seed).await;
     });

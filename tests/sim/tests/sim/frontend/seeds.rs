@@ -13,10 +13,3 @@ pub(super) fn run_seeds(seeds: Range<u64>, run: impl AsyncFn(u64)) {
     let failed: Vec<u64> = seeds.filter(fails).collect();
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
 }
-
-/// `PLEXUS_SEED` replaces the first seed, and `PLEXUS_SEEDS` their number.
-pub(super) fn chosen_seeds(first: u64, count: u64) -> Range<u64> {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let first = number("PLEXUS_SEED").unwrap_or(first);
-    first..first + number("PLEXUS_SEEDS").unwrap_or(count)
-}

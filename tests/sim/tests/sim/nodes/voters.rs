@@ -311,13 +311,13 @@ fn each_group_is_recovered_from_one_voter() {
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn chosen_moments_of_splits_and_moves() {
-    replay::check(replay::chosen_seeds(SWEEP_SEEDS), sweep);
+    replay::check(replay::chosen_seeds(0..SWEEP_SEEDS), sweep);
 }
 
 #[test]
 #[ignore = "run by the long run node-seeds"]
 fn the_loss_of_one_of_three_domains_loses_no_write() {
-    replay::check(replay::chosen_seeds(12), lose_one_of_three_domains);
+    replay::check(replay::chosen_seeds(0..12), lose_one_of_three_domains);
 }
 
 #[test]

@@ -231,7 +231,7 @@ fn further_seeds_with_added_and_drained_drives() {
 #[ignore = "run by the long run seeds"]
 fn chosen_seeds() {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    all_of(crate::replay::chosen_seeds(200), threads);
+    all_of(crate::replay::chosen_seeds(0..200), threads);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 use super::{BLOCK, Change, change_quota, compare, hard, replayed, scope, settled};
 use crate::frontend::owners::owner_count;
 use crate::frontend::rig::{Rig, commit, directory, file, refused, unlink, write};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use env::{Random, SeededRandom};
 use frontend::{QuotaInfo, QuotaTarget, TENANT_QUOTAS};
 use model::Model;
@@ -88,7 +89,7 @@ async fn verdicts_equal_the_model_on_split_shards() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn verdicts_of_many_seeds() {
-    run_seeds(chosen_seeds(7, 20), async |seed| {
+    run_seeds(chosen_seeds(7..27), async |seed| {
         against_the_model(seed, false).await;
         against_the_model(seed, true).await;
     });

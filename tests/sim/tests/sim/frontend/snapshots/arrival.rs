@@ -3,7 +3,8 @@
 use super::model::Tree;
 use crate::frontend::owners::Tenure;
 use crate::frontend::rig::{Rig, attr, close, commit, file, name, open, read, refused, root, unlink, write};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use ::archive::{Archiver, Status};
 use env::{Random, SeededRandom};
 use frontend::{ArchiveReader, ArchivedRuns, ArrivalError};
@@ -214,7 +215,7 @@ async fn a_filesystem_that_changes_while_its_data_arrive_equals_the_model() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn arrivals_of_many_seeds() {
-    run_seeds(chosen_seeds(2, 40), async |seed| {
+    run_seeds(chosen_seeds(2..42), async |seed| {
         run(seed).await;
     });
 }

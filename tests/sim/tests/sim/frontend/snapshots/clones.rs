@@ -3,7 +3,8 @@
 use super::model::Tree;
 use crate::frontend::quotas::{hard, settled};
 use crate::frontend::rig::{Real, Rig, attr, commit, file, name, read, refused, root, unlink, write};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use frontend::{QuotaTarget, RemoveError};
@@ -171,7 +172,7 @@ async fn a_removal_survives_extents_whose_pieces_it_has_deleted() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn clones_of_many_seeds() {
-    run_seeds(chosen_seeds(8, 1000), async |seed| {
+    run_seeds(chosen_seeds(8..1008), async |seed| {
         run(seed, 200).await;
     });
 }

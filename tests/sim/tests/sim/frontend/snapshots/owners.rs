@@ -3,7 +3,8 @@
 use super::model::Tree;
 use crate::frontend::owners::{Tenure, owner_count};
 use crate::frontend::rig::{Rig, attr, clear, close, directory, file, open, read, refused, write};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use ::archive::Archiver;
 use crypto::Key;
 use env::{Random, SeededRandom};
@@ -226,7 +227,7 @@ async fn all_features_equal_the_model_on_split_shards() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn all_features_of_many_seeds() {
-    run_seeds(chosen_seeds(3, 20), async |seed| {
+    run_seeds(chosen_seeds(3..23), async |seed| {
         run(seed, 400, false).await;
         run(seed, 400, true).await;
     });

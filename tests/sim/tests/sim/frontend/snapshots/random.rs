@@ -2,7 +2,8 @@
 
 use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, clear};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use frontend::{DiffWindow, PathChange};
@@ -166,7 +167,7 @@ async fn a_diff_leaves_out_what_only_background_work_has_changed() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn snapshots_of_many_seeds() {
-    run_seeds(chosen_seeds(16, 1000), async |seed| {
+    run_seeds(chosen_seeds(16..1016), async |seed| {
         run(seed, 400, None).await;
     });
 }

@@ -4,7 +4,8 @@
 
 use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, clear, commit, file, read, write};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use crypto::Key;
 use env::{Random, SeededRandom};
 use frontend::{TierJobKind, TierPolicy};
@@ -165,7 +166,7 @@ async fn all_features_together_equal_the_model_and_nothing_is_left() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn tiering_of_many_seeds() {
-    run_seeds(chosen_seeds(6, 200), async |seed| {
+    run_seeds(chosen_seeds(6..206), async |seed| {
         run(seed, 400).await;
     });
 }

@@ -3,7 +3,8 @@
 use super::faults::side;
 use super::{Archive, Side, noise};
 use crate::frontend::rig::{commit, directory, file, read, root, truncate, write};
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use env::{Random, SeededRandom};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -166,5 +167,5 @@ fn copies_and_incremental_archives_equal_their_snapshots() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn increments_of_many_seeds() {
-    run_seeds(chosen_seeds(0, 300), run);
+    run_seeds(chosen_seeds(0..300), run);
 }

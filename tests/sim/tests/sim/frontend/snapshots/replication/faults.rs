@@ -2,7 +2,8 @@
 
 use super::{Side, Tree, policy};
 use crate::frontend::rig::Rig;
-use crate::frontend::seeds::{chosen_seeds, run_seeds};
+use crate::frontend::seeds::run_seeds;
+use crate::replay::chosen_seeds;
 use ::archive::{Keep, Link, Replicator};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
@@ -200,6 +201,6 @@ fn a_transfer_goes_on_and_is_reversed_on_split_shards() {
 #[test]
 #[ignore = "run by the long run feature-seeds"]
 fn replication_of_many_seeds() {
-    run_seeds(chosen_seeds(0, 1000), async |seed| run(seed, false).await);
-    run_seeds(chosen_seeds(0, 200), async |seed| run(seed, true).await);
+    run_seeds(chosen_seeds(0..1000), async |seed| run(seed, false).await);
+    run_seeds(chosen_seeds(0..200), async |seed| run(seed, true).await);
 }
