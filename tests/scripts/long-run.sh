@@ -19,11 +19,16 @@ building() {
   [ -z "${PLEXUS_BUILD_TIMES:-}" ] || echo $(($(date +%s) - began)) >>"$PLEXUS_BUILD_TIMES"
 }
 
+# build_optimised [OPTION...]: another choice of packages would select other features, and compile most crates again.
+build_optimised() {
+  building cargo build --locked --release -p plexusd -p plexus -p plexus-csi -p plexus-client -p harness "$@"
+}
+
 # Builds the optimised programs, unless PLEXUS_PROGRAMS names a directory with programs.
 build_programs() {
   building packaging/build-console
   if [ -z "${PLEXUS_PROGRAMS:-}" ]; then
-    building cargo build --locked --release -p plexusd -p plexus -p plexus-csi -p plexus-client -p harness
+    build_optimised
     PLEXUS_PROGRAMS=${CARGO_TARGET_DIR:-target}/release
   fi
   PLEXUS_PROGRAMS=$(realpath "$PLEXUS_PROGRAMS")
