@@ -20,6 +20,7 @@ building() {
 }
 
 # build_optimised [OPTION...]: another choice of packages would select other features, and compile most crates again.
+# shellcheck disable=SC2120
 build_optimised() {
   building cargo build --locked --release -p plexusd -p plexus -p plexus-csi -p plexus-client -p harness "$@"
 }
@@ -28,6 +29,7 @@ build_optimised() {
 build_programs() {
   building packaging/build-console
   if [ -z "${PLEXUS_PROGRAMS:-}" ]; then
+    # shellcheck disable=SC2119
     build_optimised
     PLEXUS_PROGRAMS=${CARGO_TARGET_DIR:-target}/release
   fi
