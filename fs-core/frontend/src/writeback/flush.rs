@@ -407,7 +407,7 @@ impl WriteBack<'_> {
         mut appends: Unnoted,
     ) -> Result<u64, FsError> {
         batches = in_commands(batches, &appends.0.iter().map(|(_, range)| *range).collect::<Vec<_>>());
-        let (mut times, mut change, mut write_time) = (0, 0, true);
+        let (mut times, mut change, mut is_first) = (0, 0, true);
         while let Some(batch) = batches.pop_front() {
             // Bytes that are committed without their record would be applied again after a crash.
             let at = appends.overflow(&batch).unwrap_or(0);
@@ -427,18 +427,22 @@ impl WriteBack<'_> {
                 "no committed extent names a stripe that a failure frees"
             );
             let mut action = first.clone();
-            if let Action::Commit { stripes, extents, inline, written, .. } = &mut action {
+            if let Action::Commit { stripes, extents, inline, change_at_least, written, .. } = &mut action {
                 stripes.clone_from(&batch.stripes);
                 extents.clone_from(&batch.extents);
                 inline.clone_from(&batch.inline);
-                // One write-back is one change, however many commands it takes.
-                *written = written.filter(|_| write_time);
+                // Readers see one change, however many commands it takes. Only the command with the last data stores
+                // their change attribute, so a snapshot or a crash before that command leaves a different one.
+                let has_more_data = batches.iter().any(|later| !later.extents.is_empty());
+                let has_last_data = !has_more_data && !batch.extents.is_empty();
+                *change_at_least = change_at_least.saturating_sub(has_more_data.into());
+                *written = written.filter(|_| is_first || has_last_data);
             }
             let noted = appends.with(&batch, batches.is_empty());
             let (error, failed) = match self.commit_action(file, action, &noted).await {
                 Ok(Committed::Done(now)) => {
                     self.core.note_inline(batch.bytes_kept());
-                    (times, change, write_time) = (0, now, false);
+                    (times, change, is_first) = (0, now, false);
                     appends.noted(&noted);
                     // There are more appends than one command can record.
                     if batches.is_empty() && !appends.0.is_empty() {
