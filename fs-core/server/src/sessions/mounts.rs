@@ -25,15 +25,16 @@ use tokio::time::{Instant, timeout, timeout_at};
 use types::FsError;
 use vfs::{ClientId, Ctx};
 
-/// How long mounts that may still be alive are waited for, from when this run starts to serve.
+/// How long mounts that may still be alive are waited for, from when this run starts to serve or the latest of them
+/// connects. Thousands of mounts cannot all connect at once.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new owner waits for absent head sessions after the latest one has connected. So it waits longer
 /// when all are slow, though beyond [`RECONNECT_TIMEOUT`] only for those that are known to run.
 pub(crate) const HEAD_RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same where heartbeats show which nodes run. It leaves a node that is cut from this one time to find a relay.
 const SILENT_HEAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a head session is waited for while its node answers heartbeats.
-const RUNNING_HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest wait: for a head session while its node answers heartbeats, and for mounts while others keep connecting.
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
 /// How long requests wait for a mount that has exited to be unregistered.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks that the processes of mounts are alive.
@@ -75,6 +76,8 @@ pub struct MountRegistry {
     back: Notify,
     /// When this run started to serve.
     begun: OnceLock<Instant>,
+    /// When a missing mount, other than a head session, last connected.
+    latest_mount: Mutex<Option<Instant>>,
     has_stopped: AtomicBool,
 }
 
@@ -94,6 +97,7 @@ impl MountRegistry {
             all_back,
             back: Notify::new(),
             begun: OnceLock::new(),
+            latest_mount: Mutex::new(None),
             has_stopped: AtomicBool::new(false),
         }
     }
@@ -121,7 +125,7 @@ impl MountRegistry {
 
     /// Whether a head session that has been missing since `since` is only slow, and still to be waited for.
     pub(crate) fn is_slow(&self, session: ClientId, since: Instant) -> bool {
-        awake::now() < since + RUNNING_HEAD_TIMEOUT && (self.is_running)(session)
+        awake::now() < since + LONGEST_WAIT && (self.is_running)(session)
     }
 
     /// Starts the time in which the previous run's sessions must reconnect.
@@ -157,6 +161,10 @@ impl MountRegistry {
         process: Option<Process>,
         is_new: bool,
     ) -> io::Result<()> {
+        let is_head = self.heads.lock().all.contains(&client);
+        if !is_head && self.may_return(client) {
+            *self.latest_mount.lock() = Some(awake::now());
+        }
         self.edit(|known| {
             let mut passed = self.passed.lock();
             if !is_new && !known.contains_key(&client) {
@@ -318,8 +326,10 @@ impl MountRegistry {
             });
             if is_quiet { heads.absent.clone() } else { BTreeSet::new() }
         };
+        let latest = self.latest_mount.lock().map_or(*begun, |at| at.max(*begun));
+        let deadline = (latest + RECONNECT_TIMEOUT).min(*begun + LONGEST_WAIT);
         let too_late = |client: &ClientId| {
-            !self.is_slow(*client, *begun) && (now >= *begun + RECONNECT_TIMEOUT || overdue.contains(client))
+            !self.is_slow(*client, *begun) && (now >= deadline || overdue.contains(client))
         };
         let gone: Vec<(ClientId, bool)> = {
             let missing = self.missing.lock();
@@ -445,6 +455,27 @@ mod tests {
         assert_eq!(waited_for_after(600).await, [true, true, false, true]);
         assert!(!registry.head_connected(ClientId(3)));
         assert_eq!(waited_for_after(3500).await, [false; 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_owner_waits_for_mounts_as_long_as_they_keep_arriving() {
+        // Mounts 1 and 2 connect every 9 s in turn, and mount 3 never does.
+        for (arrivals, fenced_at) in [(0, 10), (2, 28), (8, 60)] {
+            let stored = "plexus-sessions 1\n1 mount\n2 mount\n3 mount\n";
+            let registry = MountRegistry::replicated(Some(stored), Arc::new(|_| Box::pin(async { Ok(()) })));
+            let registry = registry.unwrap();
+            registry.start();
+            for second in 1..=fenced_at {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if second % 9 == 0 && second / 9 <= arrivals {
+                    registry.enter(ClientId(1 + second / 9 % 2), None, false).await.unwrap();
+                }
+                // A new mount is no sign that the others are on their way.
+                registry.enter(ClientId(100 + second), None, true).await.unwrap();
+                registry.look().await;
+                assert_eq!(registry.may_return(ClientId(3)), second < fenced_at, "{arrivals}: {second}");
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]
