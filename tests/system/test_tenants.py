@@ -309,6 +309,8 @@ class Lifecycle(TenantCase):
         daemon.plexus("admin", "create", "ada", "--password-stdin")
         acme.plexus("audit", "set", "default", "--file", self.scratch / "audit")
         backup, handle, listed = (daemon.get("/v1/backup"), acme.handle("home/file"), acme.plexus("share", "list"))
+        # The ID of a clone is above that of every later ordinary filesystem.
+        acme.plexus("filesystem", "clone", "home@home", "work")
         daemon.plexus("tenant", "delete", "acme", "--force", "--yes")
         self.assertEqual(list(daemon.data.glob("tenant-*")), [])
         self.assertEqual(acme.smb("ls"), "NT_STATUS_CONNECTION_REFUSED")

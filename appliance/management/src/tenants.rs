@@ -10,6 +10,7 @@ use settings::tenants::row::{self, Row};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use telemetry::Scrape;
+use types::FsId;
 use vfs::tenant::{self, DEFAULT};
 
 /// Of each tenant but `default`.
@@ -71,11 +72,15 @@ impl Front {
     pub(super) async fn removals_of_present_tenants(&self) -> Result<Vec<Removal>, ControlError> {
         let mut removals = self.daemon.status().await?.removing;
         let filesystems = self.daemon.filesystems().await?.filesystems;
-        // The numbers of filesystems only grow, and a tenant keeps its first filesystem.
+        // The numbers of filesystems only grow, and a tenant keeps its first filesystem, which is no clone.
+        let is_older = |first: u32, removed: u32| match FsId(removed).is_clone() {
+            true => FsId::of_clone(first).is_some_and(|id| id.0 < removed),
+            false => first < removed,
+        };
         removals.retain(|removal| {
             let tenant = tenant::of(&removal.name);
             tenant == DEFAULT
-                || filesystems.iter().any(|it| tenant::of(&it.name) == tenant && it.id < removal.id)
+                || filesystems.iter().any(|it| tenant::of(&it.name) == tenant && is_older(it.id, removal.id))
         });
         Ok(removals)
     }
