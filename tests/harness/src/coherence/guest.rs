@@ -18,6 +18,9 @@ pub(super) const CLOCKS_FIRST: u32 = 50;
 /// Mounts twice and leads workers: `PORT MINOR MASTER-PORT SECOND-PORT`. Two mounts of one minor version would be one client to the
 /// server, which has nothing to ask back from a client for the client's own sake.
 const SCRIPT: &str = r#"#!/bin/bash
+# The kernel only estimates the rate of the TSC, so its clock would drift. QEMU's HPET follows the host's clock.
+clock=/sys/devices/system/clocksource/clocksource0
+if grep -qsw hpet $clock/available_clocksource; then echo hpet >$clock/current_clocksource || exit 3; fi
 modprobe nfsv4
 mkdir -p /tmp/strict /tmp/defaults
 mount -t nfs4 -o vers=4.$((3 - $2)),port=$1,actimeo=0,lookupcache=none $HOST:/default /tmp/strict || exit 3
