@@ -18,7 +18,16 @@ pub(crate) fn rpc(bytes: &[u8]) {
     let Ok(call) = Call::decode(&mut d) else { return };
     let mut again = Encoder::new();
     call.encode(&mut again);
-    assert_eq!(Call::decode(&mut Decoder::new(again.into_bytes())).ok(), Some(call));
+    let again = Call::decode(&mut Decoder::new(again.into_bytes())).ok();
+    assert_eq!(again.map(without_signature), Some(without_signature(call)));
+}
+
+/// The signed bytes keep what the decoder ignores, and the encoder writes no verifier.
+fn without_signature(mut call: Call) -> Call {
+    if let Credential::Gss(gss) = &mut call.credential {
+        (gss.header, gss.verifier) = Default::default();
+    }
+    call
 }
 
 pub(crate) fn rpc_seeds() -> Vec<Vec<u8>> {
