@@ -112,10 +112,18 @@ impl Client {
         let (name, set): (Name, _) = (name(&format!("client{}", self.number)), SetAttr::default());
         let make = Mkdir { dir: top, name: name.clone(), mode: Mode(0o755), set };
         let ctx = Ctx::new(Cred::root());
-        let found = match files.mkdir(&ctx, make).await {
-            Ok(made) => made.attr,
-            Err(FsError::Exists) => files.lookup(&ctx, Lookup { dir: top, name }).await.unwrap().attr,
-            Err(error) => self.differ(&format!("no directory: {error:?}")),
+        let found = loop {
+            let found = match files.mkdir(&ctx, make.clone()).await {
+                Err(FsError::Exists) => {
+                    files.lookup(&ctx, Lookup { dir: top, name: name.clone() }).await.map(|found| found.attr)
+                }
+                made => made.map(|made| made.attr),
+            };
+            match found {
+                Ok(found) => break found,
+                Err(FsError::Delay) => tokio::time::sleep(Duration::from_millis(20)).await,
+                Err(error) => self.differ(&format!("no directory: {error:?}")),
+            }
         };
         self.nodes.push(Node {
             ids: [self.model.root(), found.file],
@@ -252,12 +260,18 @@ impl Client {
         match (&expected, &answer) {
             (Ok(expected), Ok(answer)) => self.same(expected, answer, again),
             (Err(expected), Err(answer)) if expected == answer => {}
+            // Both errors apply, and no protocol says which comes first.
+            (Err(FsError::Stale), Err(FsError::Invalid)) if self.clones_past_the_end(&op) => {}
             _ => self.differ(&format!("{op:?} gave {}, not {}", short(&answer), short(&expected))),
         }
         self.under_way = None;
         if let (Ok(expected), Ok(answer)) = (expected, answer) {
             self.learn(&op, expected, answer);
         }
+    }
+
+    fn clones_past_the_end(&self, op: &Op) -> bool {
+        matches!(*op, Op::Clone { from, at, length, .. } if at + length > self.content(from).len())
     }
 
     fn mix(&mut self, with: u64) {
