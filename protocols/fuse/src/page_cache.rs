@@ -13,13 +13,16 @@ use crate::wire::Device;
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::timeout;
 use types::{Attr, ByteRange, Cred, FileId, FileKind, FsError};
 use vfs::{ClientId, Ctx, FsResult, GetAttr, OpenId, Read, Vfs};
 
-/// How long a request waits for a refresh, which may in turn wait for a request that has found no free slot.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a request that waits for a refresh checks whether the refresh is blocked in the kernel.
+const BLOCKED_POLL: Duration = Duration::from_secs(3);
+
+/// How many requests may wait for blocked refreshes. The other slots stay free for the requests that block these.
+const BINDING_WAITS_MAX: usize = 16;
 
 /// The pause after a resize that has failed.
 const RESIZE_RETRY: Duration = Duration::from_secs(1);
@@ -31,6 +34,7 @@ pub(crate) struct PageCache {
     device: Arc<Device>,
     numbers: Numbers,
     client: ClientId,
+    binding_waits: Semaphore,
     /// The mount's `major:minor`.
     pub(crate) device_number: OnceLock<String>,
 }
@@ -73,7 +77,8 @@ impl PageCache {
         numbers: Numbers,
         client: ClientId,
     ) -> PageCache {
-        PageCache { pages, vfs: Arc::downgrade(vfs), device, numbers, client, device_number: OnceLock::new() }
+        let (vfs, binding_waits) = (Arc::downgrade(vfs), Semaphore::new(BINDING_WAITS_MAX));
+        PageCache { pages, vfs, device, numbers, client, binding_waits, device_number: OnceLock::new() }
     }
 
     /// For what the mount does by itself.
@@ -126,23 +131,54 @@ impl PageCache {
     pub(crate) async fn before_open(self: &Arc<Self>, ctx: &Ctx, attr: &Attr, open: OpenId) {
         if self.pages.may_grow(attr) {
             let refresh = Refresh { size: attr.size, open: Some(open), ..Refresh::default() };
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.refresh(ctx, attr.file, refresh))).await;
+            self.before_reply(attr.file, self.refresh(ctx, attr.file, refresh)).await;
         }
     }
 
-    /// Call before a reply with attributes, which must not raise the size over padded pages.
+    /// Call before the reply to a lookup, which must not raise the size over padded pages.
     pub(crate) async fn before_attributes(self: &Arc<Self>, ctx: &Ctx, attr: &Attr) {
         if self.pages.may_grow(attr) {
-            let raising = async {
-                let Some(turn) = self.pages.turn(attr.file).await else { return };
-                if self.pages.with_state(attr.file, |state| state.has_padding()) == Some(true) {
-                    // The kernel will discard the reply, and so not drop the pages by itself.
-                    let refresh =
-                        Refresh { outdated: Some(ByteRange::ALL), size: attr.size, ..Refresh::default() };
-                    self.refresh_in_turn(ctx, attr.file, refresh, turn).await;
-                }
-            };
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, raising)).await;
+            self.before_reply(attr.file, self.raise_over_padding(ctx, attr)).await;
+        }
+    }
+
+    /// The same for the reply to a setattr, a link or a create.
+    pub(crate) async fn before_binding_attributes(self: &Arc<Self>, ctx: &Ctx, attr: &Attr) {
+        if self.pages.may_grow(attr) {
+            self.before_binding_reply(attr.file, self.raise_over_padding(ctx, attr)).await;
+        }
+    }
+
+    async fn raise_over_padding(self: &Arc<Self>, ctx: &Ctx, attr: &Attr) {
+        let Some(turn) = self.pages.turn(attr.file).await else { return };
+        if self.pages.with_state(attr.file, |state| state.has_padding()) == Some(true) {
+            // The kernel will discard the reply, and so not drop the pages by itself.
+            let refresh = Refresh { outdated: Some(ByteRange::ALL), size: attr.size, ..Refresh::default() };
+            self.refresh_in_turn(ctx, attr.file, refresh, turn).await;
+        }
+    }
+
+    /// Holds a reply back during `refresh`, however long the owner takes. A refresh that is blocked in the kernel may be
+    /// waiting for a request that has found no free slot. The reply then goes ahead, and the kernel discards its
+    /// attributes.
+    async fn before_reply(&self, file: FileId, refresh: impl Future<Output = ()>) {
+        let mut refresh = Box::pin(refresh);
+        while timeout(BLOCKED_POLL, &mut refresh).await.is_err() {
+            if self.pages.with_state(file, |state| state.is_blocked()) == Some(true) {
+                // It fails only if the kernel no longer has the inode or the connection.
+                let _ = self.numbers.each_node(file, |node| self.device.invalidate_attributes(node));
+                self.pages.with_state(file, PageState::note_invalidation);
+                return;
+            }
+        }
+    }
+
+    /// Like [`Self::before_reply`], for a reply whose size the kernel applies in any case. So it also waits for a refresh
+    /// that is blocked, unless too many requests do so.
+    async fn before_binding_reply(&self, file: FileId, refresh: impl Future<Output = ()>) {
+        match self.binding_waits.try_acquire() {
+            Ok(_permit) => Box::pin(refresh).await,
+            Err(_) => self.before_reply(file, refresh).await,
         }
     }
 
@@ -151,15 +187,15 @@ impl PageCache {
         if self.pages.has_hidden_change(attr) {
             // The pages of a directory are its listing, which the state does not follow.
             self.pages.with_state(attr.file, |state| state.has_pages |= attr.kind == FileKind::Directory);
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(attr.file))).await;
+            self.before_reply(attr.file, self.drop_pages(attr.file)).await;
         }
         self.before_attributes(ctx, attr).await;
     }
 
-    /// Drops all pages before a reply. That costs nothing until the kernel caches a page again.
+    /// Drops all pages before the reply to a write. That costs nothing until the kernel caches a page again.
     pub(crate) async fn drop_before_reply(self: &Arc<Self>, file: FileId) {
-        if self.pages.with_state(file, |state| state.has_pages) == Some(true) {
-            let _ = Box::pin(timeout(REQUEST_TIMEOUT, self.drop_pages(file))).await;
+        if self.pages.with_state(file, |state| state.has_pages || state.is_in_call()) == Some(true) {
+            self.before_binding_reply(file, self.drop_pages(file)).await;
         }
     }
 

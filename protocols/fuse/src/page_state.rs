@@ -230,16 +230,26 @@ impl PageState {
         }
     }
 
+    /// Whether the kernel is executing a notification, and so may still have the pages that it drops.
+    pub(crate) fn is_in_call(&self) -> bool {
+        self.call.is_some()
+    }
+
+    /// Whether a call into the kernel is probably waiting for a locked page.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.call.is_some_and(|(_, since)| since.elapsed() >= BLOCKED_AFTER)
+    }
+
     /// Whether the call into the kernel is probably waiting for a page that a write of this mount has locked.
     pub(crate) fn is_blocked_by_write(&self) -> bool {
         let pages = |range: &ByteRange| ByteRange {
             offset: range.offset / PAGE_BYTES_MAX,
             end: range.end.div_ceil(PAGE_BYTES_MAX),
         };
-        self.call.is_some_and(|(range, since)| {
-            since.elapsed() >= BLOCKED_AFTER
-                && self.writes.iter().any(|write| pages(write).overlaps(&pages(&range)))
-        })
+        self.is_blocked()
+            && self.call.is_some_and(|(range, _)| {
+                self.writes.iter().any(|write| pages(write).overlaps(&pages(&range)))
+            })
     }
 
     fn pad(&mut self, range: ByteRange) {

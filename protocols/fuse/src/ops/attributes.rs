@@ -108,7 +108,7 @@ pub(crate) fn setattr(
                     false => rights.setattr(wanted, kill_setid).await?,
                 };
                 if !truncates {
-                    cache.before_attributes(&rights.ctx, &attr).await;
+                    cache.before_binding_attributes(&rights.ctx, &attr).await;
                 }
                 Ok(attr)
             })

@@ -155,13 +155,20 @@ pub(crate) fn create(
 ) {
     let (rights, dir, caching) =
         (head.rights(request), head.numbers.file(parent), caching(head, request, flags));
-    let numbers = head.numbers;
+    let (numbers, cache) = (head.numbers, head.page_cache.clone());
     let (trusts, named) = (head.trusts(dir), text.to_owned());
     let work = name(text).map(|name| {
         let how = if flags.contains(OFlags::EXCL) { CreateHow::Guarded } else { CreateHow::Unchecked };
         let (mode, set) = super::acl::creation_mode(bits, umask);
         let request = request_of(OpenTarget::Entry { dir, name }, flags, Some(Create { how, mode, set }));
-        async move { checked_open(&rights, request, flags, kill_setid).await }
+        async move {
+            let opened = checked_open(&rights, request, flags, kill_setid).await?;
+            // The file may exist, and be open here under another name. The kernel drops a truncated file's pages.
+            if !flags.contains(OFlags::TRUNC) {
+                cache.before_binding_attributes(&rights.ctx, &opened.attr).await;
+            }
+            Ok(opened)
+        }
     });
     head.serve_open((request, flags), reply, work, move |reply, opened| {
         let trust = trusts.made(&named, &opened.attr, opened.trust);

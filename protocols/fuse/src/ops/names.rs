@@ -237,7 +237,7 @@ pub(crate) fn link(
             let request = Link { file, dir, name: name(text)? };
             Ok(async move {
                 let attr = rights.link(request).await?.attr;
-                cache.before_attributes(&rights.ctx, &attr).await;
+                cache.before_binding_attributes(&rights.ctx, &attr).await;
                 Ok(attr)
             })
         },

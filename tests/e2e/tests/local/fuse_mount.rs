@@ -4,7 +4,9 @@
 
 mod discarded_reply;
 mod mounted;
+mod padded_pages;
 mod programs;
+mod racing;
 mod rights;
 mod semantics;
 mod transport;

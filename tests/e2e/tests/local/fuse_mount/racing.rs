@@ -1,0 +1,100 @@
+//! A file system that leases attributes, can let an invalidation overtake a reply, and can delay reads.
+
+use super::mounted::Mounted;
+use fuse::MountOptions;
+use model::Model;
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::Instant;
+use types::{Cred, DelegationId, FileId, Leased, Name};
+use vfs::*;
+
+pub(super) const LEASE: Duration = Duration::from_millis(10);
+
+pub(super) struct Racing {
+    model: Arc<Model>,
+    handler: OnceLock<CallbackHandler>,
+    /// The next reply with attributes waits until the mount has invalidated them.
+    pub(super) is_armed: AtomicBool,
+    /// No read is answered before this time, as during a fail-over.
+    pub(super) reads_resume: OnceLock<Instant>,
+}
+
+impl Racing {
+    pub(super) fn mount() -> (Arc<Racing>, Mounted) {
+        let model = Arc::new(Model::of_today());
+        let (handler, is_armed, reads_resume) = Default::default();
+        let racing = Arc::new(Racing { model: model.clone(), handler, is_armed, reads_resume });
+        (racing.clone(), Mounted::through(racing, model, MountOptions::default()))
+    }
+
+    /// Writes as another client, whose notification has not arrived yet.
+    pub(super) fn write(&self, name: &str, offset: u64, data: &'static [u8]) {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let (ctx, name) = (Ctx::new(Cred::root()), Name::new(name.to_owned()).unwrap());
+            let file =
+                self.model.lookup(&ctx, Lookup { dir: self.model.root(), name }).await.unwrap().attr.file;
+            let (offset, data, durability) = (WriteOffset::At(offset), data.into(), Durability::File);
+            self.model.write(&ctx, Write { file, open: None, offset, data, durability }).await.unwrap();
+        });
+    }
+
+    /// Returns the invalidation that must precede `reply`.
+    fn lease(&self, reply: &mut dyn Any) -> Option<BoxFuture<'static, bool>> {
+        let reply = reply.downcast_mut::<FsResult<GetAttrReply>>()?.as_mut().ok()?;
+        reply.trust = LEASE;
+        let handler = self.handler.get().filter(|_| self.is_armed.swap(false, Ordering::SeqCst))?;
+        Some(handler(HeadCallback::Invalidate(Leased::Attributes(reply.attr.file))))
+    }
+}
+
+macro_rules! implement {
+    ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
+        #[env::boxed]
+        impl Vfs for Racing {
+            $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
+                if stringify!($method) == "read" && let Some(resume) = self.reads_resume.get() {
+                    tokio::time::sleep_until(*resume).await;
+                }
+                let mut reply = self.model.$method(ctx, request).await;
+                let invalidation = self.lease(&mut reply);
+                if let Some(invalidation) = invalidation {
+                    invalidation.await;
+                }
+                reply
+            })*
+
+            fn subscribe(&self, _: Subscription, handler: CallbackHandler) {
+                assert!(self.handler.set(handler).is_ok());
+            }
+
+            fn tenant(&self) -> &'static str {
+                self.model.tenant()
+            }
+
+            async fn connected(&self) {}
+
+            async fn delegate(&self, _: &Ctx, _: Delegate) -> Result<DelegationId, NotDelegated> {
+                Err(NotDelegated::NotSupported)
+            }
+
+            fn give_back(&self, _: DelegationId) {}
+
+            async fn settle(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                Ok(())
+            }
+
+            fn take_loss(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                Ok(())
+            }
+
+            async fn sync_directory(&self, _: FileId) -> FsResult<()> {
+                Ok(())
+            }
+        }
+    };
+}
+
+vfs::with_operations!(implement);
