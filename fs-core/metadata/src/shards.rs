@@ -101,7 +101,7 @@ struct Inner<M> {
     clock: Arc<dyn Clock>,
     digest_key: DigestKey,
     active: Arc<Active>,
-    /// Held while a transaction is anywhere between its beginning and its end.
+    /// Held while a transaction is anywhere between its beginning and its end. A checker's pause holds it exclusively.
     still: AsyncRwLock<()>,
     /// Wakes recovery: a transaction may have been abandoned.
     recovery: Notify,
@@ -215,8 +215,8 @@ impl<M: Member> ShardSet<M> {
     }
 
     /// Runs a command of the machine. After the reply it is durable, and every later view of any shard sees
-    /// it. `slot` is the slot that stores the client's replies. Waits for locks. Dropping the future does
-    /// not cancel the command.
+    /// it. `slot` is the slot that stores the client's replies. Waits for locks. The command may run
+    /// although the future is dropped.
     ///
     /// # Errors
     /// [`MetadataError::TooLarge`], [`MetadataError::Refused`], [`MetadataError::Busy`]: it changed nothing. All
@@ -239,6 +239,7 @@ impl<M: Member> ShardSet<M> {
         self.admit(&command)?;
         let shard = self.shard_of(slot);
         if course != Course::Across || self.inner.members.len() == 1 {
+            self.await_resume().await;
             let member = self.inner.member(shard)?;
             let mut conflicts = 0;
             loop {
@@ -294,8 +295,8 @@ impl<M: Member> ShardSet<M> {
         Ok(slots)
     }
 
-    /// Calls `open` while no transaction of this executor runs, for a checker. Transactions that are still
-    /// pending after some seconds stay visible.
+    /// Calls `open` while this executor runs no transaction and starts no command, for a checker. Transactions that
+    /// are still pending after some seconds stay visible.
     ///
     /// # Errors
     /// Those of the shards, and of `open`.

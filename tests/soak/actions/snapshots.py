@@ -138,3 +138,5 @@ def delete_filesystem(step: Step) -> None:
         check(not reply, f"{volume.name} was deleted with a locked snapshot or a retained object")
     elif reply.done is not False:
         del world.volumes[volume.name]
+        # The removal goes on in the background, one shard after another.
+        judge.check_fsck(step.site)

@@ -1,6 +1,6 @@
 //! A view of all shards between transactions, in a cluster with several owners.
 //!
-//! All owners pause their transactions while the views are taken; commands within one shard go on. The first owner checks
+//! All owners pause their transactions and commands while the views are taken. The first owner checks
 //! its own replicas once they have caught up, and reads the shards in which it has no voter at their owners.
 
 use super::Store;
@@ -12,13 +12,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use types::{FsError, ShardId};
 
 /// How long an owner pauses at most.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How long the replicas may take to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+/// An owner that answers later was absent.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
 const ATTEMPTS: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -48,6 +50,8 @@ pub fn answer_checks(ownership: &Arc<Ownership>) {
                 *pause.lock() = Some(begun);
                 return Ok(Vec::new());
             }
+            // Clients wait until the first owner's replicas have caught up.
+            ownership.tenure().flush_appends();
             let ends = ownership.tenure().own_log_ends();
             let mut pause = pause.lock();
             let is_paused = pause.as_ref().is_some_and(|it: &watch::Sender<()>| !it.is_closed());
@@ -73,7 +77,11 @@ async fn begin_pause(ownership: Arc<Ownership>) -> Result<watch::Sender<()>, FsE
 async fn call_all(owners: &Owners, call: Call) -> Result<Vec<(ShardId, u64)>, MetadataError> {
     let (own, others) = tokio::join!(owners.call(owners.own(), call), owners.call_others(call));
     let all = own.and_then(|own| Ok([own, others?.concat()].concat()));
-    all.map_err(|_| MetadataError::Stopped("an owner cannot pause its transactions; try again".to_owned()))
+    all.map_err(|_| cannot_pause())
+}
+
+fn cannot_pause() -> MetadataError {
+    MetadataError::Stopped("an owner cannot pause its transactions; try again".to_owned())
 }
 
 /// The stores of all shards. An owner that is replaced meanwhile has lost its pause, so this tries again.
@@ -89,6 +97,12 @@ pub(super) async fn views(ownership: &Ownership) -> Result<BTreeMap<ShardId, Sto
 
 async fn try_views(ownership: &Ownership) -> Result<BTreeMap<ShardId, Store>, MetadataError> {
     let owners = ownership.owners();
+    // The clients of the other owners must not pause while an absent owner is awaited. This call changes nothing.
+    let asked = Instant::now();
+    let _ = owners.call_others(Call::Resume).await;
+    if asked.elapsed() > ANSWER_MAX {
+        return Err(cannot_pause());
+    }
     let taken = async {
         call_all(owners, Call::Pause).await?;
         ownership.shards().await_transactions().await?;

@@ -14,6 +14,11 @@ impl Tenure {
         self.group.replicas().map(|it| (it.shard, it.last().map_or(0, |last| last.index))).collect()
     }
 
+    /// Sends the entries that wait for the followers' next batches, in the shards that this voter leads.
+    pub fn flush_appends(&self) {
+        self.group.replicas().for_each(|replica| replica.flush_appends());
+    }
+
     /// Waits until this voter has applied a shard's log up to `index`, and returns a view of its replica.
     ///
     /// # Errors

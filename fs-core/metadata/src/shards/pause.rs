@@ -1,4 +1,7 @@
-//! Pauses an executor's transactions, so that a checker can see all shards between transactions.
+//! Pauses an executor, so that a checker's views of the shards agree although it takes them one after another.
+//!
+//! No transaction runs during a pause, and no command starts. A command in flight may be missing from a view, but no
+//! command that follows from it can be in another view.
 
 use super::{QUIESCE_TIMEOUT, ShardSet};
 use crate::{Member, MetadataError};
@@ -6,8 +9,8 @@ use tokio::sync::RwLockWriteGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 impl<M: Member> ShardSet<M> {
-    /// Waits until no transaction of this executor runs, and starts none while the guard is held. `None` if
-    /// that takes several seconds.
+    /// Waits until no transaction of this executor runs, and starts no command while the guard is held. `None`
+    /// if the wait takes several seconds.
     pub async fn pause_transactions(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         let deadline = Instant::now() + QUIESCE_TIMEOUT;
         while Instant::now() < deadline {
@@ -18,6 +21,13 @@ impl<M: Member> ShardSet<M> {
             sleep(QUIESCE_TIMEOUT / 100).await;
         }
         None
+    }
+
+    /// Waits for the end of a pause, if there is one.
+    pub(super) async fn await_resume(&self) {
+        if self.inner.still.try_read().is_err() {
+            drop(Box::pin(self.inner.still.read()).await);
+        }
     }
 
     /// Waits some seconds at most until no shard has a transaction pending.

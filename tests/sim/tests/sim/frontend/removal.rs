@@ -52,6 +52,33 @@ async fn taken(real: &Real) -> Taken {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_views_of_a_checker_agree_although_a_removal_begins_between_them() {
+    let (mut rig, random) = (Rig::new(STRIPE), SeededRandom::new(1));
+    let (life, epoch) = rig.next_life();
+    let shards = rig.shards.open(&life, epoch as u32, rig.clock.clone(), &random).await.unwrap();
+    let stripes = rig.stripes.in_life(&life);
+    let real = Real::start(shards.clone(), stripes, rig.options.clone(), rig.clock.clone(), &random);
+    let real = real.await.unwrap();
+    let fs = made(&real).await.fs;
+    real.snapshots().create_snapshot(fs, "one", None, None).await.unwrap();
+
+    let pause = shards.pause_transactions().await.unwrap();
+    let view = |shard| (shard, map::MemoryMap::clone(&rig.shards.member(shard).unwrap().stored()));
+    let first = view(shards.shard_of(types::Slot(0)));
+    let removal = tokio::spawn(async move {
+        real.removals().remove_filesystem(fs, true, false).await.unwrap();
+        real
+    });
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let views = rig.shards.slots().shards().into_iter().map(view).chain([first]).collect();
+    drop(pause);
+
+    let views = fsck::Shards::new(rig.shards.slots().clone(), views).unwrap();
+    assert_eq!(sim::checked::checked_shards(&views, &rig.stripes.ids()).unwrap().damage, []);
+    refused(found(&removal.await.unwrap()).await, FsError::NotFound);
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_is_gone_at_once_and_what_it_took_comes_back() {
     let mut rig = Rig::new(STRIPE);
     let (real, top) = rig.start().await;
