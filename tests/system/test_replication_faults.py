@@ -3,6 +3,7 @@
 import errno
 import os
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -89,6 +90,25 @@ class OlderCopies(Pair):
         self.assertIn("older copy", report(target)["diverged"])
         copy = self.fuse(target, "data")
         self.assertEqual((os.listdir(copy), (copy / ".snapshots" / kept / "newer").read_text()), ([], "work"))
+
+
+class SilentMount(Pair):
+    def test_a_switch_is_refused_until_a_stopped_mount_has_sent_its_writes(self) -> None:
+        source, target = self.begin()
+        path, mount = self.fuse(source, "data") / "late", self.last_mount
+        # Each child of this process would close an inherited descriptor, and wait for the stopped mount.
+        with subprocess.Popen(["dd", f"of={path}", "bs=1", "status=none"], stdin=subprocess.PIPE, bufsize=0) as writer:
+            writer.stdin.write(b"buffered")
+            wait_for("the write", lambda: path.exists() and path.stat().st_size == len(b"buffered"))
+            mount.send_signal(signal.SIGSTOP)
+            try:
+                self.assertIn("buffered writes", self.failure("switch"))
+            finally:
+                mount.send_signal(signal.SIGCONT)
+            writer.stdin.write(b", and still writable")
+        source.plexus("replication", "switch", "data")
+        target.plexus("replication", "promote", "data")
+        self.assertEqual((self.fuse(target, "data") / "late").read_bytes(), b"buffered, and still writable")
 
 
 class Outage(Pair):

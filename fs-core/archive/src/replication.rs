@@ -9,7 +9,7 @@ mod sender;
 pub use message::MESSAGE_BYTES_MAX;
 pub use sender::{Link, SendOptions, Sent};
 
-use crate::Result;
+use crate::{ArchiveError, Result};
 use bytes::Bytes;
 use frontend::{Frontend, QuotaTarget, SnapshotInfo, TENANT_QUOTAS, run_to_completion};
 use message::{Request, Response};
@@ -75,14 +75,20 @@ impl Replicator {
     /// transfer discards the content. Does nothing to a copy.
     ///
     /// # Errors
-    /// Those of [`frontend::Snapshots::make_replica`].
+    /// Those of [`frontend::Snapshots::make_replica`]. [`ArchiveError::Conflict`] if a mount keeps buffered writes,
+    /// which a copy would refuse.
     #[env::boxed]
     pub async fn make_copy(&self, fs: FsId, keep_as: Option<&str>) -> Result<()> {
         self.files.require(Feature::Replication)?;
         let (Replicator { files, shared }, name) = (self.clone(), keep_as.map(str::to_owned));
+        if !shared.fetch_all_buffered(fs).await? {
+            return Err(ArchiveError::Conflict(
+                "a FUSE mount has not sent its buffered writes: try again when it answers, or discard them \
+                 with `plexus client close`; a disconnected mount loses them after nfs.lease"
+                    .to_owned(),
+            ));
+        }
         let made = run_to_completion(async move {
-            // The recall alone does not wait for a slow mount, whose writes a copy would refuse.
-            shared.fetch_buffered(fs).await?;
             shared.recall_filesystem(fs).await?;
             files.snapshots().make_replica(fs, name.as_deref()).await?;
             shared.recall_filesystem(fs).await

@@ -162,6 +162,7 @@ features! {
         UserDetails: "a user's full name, disabling a user, or a minimum password length",
         PortSurvey: "watching the ports of other nodes",
         ForwardedOpens: "opening a new file in the call that creates it at another owner",
+        UnsentWrites: "reporting that a mount at another owner has kept its buffered writes",
     }
 }
 

@@ -1,6 +1,6 @@
 //! Delegations of files to clients of heads and to mounts: granting, recalling, and waiting for their return.
 
-mod fetch;
+pub(super) mod fetch;
 mod ledger;
 mod relays;
 mod write_behind;

@@ -2,13 +2,15 @@
 
 use super::Coherent;
 use super::snapshots::{nobody, recall_unsynced};
+use crate::recall::delegations::fetch::worst;
 use frontend::{OwnerCall, Topic, retrying};
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use serde::{Deserialize, Serialize};
+use std::iter::once;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
-use types::{FsError, FsId};
+use types::{Feature, FsError, FsId};
 
 /// How often an owner checks for restores whose final recall is overdue.
 const RESTORE_POLL: Duration = Duration::from_secs(1);
@@ -17,13 +19,13 @@ const REPLAY_POLL: Duration = Duration::from_millis(50);
 /// What to recall.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Recall {
-    /// The writes that clients have buffered.
+    /// The writes that clients have buffered. The reply is [`FsError::Busy`] if a mount has kept its writes.
     BufferedWrites(FsId),
     Delegations(FsId),
     CacheLeases(FsId),
     /// All of these, SMB leases, and the writes that clients would replay.
     Everything(FsId),
-    /// The right to buffer writes, and the writes that clients would replay. Needs [`types::Feature::DrainedRestores`].
+    /// The right to buffer writes, and the writes that clients would replay. Needs [`Feature::DrainedRestores`].
     Unsynced(FsId),
 }
 
@@ -62,14 +64,22 @@ impl Coherent {
         let Some(frontend) = &self.frontend else { return };
         frontend.owners().handle(move |recall: Recall| {
             let this = weak.upgrade();
-            async move { this.ok_or(FsError::Uncertain)?.recall_own(recall).await }
+            async move {
+                let this = this.ok_or(FsError::Uncertain)?;
+                match this.recall_own(recall).await {
+                    // An older first owner would fail its snapshot.
+                    Err(FsError::Busy) if !this.frontend()?.supports(Feature::UnsentWrites) => Ok(()),
+                    recalled => recalled,
+                }
+            }
         });
     }
 
     pub(super) async fn recall_at_all_owners(&self, recall: Recall) -> Result<(), FsError> {
         let owners = self.frontend()?.owners();
-        let (own, others) = join(self.recall_own(recall), retrying(|| owners.call_others(recall))).await;
-        own.and(others.map(drop))
+        let others = Vec::from_iter(owners.others().map(|to| retrying(move || owners.call(to, recall))));
+        let (own, others) = join(self.recall_own(recall), join_all(others)).await;
+        worst(once(own).chain(others))
     }
 
     async fn recall_own(&self, recall: Recall) -> Result<(), FsError> {

@@ -63,7 +63,19 @@ impl Coherent {
     /// An owner is absent.
     #[env::boxed]
     pub async fn fetch_buffered(&self, fs: FsId) -> Result<(), FsError> {
-        self.recall_at_all_owners(Recall::BufferedWrites(fs)).await
+        self.fetch_all_buffered(fs).await.map(drop)
+    }
+
+    /// Like [`Self::fetch_buffered`], and returns whether every mount has sent its writes.
+    ///
+    /// # Errors
+    /// An owner is absent.
+    #[env::boxed]
+    pub async fn fetch_all_buffered(&self, fs: FsId) -> Result<bool, FsError> {
+        match self.recall_at_all_owners(Recall::BufferedWrites(fs)).await {
+            Err(FsError::Busy) => Ok(false),
+            fetched => fetched.map(|()| true),
+        }
     }
 
     pub(super) async fn fetch_own_buffered(&self, fs: FsId) -> Result<(), FsError> {

@@ -1,10 +1,10 @@
-//! Fetches clients' buffered writes for work that can do without them, such as a snapshot. A mount that does not
-//! answer is not fenced: no other client wants its files, so a fence would only destroy its writes.
+//! Fetches clients' buffered writes for work on a whole filesystem, such as a snapshot. A mount that does not answer
+//! is not fenced: no other client wants its files, so a fence would only destroy its writes.
 
 use super::{DelegationTable, Held};
 use crate::sessions::mounts::POLL_INTERVAL;
 use env::awake;
-use futures_util::future::{join_all, try_join, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use rpc::callback::Callback;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -22,11 +22,20 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of a callback whose answer nobody awaits.
 const NO_QUESTION: u64 = 0;
 
+/// Combines the results of several fetches. [`FsError::Busy`] hides no other error, since a snapshot ignores it.
+pub(crate) fn worst(results: impl IntoIterator<Item = Result<(), FsError>>) -> Result<(), FsError> {
+    results
+        .into_iter()
+        .filter_map(Result::err)
+        .min_by_key(|error| *error == FsError::Busy)
+        .map_or(Ok(()), Err)
+}
+
 impl DelegationTable {
     /// Has the clients send the writes that they have buffered in a filesystem.
     ///
     /// # Errors
-    /// [`FsError::Delay`] during shutdown.
+    /// [`FsError::Delay`] during shutdown. [`FsError::Busy`] if a mount has kept its writes, and all others have sent theirs.
     pub(crate) async fn fetch(&self, ctx: &Ctx, fs: FsId) -> Result<(), FsError> {
         let (mut mounts, mut others) = (BTreeMap::<ClientId, Vec<Held>>::new(), Vec::new());
         for file in self.files_in(fs) {
@@ -37,7 +46,9 @@ impl DelegationTable {
             }
         }
         let mounts = Vec::from_iter(mounts.iter().map(|(mount, held)| self.fetch_from(*mount, held)));
-        try_join(try_join_all(mounts), try_join_all(others)).await.map(drop)
+        let (mounts, others) = join(join_all(mounts), try_join_all(others)).await;
+        others?;
+        worst(mounts)
     }
 
     async fn fetch_from(&self, mount: ClientId, held: &[Held]) -> Result<(), FsError> {
@@ -54,8 +65,8 @@ impl DelegationTable {
             return Err(FsError::Delay);
         }
         let client = format!("{:032x}", mount.0);
-        tracing::warn!(client, "a mount has not sent its buffered writes in time: going on without them");
-        Ok(())
+        tracing::warn!(client, "a mount has not sent its buffered writes in time, and keeps them");
+        Err(FsError::Busy)
     }
 
     /// Asks again if the mount has lost its connection.
@@ -81,11 +92,9 @@ impl DelegationTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
+    use crate::recall::delegations::write_behind::tests::{MOUNT, delegated};
     use tokio::time::{Instant, timeout};
     use types::Cred;
-
-    const MOUNT: ClientId = ClientId(1);
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_mount_is_waited_for_and_a_silent_one_keeps_its_delegation() {
@@ -93,15 +102,7 @@ mod tests {
         for (connects, stalls, flushed, ends) in
             [(0, 999, 40, 40), (5, 999, 30, 30), (0, 15, 999, 25), (999, 999, 999, 10), (0, 999, 999, 100)]
         {
-            let (syncs, file) = (Arc::new(|_| Box::pin(async {}) as _), FileId::root(FsId(1)));
-            let all = DelegationTable::new(
-                awake::now(),
-                Box::new(|_| false),
-                syncs,
-                Arc::default(),
-                Arc::default(),
-            );
-            let id = all.table.lock().grant(0, MOUNT, file, Delegation::Behind).unwrap();
+            let (all, file, id) = delegated();
             all.listeners.enter(MOUNT);
             all.listeners.remove(MOUNT);
             let (begin, ctx) = (Instant::now(), Ctx { client: ClientId(2), ..Ctx::new(Cred::root()) });
@@ -122,7 +123,7 @@ mod tests {
                 std::future::pending().await
             };
             tokio::select! {
-                fetched = all.fetch(&ctx, file.fs) => fetched.unwrap(),
+                fetched = all.fetch(&ctx, file.fs) => assert_eq!(fetched, if ends == flushed { Ok(()) } else { Err(FsError::Busy) }),
                 () = mount => {}
             }
             let waited = begin.elapsed().as_secs();

@@ -126,16 +126,16 @@ impl DelegationTable {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use std::sync::Arc;
     use std::time::Duration;
     use types::FsId;
 
-    const MOUNT: ClientId = ClientId(1);
+    pub(crate) const MOUNT: ClientId = ClientId(1);
 
-    /// A table with one write-behind delegation, which has just been recalled.
-    fn asked() -> (DelegationTable, FileId, DelegationId) {
+    /// A table with one write-behind delegation.
+    pub(crate) fn delegated() -> (DelegationTable, FileId, DelegationId) {
         let (may_claim, file) = (Box::new(|_| false), FileId::root(FsId(1)));
         let all = DelegationTable::new(
             env::awake::now(),
@@ -145,6 +145,12 @@ mod tests {
             Arc::default(),
         );
         let id = all.table.lock().grant(0, MOUNT, file, Delegation::Behind).unwrap();
+        (all, file, id)
+    }
+
+    /// The same after a recall.
+    fn asked() -> (DelegationTable, FileId, DelegationId) {
+        let (all, file, id) = delegated();
         all.table.lock().ask(0, id);
         (all, file, id)
     }
