@@ -235,8 +235,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         unit: "seconds",
         meaning: "The grace period: the time after a restart in which NFS clients and FUSE \
                   mounts reclaim their state. It ends when the last client has finished, and is skipped \
-                  if no client had state. A client still reclaiming at its end gets at most one more \
-                  period. Not shorter than nfs.lease, and equal to it if only nfs.lease is set.",
+                  if no client had state. A client that is still reclaiming, or a wait for mounts or nodes, \
+                  extends it. Not shorter than nfs.lease, and equal to it if only nfs.lease is set.",
         fits: "a number from 2 to 3600",
         reload: Reload::Cold,
         read: |config, value| {

@@ -23,7 +23,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node is dialled again only after so many times the duration of the last attempt. Each is a TLS handshake, and those
 /// of all sessions for all groups must not keep a loaded cluster from starting its owners.
 const REDIAL_FACTOR: u32 = 10;
-/// The limit of that for the first group, and for the others. A new owner waits 10 s for a mount.
+/// The limit of that for the first group, and for the others. A new owner waits at least 10 s for a mount.
 const REDIAL_MAX: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_secs(4));
 /// How long one search lasts: several elections.
 pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
