@@ -28,9 +28,10 @@ async fn scatter(real: &Real, image: FileId, count: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn readers_see_no_change_when_the_data_are_written_back() {
-    for mode in [None, Some(Mode(0o600))] {
-        let mut rig = Rig::new(STRIPE);
-        let (real, _, image) = start_with_file(&mut rig).await;
+    for seed in 0..6 {
+        let mode = (seed % 2 == 1).then_some(Mode(0o600));
+        let mut rig = Rig::in_weather(STRIPE, &Weather::delaying(seed, 100));
+        let (real, top, image) = start_with_file(&mut rig).await;
         scatter(&real, image, 400).await;
         if mode.is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -38,9 +39,10 @@ async fn readers_see_no_change_when_the_data_are_written_back() {
             real.setattr(&root(), SetAttrOf { file: image, open: None, set, if_ctime: None }).await.unwrap();
         }
         let buffered = attr(&real, image).await.unwrap();
-        commit(&real, image).await.unwrap();
+        let (committed, _) = tokio::join!(commit(&real, image), take(&real, top, "during"));
+        committed.unwrap();
         let stored = attr(&real, image).await.unwrap();
-        assert_eq!((stored.change, stored.content), (buffered.change, buffered.content), "{mode:?}");
+        assert_eq!((stored.change, stored.content), (buffered.change, buffered.content), "seed {seed}");
     }
 }
 
