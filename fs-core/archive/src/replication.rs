@@ -81,7 +81,7 @@ impl Replicator {
     pub async fn make_copy(&self, fs: FsId, keep_as: Option<&str>) -> Result<()> {
         self.files.require(Feature::Replication)?;
         let (Replicator { files, shared }, name) = (self.clone(), keep_as.map(str::to_owned));
-        if !shared.fetch_all_buffered(fs).await? {
+        if !shared.fetch_buffered(fs).await? {
             return Err(ArchiveError::Conflict(
                 "a FUSE mount has not sent its buffered writes: try again when it answers, or discard them \
                  with `plexus client close`; a disconnected mount loses them after nfs.lease"

@@ -5,7 +5,7 @@ use super::all_owners::Recall;
 use super::{Coherent, NOBODY, page_caches};
 use frontend::run_to_completion;
 use frontend::{DiffWindow, PathChange, RestoreError, SnapshotInfo};
-use futures_util::future::join_all;
+use futures_util::future::{TryFutureExt, join_all};
 use locking::Need;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -57,21 +57,12 @@ async fn discard_retained(this: &Coherent, fs: FsId) -> Result<(), FsError> {
 
 impl Coherent {
     /// Has all clients send the writes that they have buffered under a delegation. A mount that does not answer keeps
-    /// its writes.
+    /// its writes, and the result is then false.
     ///
     /// # Errors
     /// An owner is absent.
     #[env::boxed]
-    pub async fn fetch_buffered(&self, fs: FsId) -> Result<(), FsError> {
-        self.fetch_all_buffered(fs).await.map(drop)
-    }
-
-    /// Like [`Self::fetch_buffered`], and returns whether every mount has sent its writes.
-    ///
-    /// # Errors
-    /// An owner is absent.
-    #[env::boxed]
-    pub async fn fetch_all_buffered(&self, fs: FsId) -> Result<bool, FsError> {
+    pub async fn fetch_buffered(&self, fs: FsId) -> Result<bool, FsError> {
         match self.recall_at_all_owners(Recall::BufferedWrites(fs)).await {
             Err(FsError::Busy) => Ok(false),
             fetched => fetched.map(|()| true),
@@ -194,7 +185,8 @@ impl Coherent {
                 return;
             }
             let Some(frontend) = &this.frontend else { return };
-            for deleted in frontend.snapshots().follow_schedules(|fs| this.fetch_buffered(fs)).await {
+            let fetch = |fs| this.fetch_buffered(fs).map_ok(drop);
+            for deleted in frontend.snapshots().follow_schedules(fetch).await {
                 this.end_cache_leases(deleted).await;
             }
         }
