@@ -3,6 +3,7 @@
 The tests use the rounds of the coherence checker's cache workers, without faults.
 """
 
+import ctypes
 import fcntl
 import itertools
 import mmap
@@ -101,6 +102,19 @@ class Caches(unittest.TestCase):
                 os.truncate(there, 0)
                 for _ in range(10):
                     self.assertEqual(os.pread(reader.fileno(), 1 << 20, 0).count(0), 0)
+
+    def test_a_read_after_a_write_and_another_mounts_truncate_is_not_interrupted(self):
+        here, there = (mount / "shortened" for mount in self.mounts[:2])
+        # Python would repeat the call after EINTR. Unlike read(2), it asks for no attributes, which would lower the size.
+        sendfile = ctypes.CDLL(None, use_errno=True).sendfile
+        for _ in range(3):
+            here.write_bytes(b"." * 4 * PAGE)
+            with here.open("r+b", buffering=0) as file, open(os.memfd_create("copy"), "rb", buffering=0) as copy:
+                os.truncate(there, 2 * PAGE + 5)
+                os.pwrite(file.fileno(), b"x", 0)
+                file.seek(2 * PAGE)
+                count = sendfile(copy.fileno(), file.fileno(), None, ctypes.c_size_t(PAGE))
+                self.assertEqual(count, 5, os.strerror(ctypes.get_errno()))
 
     def test_stores_into_disjoint_pages_are_all_kept(self):
         content = os.urandom(4 * PAGE)

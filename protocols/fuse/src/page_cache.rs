@@ -5,7 +5,7 @@
 //! one file take turns, on threads that may block: the kernel drops a page only after its read or write has been answered.
 //! `docs/internals/caching.md` has the table of states.
 
-use crate::page_state::{BLOCKED_AFTER, PageState, hull};
+use crate::page_state::{BLOCKED_AFTER, PageState, ReadMark, hull};
 use crate::pages::Pages;
 use crate::translate::Numbers;
 use crate::trusted::TAKEN;
@@ -26,6 +26,9 @@ const BINDING_WAITS_MAX: usize = 16;
 
 /// The pause after a resize that has failed.
 const RESIZE_RETRY: Duration = Duration::from_secs(1);
+/// How long a read waits for a resize, which may be queued behind a write that waits for the read's page.
+const RESIZE_TIMEOUT: Duration = Duration::from_millis(250);
+const RESIZE_POLL: Duration = Duration::from_millis(2);
 
 pub(crate) struct PageCache {
     pages: Arc<Pages>,
@@ -233,6 +236,23 @@ impl PageCache {
                 self.refresh(&ctx, file, Refresh { size: now.size, ..Refresh::default() }).await;
             }
         });
+    }
+
+    /// Lowers the kernel's size for a short read, and returns whether the kernel has applied the size.
+    #[env::boxed]
+    pub(crate) async fn resize_for_read(self: &Arc<Self>, file: FileId, thread: u32, mark: ReadMark) -> bool {
+        let deadline = Instant::now() + RESIZE_TIMEOUT;
+        while self.pages.with_state(file, |state| state.is_set_since(mark)) == Some(false) {
+            self.resize(file, thread);
+            if Instant::now() > deadline
+                || self.pages.with_state(file, |state| state.blocks_write()) == Some(true)
+            {
+                return false;
+            }
+            tokio::time::sleep(RESIZE_POLL).await;
+        }
+        tokio::time::sleep(TAKEN).await;
+        true
     }
 
     /// Starts a [resize](crate::resize) of a file that `thread` has open.

@@ -28,6 +28,8 @@ pub(crate) struct PageState {
     size_max: u64,
     /// Counts the events that may have lowered the kernel's size.
     lowerings: u64,
+    /// Counts the replies whose size the kernel applies in any case.
+    sets: u64,
     /// Covers the padding of all padded pages.
     padding: Option<ByteRange>,
     /// The writes in progress for which the kernel may have locked pages.
@@ -68,6 +70,7 @@ pub(crate) struct ReadMark {
     /// `None` if a notification was in progress.
     calls: Option<u64>,
     size_max: u64,
+    sets: u64,
     at: Instant,
 }
 
@@ -77,7 +80,7 @@ pub(crate) enum ReadEnd {
     Safe,
     /// It must fail, and the kernel's next attempt will lower the size.
     Repeat,
-    /// It must fail, and so will all others until the size is lowered: this mount's writes keep the kernel from doing so.
+    /// No short read is safe until the size is lowered: this mount's writes keep the kernel from doing so.
     Resize,
 }
 
@@ -132,7 +135,7 @@ impl PageState {
             self.pad(ByteRange { offset: range.offset.max(self.size_min), ..range });
         }
         let calls = (self.call.is_none() && !self.is_written_back).then_some(self.calls);
-        ReadMark { calls, size_max: self.size_max, at: Instant::now() }
+        ReadMark { calls, size_max: self.size_max, sets: self.sets, at: Instant::now() }
     }
 
     /// Records that the data of a read end at `end`.
@@ -162,6 +165,28 @@ impl PageState {
         self.pad(ByteRange { offset: end, ..range });
         self.lower(end);
         ReadEnd::Safe
+    }
+
+    /// Whether a reply has set the kernel's size since a read began.
+    pub(crate) fn is_set_since(&self, mark: ReadMark) -> bool {
+        self.sets != mark.sets
+    }
+
+    /// Like [`Self::end_read`], for data that were read again after the kernel had applied a resize. The kernel lowers
+    /// its size no further for this request. Returns whether the reply can be sent.
+    pub(crate) fn end_read_after_resize(&mut self, range: ByteRange, end: u64) -> bool {
+        if end < range.end {
+            if end < self.size_max {
+                return false;
+            }
+            self.pad(ByteRange { offset: end, ..range });
+        }
+        true
+    }
+
+    /// Whether a write probably holds the inode's lock while it waits for a drop of locked pages.
+    pub(crate) fn blocks_write(&self) -> bool {
+        self.writes_in_flight > 0 && self.is_blocked()
     }
 
     /// Call before a truncate of this mount is sent. The kernel sets the size itself.
@@ -299,6 +324,7 @@ impl PageState {
         (self.raisings, self.truncated_to) = (self.raisings + 1, None);
         (self.size_min, self.size_max) = (size, size);
         self.lowerings += 1;
+        self.sets += 1;
         if self.has_pages {
             self.pad(ByteRange::new(size, 1));
         }

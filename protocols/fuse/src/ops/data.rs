@@ -56,12 +56,21 @@ pub(crate) fn read(
                     Box::pin(crate::access_times::note_read(&*vfs, &ctx, file)).await;
                 }
                 let end = offset + data.len() as u64;
-                match mark.and_then(|mark| pages.with_state(file, |state| state.end_read(range, end, mark))) {
+                let Some(mark) = mark else { return Ok(data) };
+                match pages.with_state(file, |state| state.end_read(range, end, mark)) {
                     None | Some(ReadEnd::Safe) => Ok(data),
                     Some(ReadEnd::Repeat) => Err(FsError::Interrupted),
                     Some(ReadEnd::Resize) => {
-                        cache.resize(file, thread);
-                        Err(FsError::Interrupted)
+                        if !cache.resize_for_read(file, thread, mark).await {
+                            return Err(FsError::Interrupted);
+                        }
+                        let data =
+                            vfs.read(&ctx, Read { file, open: Some(open), offset, length }).await?.data;
+                        let end = offset + data.len() as u64;
+                        match pages.with_state(file, |state| state.end_read_after_resize(range, end)) {
+                            Some(false) => Err(FsError::Interrupted),
+                            _ => Ok(data),
+                        }
                     }
                 }
             })
