@@ -7,10 +7,12 @@
 
 use crate::page_state::{BLOCKED_AFTER, PageState, ReadMark, hull};
 use crate::pages::Pages;
+use crate::resize;
 use crate::translate::Numbers;
 use crate::trusted::TAKEN;
 use crate::wire::Device;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
@@ -241,27 +243,39 @@ impl PageCache {
     /// Lowers the kernel's size for a short read, and returns whether the kernel has applied the size.
     #[env::boxed]
     pub(crate) async fn resize_for_read(self: &Arc<Self>, file: FileId, thread: u32, mark: ReadMark) -> bool {
-        let deadline = Instant::now() + RESIZE_TIMEOUT;
-        while self.pages.with_state(file, |state| state.is_set_since(mark)) == Some(false) {
-            self.resize(file, thread);
-            if Instant::now() > deadline
-                || self.pages.with_state(file, |state| state.blocks_write()) == Some(true)
+        let (cache, deadline) = (self.clone(), Instant::now() + RESIZE_TIMEOUT);
+        self.resize(file, thread);
+        let Ok(Ok(found)) = tokio::task::spawn_blocking(move || cache.find(file, thread)).await else {
+            return false;
+        };
+        loop {
+            let Ok(size) = resize::kernel_size(&found) else { return false };
+            match self
+                .pages
+                .with_state(file, |state| (state.is_resized_since(mark, size), state.is_resize_stuck()))
             {
-                return false;
+                Some((true, _)) => return true,
+                Some((false, false)) if Instant::now() < deadline => self.resize(file, thread),
+                _ => return false,
             }
             tokio::time::sleep(RESIZE_POLL).await;
         }
-        tokio::time::sleep(TAKEN).await;
-        true
     }
 
-    /// Starts a [resize](crate::resize) of a file that `thread` has open.
+    fn find(&self, file: FileId, thread: u32) -> io::Result<OwnedFd> {
+        let device = self.device_number.get().ok_or(io::ErrorKind::NotFound)?;
+        resize::find(thread, device, self.numbers.ino(file).0)
+    }
+
+    /// Starts a [resize] of a file that `thread` has open.
     pub(crate) fn resize(self: &Arc<Self>, file: FileId, thread: u32) {
+        // Without this record, the request would change the file's times.
+        let Some(open) = self.pages.keep_open(file) else { return };
         let begins = self.pages.with_state(file, |state| {
             let now = Instant::now();
-            let begins = state.resizer.is_none() && state.next_resize.is_none_or(|next| next <= now);
+            let begins = !state.is_resizing && state.next_resize.is_none_or(|next| next <= now);
             if begins {
-                state.next_resize = Some(now + RESIZE_RETRY);
+                (state.is_resizing, state.next_resize) = (true, Some(now + RESIZE_RETRY));
             }
             begins
         });
@@ -270,16 +284,14 @@ impl PageCache {
         }
         let cache = self.clone();
         tokio::task::spawn_blocking(move || {
-            let Some(device) = cache.device_number.get() else { return };
             let own = rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned();
-            // Without this record, the request would change the file's times.
-            let Some(_open) = cache.pages.keep_open(file) else { return };
             cache.pages.with_state(file, |state| state.resizer = Some(own));
-            let result = crate::resize::touch(thread, device, cache.numbers.ino(file).0);
+            let result = cache.find(file, thread).and_then(|found| resize::touch(&found));
             cache.pages.with_state(file, |state| {
-                state.resizer = None;
+                (state.is_resizing, state.resizer) = (false, None);
                 state.next_resize.take_if(|_| result.is_ok());
             });
+            drop(open);
             if let Err(error) = result {
                 tracing::debug!(%error, %file, "cannot lower the kernel's size: reads fail until the writer pauses");
             }

@@ -51,6 +51,8 @@ pub(crate) struct PageState {
     last_write: Option<Instant>,
     /// No [resize](crate::resize) begins before this.
     pub(crate) next_resize: Option<Instant>,
+    /// Set from the start of a resize, before its thread runs.
+    pub(crate) is_resizing: bool,
     /// The thread that is running a resize.
     pub(crate) resizer: Option<u32>,
     has_written: bool,
@@ -146,8 +148,10 @@ impl PageState {
         if end >= range.end {
             return ReadEnd::Safe;
         }
-        let meets_write =
-            self.writes_in_flight > 0 || self.last_write.is_some_and(|last| last + TAKEN > mark.at);
+        // A resize may be queued behind a write that has not been sent, because it waits for this page.
+        let meets_write = self.is_resizing
+            || self.writes_in_flight > 0
+            || self.last_write.is_some_and(|last| last + TAKEN > mark.at);
         // The kernel may not have applied the reply to a resize yet.
         let size_max = if self.resizer.is_some() { mark.size_max } else { mark.size_max.min(self.size_max) };
         if meets_write && end < size_max {
@@ -167,9 +171,9 @@ impl PageState {
         ReadEnd::Safe
     }
 
-    /// Whether a reply has set the kernel's size since a read began.
-    pub(crate) fn is_set_since(&self, mark: ReadMark) -> bool {
-        self.sets != mark.sets
+    /// Whether a reply has set the size since a read began, and the kernel, which has `kernel_size`, has applied it.
+    pub(crate) fn is_resized_since(&self, mark: ReadMark, kernel_size: u64) -> bool {
+        self.sets != mark.sets && kernel_size <= self.size_max
     }
 
     /// Like [`Self::end_read`], for data that were read again after the kernel had applied a resize. The kernel lowers
@@ -184,9 +188,10 @@ impl PageState {
         true
     }
 
-    /// Whether a write probably holds the inode's lock while it waits for a drop of locked pages.
-    pub(crate) fn blocks_write(&self) -> bool {
-        self.writes_in_flight > 0 && self.is_blocked()
+    /// Whether a read would wait for a resize in vain. The resize has failed, or a write probably holds the inode's
+    /// lock while it waits for a drop of the read's pages.
+    pub(crate) fn is_resize_stuck(&self) -> bool {
+        (!self.is_resizing && self.next_resize.is_some()) || (self.writes_in_flight > 0 && self.is_blocked())
     }
 
     /// Call before a truncate of this mount is sent. The kernel sets the size itself.
@@ -401,6 +406,18 @@ mod tests {
         assert_eq!([(); 2].map(|()| state.end_read(PAGE, 4100, mark)), [ReadEnd::Resize; 2]);
         state.begin_own_truncate(4100);
         assert_eq!(state.end_read(PAGE, 4100, mark), ReadEnd::Safe);
+    }
+
+    #[test]
+    fn no_short_read_is_safe_until_the_kernel_has_applied_a_resize() {
+        let mut state = PageState::new(10_000);
+        state.is_resizing = true;
+        let mark = state.begin_read(PAGE);
+        assert_eq!(state.end_read(PAGE, 5000, mark), ReadEnd::Resize);
+        assert!(!state.is_resized_since(mark, 10_000));
+        state.set_size(5000);
+        assert_eq!([10_000, 5000].map(|size| state.is_resized_since(mark, size)), [false, true]);
+        assert_eq!([4500, 5000].map(|end| state.end_read_after_resize(PAGE, end)), [false, true]);
     }
 
     #[test]

@@ -5,11 +5,11 @@
 //! answers its own request with the current attributes.
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::{fs, io};
 
-/// Sends a setattr for inode `ino` of `device` (`major:minor`), which `thread` has open. Blocks until the reply.
-pub(crate) fn touch(thread: u32, device: &str, ino: u64) -> io::Result<()> {
+/// Returns an `O_PATH` descriptor of inode `ino` of `device` (`major:minor`), which `thread` has open.
+pub(crate) fn find(thread: u32, device: &str, ino: u64) -> io::Result<OwnedFd> {
     let is_wanted = |found: rustix::io::Result<Statx>| {
         found.is_ok_and(|it| {
             it.stx_ino == ino && format!("{}:{}", it.stx_dev_major, it.stx_dev_minor) == device
@@ -24,11 +24,22 @@ pub(crate) fn touch(thread: u32, device: &str, ino: u64) -> io::Result<()> {
         // The process may have reused the descriptor since.
         let file = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         if is_wanted(rustix::fs::statx(&file, "", cached | AtFlags::EMPTY_PATH, StatxFlags::INO)) {
-            let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
-            let times = Timestamps { last_access: now, last_modification: now };
-            let own = format!("/proc/self/fd/{}", file.as_raw_fd());
-            return Ok(rustix::fs::utimensat(CWD, own, &times, AtFlags::empty())?);
+            return Ok(file);
         }
     }
     Err(io::ErrorKind::NotFound.into())
+}
+
+/// Sends a setattr, and blocks until the reply.
+pub(crate) fn touch(file: &OwnedFd) -> io::Result<()> {
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    let times = Timestamps { last_access: now, last_modification: now };
+    let own = format!("/proc/self/fd/{}", file.as_raw_fd());
+    Ok(rustix::fs::utimensat(CWD, own, &times, AtFlags::empty())?)
+}
+
+/// The size that the kernel has now. This sends no request.
+pub(crate) fn kernel_size(file: &OwnedFd) -> io::Result<u64> {
+    Ok(rustix::fs::statx(file, "", AtFlags::STATX_DONT_SYNC | AtFlags::EMPTY_PATH, StatxFlags::SIZE)?
+        .stx_size)
 }
