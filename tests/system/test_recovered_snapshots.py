@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import time
 
 from harness import TIMEOUT_SECONDS, isolate_network, long_run, wait_for
 from test_recovery import RecoveryCase, members, status
@@ -10,6 +11,8 @@ from test_replication import hosts, report, sync
 # Directories at the top are spread over the shards.
 NAMES = [f"dir-{number}" for number in range(24)]
 GROUP = 9000
+# A voter that no quorum needs gets its entries in batches, up to 250 ms late.
+CATCH_UP_SECONDS = 2
 
 
 def setUpModule():
@@ -105,8 +108,10 @@ class MissedSnapshot(RecoveryCase):
         first, second, survivor = (nodes[it["id"] - 1] for it in ranked)
         rules = ["add table ip faults", "add chain ip faults out { type filter hook output priority 0; }"]
         rules.append(f"add rule ip faults out meta skgid {second.group} tcp dport {survivor.ports['cluster.']} drop")
+        time.sleep(CATCH_UP_SECONDS)
         subprocess.run(["nft", "; ".join(rules)], check=True)
         self.change_unseen(first)
+        time.sleep(CATCH_UP_SECONDS)
         first.kill()
         second.kill()
         self.recover_and_check(survivor)
