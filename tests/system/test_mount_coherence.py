@@ -90,6 +90,21 @@ class Caches(unittest.TestCase):
             os.truncate(there, 3)
         self.assertEqual(there.read_bytes(), b"x..")
 
+    def test_the_last_byte_of_a_mapping_is_kept_soon_after_a_truncate(self):
+        here, there = (mount / "regrown" for mount in self.mounts[:2])
+        here.write_bytes(b"." * 2 * PAGE)
+        with here.open("r+b", buffering=0) as file:
+            for _ in range(3):
+                file.truncate(PAGE)
+                os.pread(file.fileno(), 1, 0)
+                os.pwrite(file.fileno(), b"." * PAGE, PAGE)
+                with mmap.mmap(file.fileno(), 0) as mapping:
+                    mapping[-1] = ord("x")
+                    # The mount checks the kernel's size 50 ms after a setattr.
+                    time.sleep(0.2)
+                    self.assertEqual(mapping[-1:], b"x")
+        self.assertEqual(there.read_bytes()[-1:], b"x")
+
     def test_a_busy_log_that_another_mount_truncates_shows_no_zeros_to_its_own_mount(self):
         here, there = (mount / "rotated" for mount in self.mounts[:2])
         writer = subprocess.Popen(["sh", "-c", 'exec >>"$0"; while echo line; do :; done', here])

@@ -5,7 +5,7 @@
 //! one file take turns, on threads that may block: the kernel drops a page only after its read or write has been answered.
 //! `docs/internals/caching.md` has the table of states.
 
-use crate::page_state::{BLOCKED_AFTER, PageState, ReadMark, hull};
+use crate::page_state::{BLOCKED_AFTER, PageState, ReadMark, SizeRefreshes, hull};
 use crate::pages::Pages;
 use crate::resize;
 use crate::translate::Numbers;
@@ -224,17 +224,22 @@ impl PageCache {
     }
 
     /// Call after the reply to a setattr. The kernel applies its size even if a notification has raised the size since
-    /// the request. `calls` is [`PageState::calls`] at the request.
-    pub(crate) fn after_setattr(self: Arc<Self>, attr: &Attr, calls: u64) {
+    /// the request, at which the counts were `before`.
+    pub(crate) fn after_setattr(self: Arc<Self>, attr: &Attr, before: SizeRefreshes) {
         let (file, size) = (attr.file, attr.size);
         env::spawn(async move {
             tokio::time::sleep(TAKEN).await;
             let ctx = self.own_ctx();
-            if self.pages.with_state(file, |state| state.calls() != calls) == Some(true)
+            if self.pages.with_state(file, |state| state.size_refreshes.all != before.all) == Some(true)
                 && let Ok(now) = self.getattr(&ctx, file).await
                 && now.size > size
             {
-                self.pages.with_state(file, |state| state.lower(size));
+                // The size that this mount's own changes have given the kernel since is certain.
+                self.pages.with_state(file, |state| {
+                    if state.size_refreshes.stores != before.stores {
+                        state.lower(size);
+                    }
+                });
                 self.refresh(&ctx, file, Refresh { size: now.size, ..Refresh::default() }).await;
             }
         });
@@ -330,9 +335,12 @@ impl PageCache {
         refresh: Refresh,
         turn: OwnedMutexGuard<()>,
     ) {
-        if refresh.is_exact {
-            self.pages.with_state(file, |state| state.lower(refresh.size));
-        }
+        self.pages.with_state(file, |state| {
+            state.size_refreshes.all += u64::from(refresh.size > 0);
+            if refresh.is_exact {
+                state.lower(refresh.size);
+            }
+        });
         let last = self.last_byte(ctx, file, refresh).await;
         if last.is_some() || self.pages.with_state(file, |state| state.has_pages) == Some(true) {
             self.in_kernel(turn, move |cache| {
@@ -416,7 +424,9 @@ impl PageCache {
             self.invalidate(file, padding)?;
         }
         let is_current = |state: &mut PageState| state.lowerings() == last.lowerings;
-        if self.pages.with_state(file, is_current) != Some(true) {
+        // If the kernel has got the size meanwhile, a mapping may have changed the byte, and a store would undo that.
+        let is_needed = |state: &mut PageState| is_current(state) && state.size_min() <= last.offset;
+        if self.pages.with_state(file, is_needed) != Some(true) {
             return Ok(());
         }
         let byte = ByteRange::new(last.offset, 1);
@@ -426,6 +436,8 @@ impl PageCache {
         // The store may have made a padded page, or have overwritten a write of this mount.
         self.invalidate(file, byte)?;
         self.pages.with_state(file, |state| {
+            state.size_refreshes.all += 1;
+            state.size_refreshes.stores += 1;
             if is_current(state) {
                 state.raise(byte.end);
             }
