@@ -380,6 +380,7 @@ class Outages(Repair):
         first.plexus("node", "maintenance", 4, "--for", "1h")
         nodes[3].kill()
         until(first, "the outage", lambda now: "does not answer" in conditions(now, 4))
+        wait_for("a new owner", lambda: json.loads(first.plexus("explain", "failure", 4, "--json"))["can_be_spared"])
         self.assertRegex(first.plexus("explain", "failure", 3), "(?s)^node 3 cannot be spared.* unreadable")
 
         self.assertIn("there is no node 9", first.plexus("node", "maintenance", 9, "--for", "4h", status=1))
