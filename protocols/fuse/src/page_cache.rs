@@ -5,7 +5,7 @@
 //! one file take turns, on threads that may block: the kernel drops a page only after its read or write has been answered.
 //! `docs/internals/caching.md` has the table of states.
 
-use crate::page_state::{BLOCKED_AFTER, PageState, ReadMark, SizeRefreshes, hull};
+use crate::page_state::{BLOCKED_AFTER, PageState, ReadMark, hull};
 use crate::pages::Pages;
 use crate::resize;
 use crate::translate::Numbers;
@@ -65,11 +65,10 @@ impl Refresh {
     }
 }
 
-/// The byte with which `FUSE_NOTIFY_STORE` raises the size. A store without data would not.
+/// The byte up to which the size is raised. A read has shown that the file still has it.
 #[derive(Clone, Copy)]
 struct LastByte {
     offset: u64,
-    value: u8,
     /// [`PageState::lowerings`] before it was read.
     lowerings: u64,
 }
@@ -224,22 +223,17 @@ impl PageCache {
     }
 
     /// Call after the reply to a setattr. The kernel applies its size even if a notification has raised the size since
-    /// the request, at which the counts were `before`.
-    pub(crate) fn after_setattr(self: Arc<Self>, attr: &Attr, before: SizeRefreshes) {
+    /// the request. `calls` is [`PageState::calls`] at the request.
+    pub(crate) fn after_setattr(self: Arc<Self>, attr: &Attr, calls: u64) {
         let (file, size) = (attr.file, attr.size);
         env::spawn(async move {
             tokio::time::sleep(TAKEN).await;
             let ctx = self.own_ctx();
-            if self.pages.with_state(file, |state| state.size_refreshes.all != before.all) == Some(true)
+            if self.pages.with_state(file, |state| state.calls() != calls) == Some(true)
                 && let Ok(now) = self.getattr(&ctx, file).await
                 && now.size > size
             {
-                // The size that this mount's own changes have given the kernel since is certain.
-                self.pages.with_state(file, |state| {
-                    if state.size_refreshes.stores != before.stores {
-                        state.lower(size);
-                    }
-                });
+                self.pages.with_state(file, |state| state.lower(size));
                 self.refresh(&ctx, file, Refresh { size: now.size, ..Refresh::default() }).await;
             }
         });
@@ -335,12 +329,9 @@ impl PageCache {
         refresh: Refresh,
         turn: OwnedMutexGuard<()>,
     ) {
-        self.pages.with_state(file, |state| {
-            state.size_refreshes.all += u64::from(refresh.size > 0);
-            if refresh.is_exact {
-                state.lower(refresh.size);
-            }
-        });
+        if refresh.is_exact {
+            self.pages.with_state(file, |state| state.lower(refresh.size));
+        }
         let last = self.last_byte(ctx, file, refresh).await;
         if last.is_some() || self.pages.with_state(file, |state| state.has_pages) == Some(true) {
             self.in_kernel(turn, move |cache| {
@@ -366,7 +357,7 @@ impl PageCache {
         for open in [refresh.open.or(readers.first().copied()), readers.last().copied(), None] {
             match vfs.read_uncached(ctx, Read { file, open, offset, length: 1 }).await {
                 Err(FsError::BadOpen) => {}
-                read => return Some(LastByte { offset, value: *read.ok()?.data.first()?, lowerings }),
+                read => return read.ok()?.data.first().map(|_| LastByte { offset, lowerings }),
             }
         }
         None
@@ -424,20 +415,16 @@ impl PageCache {
             self.invalidate(file, padding)?;
         }
         let is_current = |state: &mut PageState| state.lowerings() == last.lowerings;
-        // If the kernel has got the size meanwhile, a mapping may have changed the byte, and a store would undo that.
-        let is_needed = |state: &mut PageState| is_current(state) && state.size_min() <= last.offset;
-        if self.pages.with_state(file, is_needed) != Some(true) {
+        if self.pages.with_state(file, is_current) != Some(true) {
             return Ok(());
         }
         let byte = ByteRange::new(last.offset, 1);
         self.locking(file, byte, || {
-            self.numbers.each_node(file, |node| self.device.store(node, last.offset, &[last.value]))
+            self.numbers.each_node(file, |node| self.device.raise_size(node, last.offset))
         })?;
-        // The store may have made a padded page, or have overwritten a write of this mount.
+        // A read may have padded the page meanwhile.
         self.invalidate(file, byte)?;
         self.pages.with_state(file, |state| {
-            state.size_refreshes.all += 1;
-            state.size_refreshes.stores += 1;
             if is_current(state) {
                 state.raise(byte.end);
             }

@@ -40,7 +40,6 @@ pub(crate) struct PageState {
     is_written_back: bool,
     /// Changes with each notification to the kernel.
     calls: u64,
-    pub(crate) size_refreshes: SizeRefreshes,
     /// Counts the events that may have raised the kernel's size.
     raisings: u64,
     /// The size of a file that another client has truncated, while its pages are dropped.
@@ -65,14 +64,6 @@ pub(crate) struct PageState {
     pub(crate) written: Option<ByteRange>,
     /// The change attribute at the last revalidation.
     pub(crate) change: Option<u64>,
-}
-
-/// Counts the refreshes whose size the reply to a setattr can undo.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct SizeRefreshes {
-    pub(crate) all: u64,
-    /// The refreshes that have stored a byte to raise the size.
-    pub(crate) stores: u64,
 }
 
 /// The state before a read.
@@ -218,6 +209,11 @@ impl PageState {
     pub(crate) fn note_write_back(&mut self, is_running: bool) {
         self.is_written_back = is_running;
         self.calls += 1;
+    }
+
+    /// Changes with each notification to the kernel.
+    pub(crate) fn calls(&self) -> u64 {
+        self.calls
     }
 
     /// Changes whenever a size that was read earlier may have become too small.

@@ -94,9 +94,8 @@ pub(crate) fn setattr(
     if let Some(size) = wanted.set.size {
         pages.with_state(file, |state| state.begin_own_truncate(size));
     }
-    let before =
-        pages.with_state(file, |state| state.has_readers().then_some(state.size_refreshes)).flatten();
-    let afterwards = before.map(|before| (cache.clone(), before));
+    let calls = pages.with_state(file, |state| state.has_readers().then(|| state.calls())).flatten();
+    let afterwards = calls.map(|calls| (cache.clone(), calls));
     head.serve(
         request.pid,
         reply,
@@ -118,8 +117,8 @@ pub(crate) fn setattr(
             pages.set(&attr);
             owners.set(&attr);
             reply.attr(&numbers.attr(&attr), Duration::ZERO);
-            if let Some((cache, before)) = afterwards {
-                cache.after_setattr(&attr, before);
+            if let Some((cache, calls)) = afterwards {
+                cache.after_setattr(&attr, calls);
             }
         },
     );

@@ -141,11 +141,23 @@ impl Device {
         Ok(self.send(0, INVAL_INODE, &Message::new().u64s([node.0, offset, length]).0)?)
     }
 
-    /// Puts data into the page cache of a regular file. Unless they are empty, that raises the kernel's size to their end.
-    pub(crate) fn store(&self, node: NodeId, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut message = Message::new();
-        message.u64s([node.0, offset]).u32s([data.len() as u32, 0]).bytes(data);
-        Ok(self.send(0, STORE, &message.0)?)
+    /// Raises the kernel's size of a regular file beyond `last_offset`, and changes no cached byte. Waits for the page.
+    ///
+    /// Only a store with data raises the size, but any stored byte could undo a mapping's change. `fuse_notify_store`
+    /// sets the size before it copies the data, so this passes a byte that the kernel cannot read.
+    #[allow(unsafe_code, reason = "no slice can stand for unreadable memory")]
+    pub(crate) fn raise_size(&self, node: NodeId, last_offset: u64) -> io::Result<()> {
+        let mut body = Message::new();
+        body.u64s([node.0, last_offset]).u32s([1, 0]);
+        let header = out_header(0, STORE, body.0.len() + 1);
+        let parts = [(header.as_ptr(), header.len()), (body.0.as_ptr(), body.0.len()), (std::ptr::null(), 1)]
+            .map(|(base, iov_len)| libc::iovec { iov_base: base.cast_mut().cast(), iov_len });
+        // SAFETY: `parts` has three elements. The kernel only reads their memory, and checks each address.
+        if unsafe { libc::writev(self.raw_fd(), parts.as_ptr(), 3) } >= 0 {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        if error.raw_os_error() == Some(libc::EFAULT) { Ok(()) } else { Err(error) }
     }
 
     /// Makes the kernel look `name` up again, and keeps the mounts below it. Before Linux 6.2 the kernel drops the
