@@ -295,11 +295,15 @@ impl PageState {
         self.padding.take()
     }
 
-    /// Call before `range` is dropped. Returns false if there is nothing to drop.
+    /// Call before `range` is dropped. Returns false if there is nothing to drop. Otherwise the call counts as begun,
+    /// so that no reply takes the pages for gone.
     pub(crate) fn begin_drop(&mut self, range: ByteRange) -> bool {
         let has_pages = self.has_pages;
         if range == ByteRange::ALL {
             (self.has_pages, self.padding) = (false, None);
+        }
+        if has_pages {
+            self.note_call(Some(range));
         }
         has_pages
     }
@@ -374,6 +378,13 @@ mod tests {
         assert!(!state.begin_drop(ByteRange::ALL));
         state.begin_write(PAGE, false);
         assert!(state.begin_drop(PAGE) && state.begin_drop(ByteRange::ALL) && !state.begin_drop(PAGE));
+    }
+
+    #[test]
+    fn a_drop_of_all_pages_counts_as_running_as_soon_as_it_has_forgotten_them() {
+        let mut state = PageState::new(0);
+        state.begin_read(PAGE);
+        assert!(state.begin_drop(ByteRange::ALL) && state.is_in_call());
     }
 
     #[test]
