@@ -154,16 +154,17 @@ pub(crate) fn write(
                     cache.resize(file, thread);
                 }
                 if how & WRITE_CACHE == 0 {
+                    pages.with_appends(file, |appends, _| {
+                        appends.written_end = appends.written_end.max(range.end)
+                    });
+                    // If the caller was killed, the next append may be waiting with a page that the drop needs.
+                    append.into_iter().for_each(Append::succeed);
                     // For `O_DIRECT` the kernel drops the pages at its own offset, which an append may not have used.
                     if is_direct && (appends || !flags.contains(OFlags::DIRECT)) {
                         cache.drop_before_reply(file).await;
                     }
                     cache.written(file, range, is_direct);
-                    pages.with_appends(file, |appends, _| {
-                        appends.written_end = appends.written_end.max(range.end)
-                    });
                 }
-                append.into_iter().for_each(Append::succeed);
                 Ok(())
             })
         },
