@@ -146,7 +146,7 @@ impl PageCache {
         }
     }
 
-    /// The same for the reply to a setattr, a link or a create.
+    /// The same for the reply to a setattr or a link.
     pub(crate) async fn before_binding_attributes(self: &Arc<Self>, ctx: &Ctx, attr: &Attr) {
         if self.pages.may_grow(attr) {
             self.before_binding_reply(attr.file, self.raise_over_padding(ctx, attr)).await;

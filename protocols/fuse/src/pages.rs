@@ -182,6 +182,10 @@ impl Pages {
         Some(self.with(file, |inode| inode.write_back_turn.clone())?.lock_owned().await)
     }
 
+    pub(crate) fn is_open(&self, file: FileId) -> bool {
+        self.open.lock().contains_key(&file)
+    }
+
     /// Whether `attr` could raise the kernel's size of an open regular file.
     pub(crate) fn may_grow(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::File

@@ -155,7 +155,7 @@ pub(crate) fn create(
 ) {
     let (rights, dir, caching) =
         (head.rights(request), head.numbers.file(parent), caching(head, request, flags));
-    let (numbers, cache) = (head.numbers, head.page_cache.clone());
+    let (numbers, pages) = (head.numbers, head.pages.clone());
     let (trusts, named) = (head.trusts(dir), text.to_owned());
     let work = name(text).map(|name| {
         let how = if flags.contains(OFlags::EXCL) { CreateHow::Guarded } else { CreateHow::Unchecked };
@@ -163,9 +163,11 @@ pub(crate) fn create(
         let request = request_of(OpenTarget::Entry { dir, name }, flags, Some(Create { how, mode, set }));
         async move {
             let opened = checked_open(&rights, request, flags, kill_setid).await?;
-            // The file may exist, and be open here under another name. The kernel drops a truncated file's pages.
-            if !flags.contains(OFlags::TRUNC) {
-                cache.before_binding_attributes(&rights.ctx, &opened.attr).await;
+            // The kernel applies the reply's size without the file's lock, and so could discard what has been written
+            // here under another name. After `ESTALE` it looks the name up again, and opens the file.
+            if !opened.created && !flags.contains(OFlags::TRUNC) && pages.is_open(opened.attr.file) {
+                rights.vfs.close(&rights.ctx, Close { open: opened.open }).await?;
+                return Err(FsError::Stale);
             }
             Ok(opened)
         }

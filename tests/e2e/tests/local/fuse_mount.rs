@@ -3,6 +3,7 @@
 //! Needs the superuser and /dev/fuse, and git, tar, sqlite3, fio and python3.
 
 mod discarded_reply;
+mod late_replies;
 mod mounted;
 mod padded_pages;
 mod programs;

@@ -1,11 +1,12 @@
-//! A file system that leases attributes, can let an invalidation overtake a reply, and can delay reads.
+//! A file system that leases attributes, can let an invalidation overtake a reply, and can delay reads and replies.
 
 use super::mounted::Mounted;
 use fuse::MountOptions;
 use model::Model;
 use std::any::Any;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{Cred, DelegationId, FileId, Leased, Name};
@@ -20,13 +21,15 @@ pub(super) struct Racing {
     pub(super) is_armed: AtomicBool,
     /// No read is answered before this time, as during a fail-over.
     pub(super) reads_resume: OnceLock<Instant>,
+    /// The methods whose successful replies are held back, and whether each has a reply waiting.
+    held: Mutex<HashMap<&'static str, bool>>,
 }
 
 impl Racing {
     pub(super) fn mount() -> (Arc<Racing>, Mounted) {
         let model = Arc::new(Model::of_today());
-        let (handler, is_armed, reads_resume) = Default::default();
-        let racing = Arc::new(Racing { model: model.clone(), handler, is_armed, reads_resume });
+        let (handler, is_armed, reads_resume, held) = Default::default();
+        let racing = Arc::new(Racing { model: model.clone(), handler, is_armed, reads_resume, held });
         (racing.clone(), Mounted::through(racing, model, MountOptions::default()))
     }
 
@@ -39,6 +42,37 @@ impl Racing {
             let (offset, data, durability) = (WriteOffset::At(offset), data.into(), Durability::File);
             self.model.write(&ctx, Write { file, open: None, offset, data, durability }).await.unwrap();
         });
+    }
+
+    /// Links as another client.
+    pub(super) fn link(&self, from: &str, to: &str) {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let (ctx, dir) = (Ctx::new(Cred::root()), self.model.root());
+            let [from, name] = [from, to].map(|name| Name::new(name.to_owned()).unwrap());
+            let file = self.model.lookup(&ctx, Lookup { dir, name: from }).await.unwrap().attr.file;
+            self.model.link(&ctx, Link { file, dir, name }).await.unwrap();
+        });
+    }
+
+    /// Holds the replies of `method` back, calls `start`, and returns when a reply is waiting.
+    pub(super) fn hold<T>(&self, method: &'static str, start: impl FnOnce() -> T) -> T {
+        self.held.lock().unwrap().insert(method, false);
+        let (started, deadline) = (start(), Instant::now() + Duration::from_secs(60));
+        while !self.held.lock().unwrap()[method] {
+            assert!(Instant::now() < deadline, "no {method} has arrived");
+            std::thread::sleep(LEASE);
+        }
+        started
+    }
+
+    pub(super) fn release(&self, method: &str) {
+        self.held.lock().unwrap().remove(method);
+    }
+
+    async fn wait_for_release(&self, method: &str) {
+        while self.held.lock().unwrap().get_mut(method).map(|is_waiting| *is_waiting = true).is_some() {
+            tokio::time::sleep(LEASE).await;
+        }
     }
 
     /// Returns the invalidation that must precede `reply`.
@@ -59,6 +93,9 @@ macro_rules! implement {
                     tokio::time::sleep_until(*resume).await;
                 }
                 let mut reply = self.model.$method(ctx, request).await;
+                if reply.is_ok() {
+                    self.wait_for_release(stringify!($method)).await;
+                }
                 let invalidation = self.lease(&mut reply);
                 if let Some(invalidation) = invalidation {
                     invalidation.await;

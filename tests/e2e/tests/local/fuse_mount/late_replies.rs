@@ -1,0 +1,64 @@
+//! Replies for which the kernel holds no lock of the file, so that other calls on the file overtake them.
+
+use super::racing::{LEASE, Racing};
+use rustix::fs::{OFlags, fcntl_setfl};
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+/// Extends the file of descriptor 2, and writes through a mapping, which stays dirty until the input ends.
+const MAP: &str = "
+import mmap, os, sys
+os.pwrite(2, b'old', 70_000)
+mapping = mmap.mmap(2, 70_003)
+mapping[70_000:] = b'new'
+os.write(1, b'.')
+sys.stdin.read()
+mapping.flush()
+";
+
+#[test]
+fn a_create_that_finds_an_open_file_keeps_what_a_mapping_has_written_meanwhile() {
+    let (racing, mounted) = Racing::mount();
+    let (first, second) = (mounted.path("first"), mounted.path("second"));
+    let file = File::options().read(true).write(true).create_new(true).open(&first).unwrap();
+    let create = || File::options().read(true).write(true).create(true).truncate(false).open(second).unwrap();
+    let mut python = Command::new("python3");
+    python.args(["-c", MAP]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
+
+    let creating = racing.hold("find", || thread::spawn(create));
+    racing.link("first", "second");
+    racing.hold("open", || racing.release("find"));
+    let mut mapper = python.spawn().unwrap();
+    mapper.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    racing.release("open");
+    creating.join().unwrap();
+    assert!(mapper.wait().unwrap().success());
+    assert_eq!(fs::read(first).unwrap()[70_000..], *b"new");
+}
+
+#[test]
+fn a_buffered_append_ends_after_the_direct_append_of_a_killed_process() {
+    let (racing, mounted) = Racing::mount();
+    let path = mounted.path("log");
+    let mut file = File::create(&path).unwrap();
+    // An open without this flag goes through the page cache.
+    fcntl_setfl(&file, OFlags::APPEND).unwrap();
+    let append = || Command::new("sh").args(["-c", "printf a >> $0"]).arg(&path).spawn().unwrap();
+    let mut killed = racing.hold("write", append);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    racing.write("log", 1, b"b");
+    while file.metadata().unwrap().len() < 2 {
+        thread::sleep(LEASE);
+    }
+    let (sender, ended) = mpsc::channel();
+    thread::spawn(move || sender.send(file.write_all(b"c")));
+    thread::sleep(LEASE * 20);
+    racing.release("write");
+    ended.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
+    assert_eq!(fs::read(path).unwrap(), b"abc");
+}
