@@ -71,7 +71,11 @@ class Copies(TierCase):
         node.kill()
         self.age_entries(7 * DAY + 60)
         node.start()
-        wait_for("the end of the delay", lambda: not needed & self.keys("") and not self.condemned())
+        try:
+            wait_for("the end of the delay", lambda: not needed & self.keys("") and not self.condemned())
+        except AssertionError as error:
+            error.add_note(f"objects: {sorted(self.keys(''))}\n{node.log.read_text()}")
+            raise
 
         exchange("original", "copy")
         self.assert_same(site.get("other"), OTHER)
