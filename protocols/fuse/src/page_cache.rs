@@ -28,8 +28,9 @@ const BINDING_WAITS_MAX: usize = 16;
 
 /// The pause after a resize that has failed.
 const RESIZE_RETRY: Duration = Duration::from_secs(1);
-/// How long a read waits for a resize, which may be queued behind a write that waits for the read's page.
-const RESIZE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a read waits for a resize that is in the kernel, where it may be queued behind a write that waits for the
+/// read's page. Polls are counted instead of time, because a pause of the whole process must not end the wait.
+const RESIZE_POLLS: u32 = 100;
 const RESIZE_POLL: Duration = Duration::from_millis(2);
 
 pub(crate) struct PageCache {
@@ -242,23 +243,45 @@ impl PageCache {
     /// Lowers the kernel's size for a short read, and returns whether the kernel has applied the size.
     #[env::boxed]
     pub(crate) async fn resize_for_read(self: &Arc<Self>, file: FileId, thread: u32, mark: ReadMark) -> bool {
-        let (cache, deadline) = (self.clone(), Instant::now() + RESIZE_TIMEOUT);
         self.resize(file, thread);
-        let Ok(Ok(found)) = tokio::task::spawn_blocking(move || cache.find(file, thread)).await else {
-            return false;
-        };
-        loop {
+        let Some(found) = self.find_on_thread(file, thread).await else { return false };
+        let mut polls = 0;
+        while polls < RESIZE_POLLS {
             let Ok(size) = resize::kernel_size(&found) else { return false };
-            match self
-                .pages
-                .with_state(file, |state| (state.is_resized_since(mark, size), state.is_resize_stuck()))
-            {
-                Some((true, _)) => return true,
-                Some((false, false)) if Instant::now() < deadline => self.resize(file, thread),
+            match self.pages.with_state(file, |state| {
+                (state.is_resized_since(mark, size), state.is_resize_served, state.is_resize_stuck())
+            }) {
+                Some((true, ..)) => return true,
+                Some((_, true, _)) => polls = 0,
+                Some((_, _, false)) => polls += 1,
                 _ => return false,
             }
+            self.resize(file, thread);
             tokio::time::sleep(RESIZE_POLL).await;
         }
+        false
+    }
+
+    /// Answers the setattr that `thread` has sent for a resize. Fails if the kernel's size is smaller than the file's.
+    pub(crate) async fn serve_resize(
+        self: &Arc<Self>,
+        ctx: &Ctx,
+        file: FileId,
+        thread: u32,
+    ) -> FsResult<Attr> {
+        self.pages.with_state(file, |state| state.is_resize_served = true);
+        let found = self.find_on_thread(file, thread).await.ok_or(FsError::Io)?;
+        let attr = self.getattr(ctx, file).await?;
+        // The state is locked meanwhile, so that the kernel's size includes every growth that the state has recorded.
+        let may_resize = self.pages.with_state(file, |state| {
+            resize::kernel_size(&found).is_ok_and(|kernel_size| state.may_resize(attr.size, kernel_size))
+        });
+        if may_resize == Some(true) { Ok(attr) } else { Err(FsError::Interrupted) }
+    }
+
+    async fn find_on_thread(self: &Arc<Self>, file: FileId, thread: u32) -> Option<OwnedFd> {
+        let cache = self.clone();
+        tokio::task::spawn_blocking(move || cache.find(file, thread)).await.ok()?.ok()
     }
 
     fn find(&self, file: FileId, thread: u32) -> io::Result<OwnedFd> {
@@ -287,12 +310,12 @@ impl PageCache {
             cache.pages.with_state(file, |state| state.resizer = Some(own));
             let result = cache.find(file, thread).and_then(|found| resize::touch(&found));
             cache.pages.with_state(file, |state| {
-                (state.is_resizing, state.resizer) = (false, None);
+                (state.is_resizing, state.is_resize_served, state.resizer) = (false, false, None);
                 state.next_resize.take_if(|_| result.is_ok());
             });
             drop(open);
             if let Err(error) = result {
-                tracing::debug!(%error, %file, "cannot lower the kernel's size: reads fail until the writer pauses");
+                tracing::debug!(%error, %file, "the kernel's size has not been lowered");
             }
         });
     }

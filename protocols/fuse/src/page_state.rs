@@ -28,7 +28,7 @@ pub(crate) struct PageState {
     size_max: u64,
     /// Counts the events that may have lowered the kernel's size.
     lowerings: u64,
-    /// Counts the replies whose size the kernel applies in any case.
+    /// Counts the replies whose size the kernel applies in any case, and the resizes that were not needed.
     sets: u64,
     /// Covers the padding of all padded pages.
     padding: Option<ByteRange>,
@@ -55,6 +55,8 @@ pub(crate) struct PageState {
     pub(crate) is_resizing: bool,
     /// The thread that is running a resize.
     pub(crate) resizer: Option<u32>,
+    /// The request of a resize has arrived, so the resize no longer waits for anything in the kernel.
+    pub(crate) is_resize_served: bool,
     has_written: bool,
     /// The notifications since the last read that have each followed a write.
     write_rounds: u32,
@@ -169,6 +171,17 @@ impl PageState {
         self.pad(ByteRange { offset: end, ..range });
         self.lower(end);
         ReadEnd::Safe
+    }
+
+    /// Whether a resize may reply with the file's `size`. It must not raise the kernel's size, because the padded pages
+    /// would have to be dropped first, and the read that waits for the resize has locked one of them.
+    pub(crate) fn may_resize(&mut self, size: u64, kernel_size: u64) -> bool {
+        self.is_resize_served = false;
+        if size > kernel_size {
+            (self.size_max, self.next_resize) = (self.size_max.min(size), None);
+            self.sets += 1;
+        }
+        size <= kernel_size
     }
 
     /// Whether a reply has set the size since a read began, and the kernel, which has `kernel_size`, has applied it.

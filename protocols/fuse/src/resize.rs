@@ -2,7 +2,7 @@
 //!
 //! No notification lowers the size, and the kernel ignores attributes and short reads that overlap a write. Only the reply
 //! to a setattr always counts. So the mount touches the file through a descriptor of the process that uses it, and
-//! answers its own request with the current attributes.
+//! answers its own request with the current attributes, or with an error if these would raise the size.
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW};
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -90,7 +90,7 @@ pub(crate) fn setattr(
             },
         );
     }
-    let is_resize = pages.with_state(file, |state| state.resizer == Some(request.pid)) == Some(true);
+    let resizer = pages.with_state(file, |state| state.resizer).flatten().filter(|it| *it == request.pid);
     if let Some(size) = wanted.set.size {
         pages.with_state(file, |state| state.begin_own_truncate(size));
     }
@@ -101,12 +101,12 @@ pub(crate) fn setattr(
         reply,
         |_| {
             Ok(async move {
+                if let Some(thread) = resizer {
+                    return cache.serve_resize(&rights.ctx, file, thread).await;
+                }
                 // During a truncate, the kernel writes no page back.
                 let truncates = wanted.set.size.is_some();
-                let attr = match is_resize {
-                    true => rights.vfs.getattr(&rights.ctx, vfs::GetAttr { file }).await?.attr,
-                    false => rights.setattr(wanted, kill_setid).await?,
-                };
+                let attr = rights.setattr(wanted, kill_setid).await?;
                 if !truncates {
                     cache.before_binding_attributes(&rights.ctx, &attr).await;
                 }

@@ -10,4 +10,5 @@ mod programs;
 mod racing;
 mod rights;
 mod semantics;
+mod short_reads;
 mod transport;

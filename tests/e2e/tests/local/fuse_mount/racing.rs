@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Cred, DelegationId, FileId, Leased, Name};
+use types::{Cred, DelegationId, FileId, Leased, Name, SetAttr};
 use vfs::*;
 
 pub(super) const LEASE: Duration = Duration::from_millis(10);
@@ -33,30 +33,42 @@ impl Racing {
         (racing.clone(), Mounted::through(racing, model, MountOptions::default()))
     }
 
-    /// Writes as another client, whose notification has not arrived yet.
-    pub(super) fn write(&self, name: &str, offset: u64, data: &'static [u8]) {
+    /// Changes the file `name` as another client, whose notification has not arrived yet.
+    fn change<T>(&self, name: &str, change: impl AsyncFnOnce(&Ctx, FileId) -> FsResult<T>) {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let (ctx, name) = (Ctx::new(Cred::root()), Name::new(name.to_owned()).unwrap());
-            let file =
-                self.model.lookup(&ctx, Lookup { dir: self.model.root(), name }).await.unwrap().attr.file;
-            let (offset, data, durability) = (WriteOffset::At(offset), data.into(), Durability::File);
-            self.model.write(&ctx, Write { file, open: None, offset, data, durability }).await.unwrap();
+            let found = self.model.lookup(&ctx, Lookup { dir: self.model.root(), name }).await.unwrap();
+            change(&ctx, found.attr.file).await.unwrap();
         });
     }
 
-    /// Links as another client.
-    pub(super) fn link(&self, from: &str, to: &str) {
-        tokio::runtime::Runtime::new().unwrap().block_on(async {
-            let (ctx, dir) = (Ctx::new(Cred::root()), self.model.root());
-            let [from, name] = [from, to].map(|name| Name::new(name.to_owned()).unwrap());
-            let file = self.model.lookup(&ctx, Lookup { dir, name: from }).await.unwrap().attr.file;
-            self.model.link(&ctx, Link { file, dir, name }).await.unwrap();
+    pub(super) fn write(&self, name: &str, offset: u64, data: &'static [u8]) {
+        let (offset, data, durability) = (WriteOffset::At(offset), data.into(), Durability::File);
+        self.change(name, async |ctx, file| {
+            self.model.write(ctx, Write { file, open: None, offset, data, durability }).await
         });
+    }
+
+    pub(super) fn truncate(&self, name: &str, size: u64) {
+        let set = SetAttr { size: Some(size), ..SetAttr::default() };
+        self.change(name, async |ctx, file| {
+            self.model.setattr(ctx, SetAttrOf { file, open: None, set, if_ctime: None }).await
+        });
+    }
+
+    pub(super) fn link(&self, from: &str, to: &str) {
+        let (dir, name) = (self.model.root(), Name::new(to.to_owned()).unwrap());
+        self.change(from, async |ctx, file| self.model.link(ctx, Link { file, dir, name }).await);
+    }
+
+    /// Holds the replies of `method` back.
+    pub(super) fn delay(&self, method: &'static str) {
+        self.held.lock().unwrap().insert(method, false);
     }
 
     /// Holds the replies of `method` back, calls `start`, and returns when a reply is waiting.
     pub(super) fn hold<T>(&self, method: &'static str, start: impl FnOnce() -> T) -> T {
-        self.held.lock().unwrap().insert(method, false);
+        self.delay(method);
         let (started, deadline) = (start(), Instant::now() + Duration::from_secs(60));
         while !self.held.lock().unwrap()[method] {
             assert!(Instant::now() < deadline, "no {method} has arrived");
