@@ -55,7 +55,7 @@ fn a_buffered_append_ends_after_the_direct_append_of_a_killed_process() {
     while file.metadata().unwrap().len() < 2 {
         thread::sleep(LEASE);
     }
-    let (sender, ended) = mpsc::channel();
+    let (sender, ended) = mpsc::sync_channel(1);
     thread::spawn(move || sender.send(file.write_all(b"c")));
     thread::sleep(LEASE * 20);
     racing.release("write");
