@@ -170,12 +170,16 @@ impl PageCache {
         let mut refresh = Box::pin(refresh);
         while timeout(BLOCKED_POLL, &mut refresh).await.is_err() {
             if self.pages.with_state(file, |state| state.is_blocked()) == Some(true) {
-                // It fails only if the kernel no longer has the inode or the connection.
-                let _ = self.numbers.each_node(file, |node| self.device.invalidate_attributes(node));
-                self.pages.with_state(file, PageState::note_invalidation);
-                return;
+                return self.discard_replies(file);
             }
         }
+    }
+
+    /// Makes the kernel discard the attributes of all requests that it has sent so far, except those of a setattr.
+    fn discard_replies(&self, file: FileId) {
+        // It fails only if the kernel no longer has the inode or the connection.
+        let _ = self.numbers.each_node(file, |node| self.device.invalidate_attributes(node));
+        self.pages.with_state(file, PageState::note_invalidation);
     }
 
     /// Like [`Self::before_reply`], for a reply whose size the kernel applies in any case. So it also waits for a refresh
@@ -243,8 +247,8 @@ impl PageCache {
     /// Lowers the kernel's size for a short read, and returns whether the kernel has applied the size.
     #[env::boxed]
     pub(crate) async fn resize_for_read(self: &Arc<Self>, file: FileId, thread: u32, mark: ReadMark) -> bool {
-        self.resize(file, thread);
         let Some(found) = self.find_on_thread(file, thread).await else { return false };
+        self.resize(file, thread);
         let mut polls = 0;
         while polls < RESIZE_POLLS {
             let Ok(size) = resize::kernel_size(&found) else { return false };
@@ -272,6 +276,10 @@ impl PageCache {
         self.pages.with_state(file, |state| state.is_resize_served = true);
         let found = self.find_on_thread(file, thread).await.ok_or(FsError::Io)?;
         let attr = self.getattr(ctx, file).await?;
+        if resize::kernel_size(&found).is_ok_and(|kernel_size| kernel_size < attr.size) {
+            // After an error, the kernel would still apply an earlier reply, which may have a larger size.
+            self.discard_replies(file);
+        }
         // The state is locked meanwhile, so that the kernel's size includes every growth that the state has recorded.
         let may_resize = self.pages.with_state(file, |state| {
             resize::kernel_size(&found).is_ok_and(|kernel_size| state.may_resize(attr.size, kernel_size))

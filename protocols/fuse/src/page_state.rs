@@ -55,7 +55,7 @@ pub(crate) struct PageState {
     pub(crate) is_resizing: bool,
     /// The thread that is running a resize.
     pub(crate) resizer: Option<u32>,
-    /// The request of a resize has arrived, so the resize no longer waits for anything in the kernel.
+    /// The request of a resize has arrived and has not been answered. The answer waits for nothing in the kernel.
     pub(crate) is_resize_served: bool,
     has_written: bool,
     /// The notifications since the last read that have each followed a write.
@@ -162,7 +162,8 @@ impl PageState {
         if mark.calls != Some(self.calls) {
             if end < self.size_max && !self.refused.iter().any(|refused| refused.overlaps(&range)) {
                 self.refused.push(range);
-                return ReadEnd::Repeat;
+                // A write may have left an incomplete page, whose read the kernel does not repeat.
+                return if self.last_write.is_some() { ReadEnd::Resize } else { ReadEnd::Repeat };
             }
         } else if !meets_write {
             self.size_max = end;
@@ -178,7 +179,7 @@ impl PageState {
     pub(crate) fn may_resize(&mut self, size: u64, kernel_size: u64) -> bool {
         self.is_resize_served = false;
         if size > kernel_size {
-            (self.size_max, self.next_resize) = (self.size_max.min(size), None);
+            (self.size_max, self.next_resize) = (self.size_max.clamp(kernel_size, size), None);
             self.sets += 1;
         }
         size <= kernel_size
@@ -189,8 +190,8 @@ impl PageState {
         self.sets != mark.sets && kernel_size <= self.size_max
     }
 
-    /// Like [`Self::end_read`], for data that were read again after the kernel had applied a resize. The kernel lowers
-    /// its size no further for this request. Returns whether the reply can be sent.
+    /// Like [`Self::end_read`], after the kernel has applied a resize. The kernel lowers its size no further for this
+    /// request. Returns whether the reply can be sent.
     pub(crate) fn end_read_after_resize(&mut self, range: ByteRange, end: u64) -> bool {
         if end < range.end {
             if end < self.size_max {
@@ -442,6 +443,14 @@ mod tests {
         state.set_size(5000);
         assert_eq!([10_000, 5000].map(|size| state.is_resized_since(mark, size)), [false, true]);
         assert_eq!([4500, 5000].map(|end| state.end_read_after_resize(PAGE, end)), [false, true]);
+    }
+
+    #[test]
+    fn a_refused_resize_ends_the_wait_also_after_a_failed_truncate() {
+        let mut state = PageState::new(10_000);
+        state.begin_own_truncate(6000);
+        let mark = state.begin_read(PAGE);
+        assert!(!state.may_resize(12_000, 10_000) && state.is_resized_since(mark, 10_000));
     }
 
     #[test]

@@ -64,13 +64,18 @@ pub(crate) fn read(
                         if !cache.resize_for_read(file, thread, mark).await {
                             return Err(FsError::Interrupted);
                         }
+                        let is_safe = |data: &Bytes| {
+                            let end = offset + data.len() as u64;
+                            pages.with_state(file, |state| state.end_read_after_resize(range, end))
+                                != Some(false)
+                        };
+                        if is_safe(&data) {
+                            return Ok(data);
+                        }
+                        // The file has grown between the read and the resize.
                         let data =
                             vfs.read(&ctx, Read { file, open: Some(open), offset, length }).await?.data;
-                        let end = offset + data.len() as u64;
-                        match pages.with_state(file, |state| state.end_read_after_resize(range, end)) {
-                            Some(false) => Err(FsError::Interrupted),
-                            _ => Ok(data),
-                        }
+                        Some(data).filter(is_safe).ok_or(FsError::Interrupted)
                     }
                 }
             })

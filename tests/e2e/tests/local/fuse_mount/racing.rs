@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{Cred, DelegationId, FileId, Leased, Name, SetAttr};
+use types::{ByteRange, Cred, DelegationId, FileId, Leased, Name, SetAttr};
 use vfs::*;
 
 pub(super) const LEASE: Duration = Duration::from_millis(10);
@@ -59,6 +59,12 @@ impl Racing {
     pub(super) fn link(&self, from: &str, to: &str) {
         let (dir, name) = (self.model.root(), Name::new(to.to_owned()).unwrap());
         self.change(from, async |ctx, file| self.model.link(ctx, Link { file, dir, name }).await);
+    }
+
+    /// Notifies the mount of a truncate, and returns when the mount has dropped the pages.
+    pub(super) fn notify(&self, name: &str) {
+        let handler = self.handler.get().unwrap();
+        self.change(name, async |_, file| Ok(handler(HeadCallback::Changed(file, ByteRange::ALL)).await));
     }
 
     /// Holds the replies of `method` back.
