@@ -108,7 +108,14 @@ impl Mount {
                     Box::pin(async move {
                         match callback {
                             HeadCallback::Invalidate(Leased::Attributes(file)) => {
-                                trusted.end_attributes(file, |file| of_attributes(file)).await;
+                                let invalidate = async {
+                                    if let Some(delay) = cache.reader_delay(file) {
+                                        tokio::time::sleep(delay).await;
+                                    }
+                                    pages.with_state(file, PageState::begin_invalidation);
+                                    of_attributes(file)
+                                };
+                                trusted.end_attributes(file, invalidate).await;
                                 pages.with_state(file, PageState::note_invalidation);
                             }
                             HeadCallback::Invalidate(names) => trusted.end_names(names, of_name).await,

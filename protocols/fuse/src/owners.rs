@@ -34,8 +34,8 @@ struct Cached {
     writers: u32,
     /// The kernel may have an older ACL than `acl`.
     has_old_acl: bool,
-    /// The kernel's size is at least this. While the file is open, its page state has the current bound.
-    size_min: u64,
+    /// The least and the greatest size that the kernel may have. While the file is open, its page state has the current bounds.
+    sizes: (u64, u64),
 }
 
 impl Cached {
@@ -56,7 +56,7 @@ impl Cached {
             owner,
             writers: 0,
             has_old_acl: false,
-            size_min: attr.size,
+            sizes: (attr.size, attr.size),
         }
     }
 
@@ -67,13 +67,12 @@ impl Cached {
 
     fn update(&mut self, attr: &Attr) {
         self.owner.send(attr.uid, self.writers > 0 || attr.change < self.change);
-        self.size_min = self.size_min.min(attr.size);
+        self.sizes = (self.sizes.0.min(attr.size), self.sizes.1.max(attr.size));
         if attr.change >= self.change {
             let is_uncertain = self.is_uncertain || !self.matches(attr);
             let (lookups, writers, owner) = (self.lookups, self.writers, self.owner.clone());
-            let (has_old_acl, size_min) = (self.has_old_acl, self.size_min);
-            *self =
-                Cached { lookups, is_uncertain, owner, writers, has_old_acl, size_min, ..Cached::of(attr) };
+            let (has_old_acl, sizes) = (self.has_old_acl, self.sizes);
+            *self = Cached { lookups, is_uncertain, owner, writers, has_old_acl, sizes, ..Cached::of(attr) };
         }
     }
 
@@ -147,14 +146,14 @@ impl Owners {
         !is_new
     }
 
-    /// A lower bound on the kernel's size of a file that is not open.
-    pub(crate) fn size_min(&self, file: FileId) -> u64 {
-        self.inodes.lock().get(&file).map_or(0, |cached| cached.size_min)
+    /// The bounds on the kernel's size of a file that is not open.
+    pub(crate) fn sizes(&self, file: FileId) -> (u64, u64) {
+        self.inodes.lock().get(&file).map_or((0, 0), |cached| cached.sizes)
     }
 
-    pub(crate) fn set_size_min(&self, file: FileId, size: u64) {
+    pub(crate) fn set_sizes(&self, file: FileId, sizes: (u64, u64)) {
         if let Some(cached) = self.inodes.lock().get_mut(&file) {
-            cached.size_min = size;
+            cached.sizes = sizes;
         }
     }
 

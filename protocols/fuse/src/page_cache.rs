@@ -244,10 +244,22 @@ impl PageCache {
         });
     }
 
-    /// Lowers the kernel's size for a short read, and returns whether the kernel has applied the size.
+    /// Lowers the kernel's size for a short read whose data end at `end`. Returns whether the kernel has applied the size.
     #[env::boxed]
-    pub(crate) async fn resize_for_read(self: &Arc<Self>, file: FileId, thread: u32, mark: ReadMark) -> bool {
+    pub(crate) async fn resize_for_read(
+        self: &Arc<Self>,
+        file: FileId,
+        thread: u32,
+        end: u64,
+        mark: ReadMark,
+    ) -> bool {
         let Some(found) = self.find_on_thread(file, thread).await else { return false };
+        let is_lowered = |state: &mut PageState| {
+            resize::kernel_size(&found).is_ok_and(|size| size <= end) && state.confirm_size(end, mark)
+        };
+        if self.pages.with_state(file, is_lowered) == Some(true) {
+            return true;
+        }
         self.resize(file, thread);
         let mut polls = 0;
         while polls < RESIZE_POLLS {
@@ -433,23 +445,46 @@ impl PageCache {
         })
     }
 
+    pub(crate) fn reader_delay(&self, file: FileId) -> Option<Duration> {
+        self.pages.with_state(file, |state| state.reader_delay()).flatten()
+    }
+
+    /// Blocks during [`PageState::reader_delay`], which the repetition of a read prolongs. Returns whether it has.
+    fn wait_for_reader(&self, file: FileId) -> bool {
+        (0..2).map_while(|_| self.reader_delay(file)).map(std::thread::sleep).count() > 0
+    }
+
     fn drop_now(&self, file: FileId, range: ByteRange) -> io::Result<()> {
+        self.wait_for_reader(file);
         if range.is_empty() || self.pages.with_state(file, |state| state.begin_drop(range)) != Some(true) {
             return Ok(());
         }
         self.invalidate(file, range)
     }
 
+    fn drop_padding(&self, file: FileId) -> io::Result<()> {
+        let padding = self.pages.with_state(file, PageState::take_padding).flatten();
+        padding.map_or(Ok(()), |padding| self.invalidate(file, padding))
+    }
+
     fn raise_now(&self, file: FileId, last: LastByte) -> io::Result<()> {
         // A dirty page is written up to the size, so a larger size would also put its padding over the new bytes.
-        if let Some(padding) = self.pages.with_state(file, PageState::take_padding).flatten() {
-            self.invalidate(file, padding)?;
+        self.wait_for_reader(file);
+        self.drop_padding(file)?;
+        if self.wait_for_reader(file) {
+            self.drop_padding(file)?;
         }
         let is_current = |state: &mut PageState| state.lowerings() == last.lowerings;
-        if self.pages.with_state(file, is_current) != Some(true) {
+        let byte = ByteRange::new(last.offset, 1);
+        // The file may be truncated again at any time, and a short read must then know of this size.
+        if self
+            .pages
+            .with_state(file, |state| is_current(state).then(|| state.may_raise(byte.end)))
+            .flatten()
+            .is_none()
+        {
             return Ok(());
         }
-        let byte = ByteRange::new(last.offset, 1);
         self.locking(file, byte, || {
             self.numbers.each_node(file, |node| self.device.raise_size(node, last.offset))
         })?;

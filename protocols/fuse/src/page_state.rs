@@ -42,10 +42,13 @@ pub(crate) struct PageState {
     calls: u64,
     /// Counts the events that may have raised the kernel's size.
     raisings: u64,
+    last_raising: Option<Instant>,
     /// The size of a file that another client has truncated, while its pages are dropped.
     truncated_to: Option<u64>,
-    /// The short reads that have been failed since the last safe one.
+    /// The short reads that have been failed since the last notification began. It cannot disturb their repetition.
     refused: Vec<ByteRange>,
+    /// When the last read ended that found the file truncated.
+    last_truncated_read: Option<Instant>,
     writes_in_flight: u32,
     /// When the last write ended.
     last_write: Option<Instant>,
@@ -78,24 +81,18 @@ pub(crate) struct ReadMark {
     at: Instant,
 }
 
-/// Whether the reply to a read can be sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ReadEnd {
-    Safe,
-    /// It must fail, and the kernel's next attempt will lower the size.
-    Repeat,
-    /// No short read is safe until the size is lowered: this mount's writes keep the kernel from doing so.
-    Resize,
-}
-
 /// The smallest range that covers both.
 pub(crate) fn hull(one: Option<ByteRange>, other: ByteRange) -> ByteRange {
     one.map_or(other, |one| ByteRange { offset: one.offset.min(other.offset), end: one.end.max(other.end) })
 }
 
 impl PageState {
-    pub(crate) fn new(size_min: u64) -> PageState {
-        PageState { size_min, size_max: size_min, ..PageState::default() }
+    pub(crate) fn new((size_min, size_max): (u64, u64)) -> PageState {
+        PageState { size_min, size_max, ..PageState::default() }
+    }
+
+    pub(crate) fn sizes(&self) -> (u64, u64) {
+        (self.size_min, self.size_max)
     }
 
     pub(crate) fn size_min(&self) -> u64 {
@@ -142,28 +139,49 @@ impl PageState {
         ReadMark { calls, size_max: self.size_max, sets: self.sets, at: Instant::now() }
     }
 
-    /// Records that the data of a read end at `end`.
+    /// Whether the data of a read, which end at `end`, show a truncate that the kernel may not have seen.
+    pub(crate) fn is_truncated(&self, range: ByteRange, end: u64, mark: ReadMark) -> bool {
+        // The kernel may not have applied the reply to a resize yet.
+        let size_max = if self.resizer.is_some() { mark.size_max } else { mark.size_max.min(self.size_max) };
+        end < range.end.min(size_max)
+    }
+
+    fn meets_write(&self, mark: ReadMark) -> bool {
+        // A resize may be queued behind a write that has not been sent, because it waits for the read's page.
+        self.is_resizing
+            || self.writes_in_flight > 0
+            || self.last_write.is_some_and(|last| last + TAKEN > mark.at)
+    }
+
+    /// Records that the kernel's size is at most `end` now. Returns false if a reply may be about to raise it.
+    pub(crate) fn confirm_size(&mut self, end: u64, mark: ReadMark) -> bool {
+        let is_settled =
+            !self.meets_write(mark) && self.last_raising.is_none_or(|last| last + TAKEN <= mark.at);
+        if is_settled {
+            self.size_max = self.size_max.min(end);
+        }
+        is_settled
+    }
+
+    /// Records that the data of a read end at `end`, without a resize. Returns whether the reply can be sent.
     ///
     /// A short read lowers the kernel's size, unless a notification or a write has come since the request. After another
     /// client's truncate, the kernel would then show zeros up to the former size. It silently repeats a failed readahead.
-    pub(crate) fn end_read(&mut self, range: ByteRange, end: u64, mark: ReadMark) -> ReadEnd {
+    pub(crate) fn end_read(&mut self, range: ByteRange, end: u64, mark: ReadMark) -> bool {
         if end >= range.end {
-            return ReadEnd::Safe;
+            return true;
         }
-        // A resize may be queued behind a write that has not been sent, because it waits for this page.
-        let meets_write = self.is_resizing
-            || self.writes_in_flight > 0
-            || self.last_write.is_some_and(|last| last + TAKEN > mark.at);
-        // The kernel may not have applied the reply to a resize yet.
-        let size_max = if self.resizer.is_some() { mark.size_max } else { mark.size_max.min(self.size_max) };
-        if meets_write && end < size_max {
-            return ReadEnd::Resize;
+        let meets_write = self.meets_write(mark);
+        if meets_write && self.is_truncated(range, end, mark) {
+            return false;
+        }
+        if end < mark.size_max {
+            self.last_truncated_read = Some(Instant::now());
         }
         if mark.calls != Some(self.calls) {
             if end < self.size_max && !self.refused.iter().any(|refused| refused.overlaps(&range)) {
                 self.refused.push(range);
-                // A write may have left an incomplete page, whose read the kernel does not repeat.
-                return if self.last_write.is_some() { ReadEnd::Resize } else { ReadEnd::Repeat };
+                return false;
             }
         } else if !meets_write {
             self.size_max = end;
@@ -171,7 +189,7 @@ impl PageState {
         }
         self.pad(ByteRange { offset: end, ..range });
         self.lower(end);
-        ReadEnd::Safe
+        true
     }
 
     /// Whether a resize may reply with the file's `size`. It must not raise the kernel's size, because the padded pages
@@ -182,6 +200,8 @@ impl PageState {
             (self.size_max, self.next_resize) = (self.size_max.clamp(kernel_size, size), None);
             self.sets += 1;
         }
+        // A read that arrives before the kernel has applied the reply must be able to lower the size itself.
+        self.last_truncated_read = Some(Instant::now());
         size <= kernel_size
     }
 
@@ -198,8 +218,17 @@ impl PageState {
                 return false;
             }
             self.pad(ByteRange { offset: end, ..range });
+            self.lower(end);
+            self.last_truncated_read = Some(Instant::now());
         }
         true
+    }
+
+    /// How long notifications must wait for a reader that has found the file truncated. A notification would keep the
+    /// reader's short read from lowering the size. The reader may also hold a padded page, even a dropped one: it takes
+    /// the page, sleeps until a page behind it has been read, and only then looks at the size.
+    pub(crate) fn reader_delay(&self) -> Option<Duration> {
+        TAKEN.checked_sub(self.last_truncated_read?.elapsed())
     }
 
     /// Whether a read would wait for a resize in vain. The resize has failed, or a write probably holds the inode's
@@ -216,13 +245,20 @@ impl PageState {
     /// Call before a notification that waits for the locks of the pages in `range`, and with `None` after any.
     pub(crate) fn note_call(&mut self, range: Option<ByteRange>) {
         self.call = range.map(|range| (range, Instant::now()));
-        self.calls += 1;
+        self.count_call(range.is_some());
     }
 
     /// Call before and after the notification that writes the pages back for an unlock.
     pub(crate) fn note_write_back(&mut self, is_running: bool) {
         self.is_written_back = is_running;
+        self.count_call(is_running);
+    }
+
+    fn count_call(&mut self, begins: bool) {
         self.calls += 1;
+        if begins {
+            self.refused.clear();
+        }
     }
 
     /// Changes with each notification to the kernel.
@@ -250,9 +286,14 @@ impl PageState {
         ByteRange { end: range.end.min(self.truncated_to.unwrap_or(u64::MAX)), ..range }.len()
     }
 
-    /// Records an invalidation of the attributes alone.
+    /// Call before an invalidation of the attributes alone that other clients' changes can repeat quickly.
+    pub(crate) fn begin_invalidation(&mut self) {
+        self.count_call(true);
+    }
+
+    /// Call after an invalidation of the attributes alone.
     pub(crate) fn note_invalidation(&mut self) {
-        self.calls += 1;
+        self.count_call(false);
     }
 
     /// Call before a write is sent. A direct write has no pages.
@@ -301,7 +342,7 @@ impl PageState {
     }
 
     pub(crate) fn has_padding(&self) -> bool {
-        self.padding.is_some()
+        self.padding.is_some() || self.reader_delay().is_some()
     }
 
     /// The padded pages, which the caller is about to drop.
@@ -322,11 +363,17 @@ impl PageState {
         has_pages
     }
 
+    /// The kernel may raise its size to `size`.
+    pub(crate) fn may_raise(&mut self, size: u64) {
+        (self.raisings, self.last_raising, self.truncated_to) =
+            (self.raisings + 1, Some(Instant::now()), None);
+        self.size_max = self.size_max.max(size);
+    }
+
     /// The kernel has set its size to at least `size`.
     pub(crate) fn raise(&mut self, size: u64) {
-        (self.raisings, self.truncated_to) = (self.raisings + 1, None);
+        self.may_raise(size);
         self.size_min = self.size_min.max(size);
-        self.size_max = self.size_max.max(size);
     }
 
     /// The kernel may set its size to `size`.
@@ -344,8 +391,10 @@ impl PageState {
 
     /// The kernel sets its size to `size`, and pads the last page.
     pub(crate) fn set_size(&mut self, size: u64) {
-        (self.raisings, self.truncated_to) = (self.raisings + 1, None);
-        (self.size_min, self.size_max) = (size, size);
+        // Until the kernel has applied the reply, it still writes pages back up to its former size.
+        let truncated_to = self.truncated_to.map(|end| end.max(size));
+        self.may_raise(size);
+        (self.size_min, self.size_max, self.truncated_to) = (size, size, truncated_to);
         self.lowerings += 1;
         self.sets += 1;
         if self.has_pages {
@@ -356,7 +405,7 @@ impl PageState {
     /// Records a reply with this size, which the kernel may apply or discard.
     pub(crate) fn replied(&mut self, size: u64) {
         if size > self.size_min {
-            (self.raisings, self.truncated_to) = (self.raisings + 1, None);
+            self.may_raise(size);
         }
         self.lower(size);
         self.size_max = self.size_max.max(size);
@@ -369,15 +418,19 @@ mod tests {
 
     const PAGE: ByteRange = ByteRange { offset: 4096, end: 8192 };
 
+    fn sized(size: u64) -> PageState {
+        PageState::new((size, size))
+    }
+
     #[test]
     fn a_read_beyond_the_known_size_counts_as_padded_before_its_reply() {
-        let mut state = PageState::new(5000);
+        let mut state = sized(5000);
         let mark = state.begin_read(ByteRange::new(0, 4096));
-        assert_eq!(state.end_read(ByteRange::new(0, 4096), 4096, mark), ReadEnd::Safe);
+        assert!(state.end_read(ByteRange::new(0, 4096), 4096, mark));
         assert!(!state.has_padding());
         let mark = state.begin_read(PAGE);
         assert_eq!(state.take_padding(), Some(ByteRange { offset: 5000, end: 8192 }));
-        assert_eq!(state.end_read(PAGE, 4500, mark), ReadEnd::Safe);
+        assert!(state.end_read(PAGE, 4500, mark));
         assert_eq!(
             (state.size_min(), state.take_padding()),
             (4500, Some(ByteRange { offset: 4500, end: 8192 }))
@@ -386,7 +439,7 @@ mod tests {
 
     #[test]
     fn only_dropping_all_pages_proves_that_there_are_none() {
-        let mut state = PageState::new(0);
+        let mut state = sized(0);
         assert!(!state.begin_drop(ByteRange::ALL));
         state.begin_write(PAGE, true);
         assert!(!state.begin_drop(ByteRange::ALL));
@@ -396,49 +449,61 @@ mod tests {
 
     #[test]
     fn a_drop_of_all_pages_counts_as_running_as_soon_as_it_has_forgotten_them() {
-        let mut state = PageState::new(0);
+        let mut state = sized(0);
         state.begin_read(PAGE);
         assert!(state.begin_drop(ByteRange::ALL) && state.is_in_call());
     }
 
     #[test]
     fn a_short_read_that_cannot_lower_the_size_fails_once() {
-        let mut state = PageState::new(10_000);
+        let mut state = sized(10_000);
         let before = state.begin_read(PAGE);
         state.note_call(Some(ByteRange::ALL));
-        assert_eq!(state.end_read(PAGE, PAGE.end, before), ReadEnd::Safe, "it is not short");
-        assert_eq!(state.end_read(PAGE, 5000, before), ReadEnd::Repeat);
+        assert!(state.end_read(PAGE, PAGE.end, before), "it is not short");
+        assert!(!state.end_read(PAGE, 5000, before));
         let repeated = state.begin_read(PAGE);
-        assert_eq!(state.end_read(PAGE, 5000, repeated), ReadEnd::Safe);
+        assert!(state.end_read(PAGE, 5000, repeated));
         state.note_call(None);
         let safe = state.begin_read(PAGE);
-        assert_eq!(state.end_read(PAGE, 5000, safe), ReadEnd::Safe);
-        state.note_invalidation();
-        assert_eq!(state.end_read(PAGE, 5000, safe), ReadEnd::Safe, "the kernel has the right size");
-        assert_eq!(state.end_read(PAGE, 4500, safe), ReadEnd::Repeat);
+        assert!(state.end_read(PAGE, 5000, safe));
+        state.begin_invalidation();
+        assert!(state.end_read(PAGE, 5000, safe), "the kernel has the right size");
+        assert!(!state.end_read(PAGE, 4500, safe));
+    }
+
+    #[test]
+    fn a_repeated_read_fails_again_during_a_new_notification() {
+        let mut state = sized(10_000);
+        for _ in 0..2 {
+            let mark = state.begin_read(PAGE);
+            state.note_call(Some(ByteRange::ALL));
+            assert!(!state.end_read(PAGE, 5000, mark));
+            state.note_call(None);
+        }
     }
 
     #[test]
     fn a_read_beside_a_write_fails_only_after_a_truncate_of_another_client() {
-        let mut state = PageState::new(5000);
+        let mut state = sized(5000);
         state.begin_write(ByteRange::new(5000, 10), true);
         let mark = state.begin_read(PAGE);
         state.end_write(ByteRange::new(5000, 10), true);
         state.raise(5010);
-        assert_eq!(state.end_read(PAGE, 5000, mark), ReadEnd::Safe);
+        assert!(state.end_read(PAGE, 5000, mark));
         let mark = state.begin_read(PAGE);
         state.begin_write(ByteRange::new(5010, 10), true);
-        assert_eq!([(); 2].map(|()| state.end_read(PAGE, 4100, mark)), [ReadEnd::Resize; 2]);
+        assert!(state.is_truncated(PAGE, 4100, mark) && !state.confirm_size(4100, mark));
+        assert_eq!([(); 2].map(|()| state.end_read(PAGE, 4100, mark)), [false; 2]);
         state.begin_own_truncate(4100);
-        assert_eq!(state.end_read(PAGE, 4100, mark), ReadEnd::Safe);
+        assert!(state.end_read(PAGE, 4100, mark));
     }
 
     #[test]
     fn no_short_read_is_safe_until_the_kernel_has_applied_a_resize() {
-        let mut state = PageState::new(10_000);
+        let mut state = sized(10_000);
         state.is_resizing = true;
         let mark = state.begin_read(PAGE);
-        assert_eq!(state.end_read(PAGE, 5000, mark), ReadEnd::Resize);
+        assert!(!state.end_read(PAGE, 5000, mark));
         assert!(!state.is_resized_since(mark, 10_000));
         state.set_size(5000);
         assert_eq!([10_000, 5000].map(|size| state.is_resized_since(mark, size)), [false, true]);
@@ -447,7 +512,7 @@ mod tests {
 
     #[test]
     fn a_refused_resize_ends_the_wait_also_after_a_failed_truncate() {
-        let mut state = PageState::new(10_000);
+        let mut state = sized(10_000);
         state.begin_own_truncate(6000);
         let mark = state.begin_read(PAGE);
         assert!(!state.may_resize(12_000, 10_000) && state.is_resized_since(mark, 10_000));
@@ -455,10 +520,12 @@ mod tests {
 
     #[test]
     fn a_write_back_ends_at_a_truncate_unless_this_mount_has_extended_the_file() {
-        let mut state = PageState::new(10_000);
+        let mut state = sized(10_000);
         let before = state.raisings();
         state.begin_truncation(5000, before);
         assert_eq!([PAGE, ByteRange::new(8192, 1)].map(|range| state.surviving_bytes(range)), [904, 0]);
+        state.set_size(5000);
+        assert_eq!(state.surviving_bytes(PAGE), 904, "the kernel may not have applied a resize yet");
         state.raise(9000);
         assert_eq!(state.surviving_bytes(PAGE), 4096);
         state.begin_truncation(5000, before);
@@ -468,7 +535,7 @@ mod tests {
     #[test]
     fn only_a_mount_that_writes_and_does_not_read_is_muted() {
         let is_muted_after = |can_write, each: fn(&mut PageState)| {
-            let mut state = PageState::new(0);
+            let mut state = sized(0);
             state.add_reader(OpenId(1), can_write);
             (0..2 * MUTE_AFTER).fold(false, |_, _| {
                 each(&mut state);
@@ -487,7 +554,7 @@ mod tests {
 
     #[test]
     fn only_a_write_to_the_same_pages_blocks_a_drop() {
-        let mut state = PageState::new(0);
+        let mut state = sized(0);
         state.call = Instant::now().checked_sub(BLOCKED_AFTER).map(|since| (PAGE, since));
         state.begin_write(ByteRange::new(PAGE_BYTES_MAX, 1), false);
         assert!(!state.is_blocked_by_write());

@@ -50,7 +50,7 @@ impl Version {
 
 pub(crate) struct Pages {
     open: Mutex<HashMap<FileId, OpenInode>>,
-    /// Keeps the bound on the kernel's size while a file is not open.
+    /// Keeps the bounds on the kernel's size while a file is not open.
     owners: Arc<Owners>,
 }
 
@@ -75,7 +75,7 @@ impl Pages {
     fn add_open(&self, file: FileId, visit: impl FnOnce(&mut OpenInode)) {
         let mut open = self.open.lock();
         let inode = open.entry(file).or_insert_with(|| OpenInode {
-            state: PageState::new(self.owners.size_min(file)),
+            state: PageState::new(self.owners.sizes(file)),
             ..OpenInode::default()
         });
         inode.opens += 1;
@@ -139,7 +139,7 @@ impl Pages {
         if let Entry::Occupied(mut inode) = self.open.lock().entry(file) {
             inode.get_mut().opens -= 1;
             if inode.get().opens == 0 {
-                self.owners.set_size_min(file, inode.remove().state.size_min());
+                self.owners.set_sizes(file, inode.remove().state.sizes());
             }
         }
     }
@@ -216,7 +216,7 @@ impl Pages {
             }
         });
         if is_open.is_none() {
-            self.owners.set_size_min(attr.file, attr.size);
+            self.owners.set_sizes(attr.file, (attr.size, attr.size));
         }
     }
 

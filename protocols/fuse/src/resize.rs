@@ -1,8 +1,9 @@
-//! Lowers the kernel's size of a file that another client has truncated while a program here keeps writing it.
+//! Lowers the kernel's size of a file that another client has truncated while a program here uses it.
 //!
-//! No notification lowers the size, and the kernel ignores attributes and short reads that overlap a write. Only the reply
-//! to a setattr always counts. So the mount touches the file through a descriptor of the process that uses it, and
-//! answers its own request with the current attributes, or with an error if these would raise the size.
+//! No notification lowers the size, and the kernel ignores attributes and short reads that overlap a write or a
+//! notification. Only the reply to a setattr always counts. So the mount touches the file through a descriptor of the
+//! process that uses it, and answers its own request with the current attributes, or with an error if these would raise
+//! the size.
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW};
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -204,13 +204,13 @@ impl Trusted {
     }
 
     /// The attributes are about to change: returns when the kernel trusts nothing of before any more. `tell` tells it.
-    pub(crate) async fn end_attributes(&self, file: FileId, tell: impl Fn(FileId) -> io::Result<()>) {
+    pub(crate) async fn end_attributes(&self, file: FileId, tell: impl Future<Output = io::Result<()>>) {
         let term = self.changes(Leased::Attributes(file)).attributes.get(&file).copied();
         // A kernel that is told leaves aside what it is just being answered, and goes on with what it knew before; and it
         // knows a new inode only when the answer is taken. So that comes first. It is not told where it trusts nothing.
         let Some(term) = term else { return };
         tokio::time::sleep_until((term.said + TAKEN).into()).await;
-        match tell(file) {
+        match tell.await {
             // It knows no such inode (any more).
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(%file, %error, "cannot invalidate the kernel's cached attributes: waiting for their TTL to expire");
@@ -349,18 +349,18 @@ mod tests {
     async fn the_kernel_is_told_once_it_has_taken_the_answer_and_where_it_trusts() {
         let trusted = Trusted::default();
         let times = AtomicU32::new(0);
-        let tell = |_| {
+        let tell = async || {
             times.fetch_add(1, Ordering::Relaxed);
             Err(io::ErrorKind::NotFound.into())
         };
-        trusted.end_attributes(FILE, tell).await;
+        trusted.end_attributes(FILE, tell()).await;
         assert_eq!(times.load(Ordering::Relaxed), 0, "nothing was said of it");
         assert_eq!(trusted.attributes(trusted.asked(), FILE, LONG), LONG);
         let begun = Instant::now();
-        trusted.end_attributes(FILE, tell).await;
+        trusted.end_attributes(FILE, tell()).await;
         assert_eq!(times.load(Ordering::Relaxed), 1);
         assert!(begun.elapsed() >= TAKEN - Duration::from_millis(5) && begun.elapsed() < LONG);
-        trusted.end_attributes(FILE, tell).await;
+        trusted.end_attributes(FILE, tell()).await;
         assert_eq!(times.load(Ordering::Relaxed), 1, "it trusts nothing any more");
     }
 
@@ -368,7 +368,7 @@ mod tests {
     async fn answers_to_what_was_asked_before_a_change_are_not_trusted_after_it() {
         let trusted = Trusted::default();
         let before = trusted.asked();
-        trusted.end_attributes(FILE, |_| Ok(())).await;
+        trusted.end_attributes(FILE, async { Ok(()) }).await;
         trusted.end_names(NAMES, Arc::new(|_, _: &OsStr| Ok(()))).await;
         let name = (DIR, OsStr::new("a"));
         assert!(trusted.attributes(before, FILE, LONG).is_zero());
@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(trusted.name(trusted.asked(), name, NAMES, LONG), LONG);
         for number in 0..=TOLD_MAX as u64 {
             let other = FileId { ino: InodeId(100 + number), ..FILE };
-            trusted.end_attributes(other, |_| Ok(())).await;
+            trusted.end_attributes(other, async { Ok(()) }).await;
         }
         assert!(trusted.attributes(before, DIR, LONG).is_zero(), "it may have changed");
     }
@@ -468,8 +468,8 @@ mod tests {
         trusted.made(asked, there, LONG);
         assert_eq!([here, there, late].map(|file| trusted.is_bare(file)), [true, true, false]);
         trusted.dresses(here);
-        trusted.end_attributes(there, |_| Ok(())).await;
-        trusted.end_attributes(late, |_| Ok(())).await;
+        trusted.end_attributes(there, async { Ok(()) }).await;
+        trusted.end_attributes(late, async { Ok(()) }).await;
         trusted.made(asked, late, LONG);
         assert_eq!([here, there, late].map(|file| trusted.is_bare(file)), [false; 3]);
     }

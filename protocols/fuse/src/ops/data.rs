@@ -2,7 +2,6 @@
 
 use crate::appends::Append;
 use crate::head::{Head, NOBODY};
-use crate::page_state::ReadEnd;
 use crate::pages::Pages;
 use crate::prefetch::{Key, Kind};
 use crate::wire::{NodeId, Reply, Request};
@@ -55,29 +54,25 @@ pub(crate) fn read(
                 if sets_time {
                     Box::pin(crate::access_times::note_read(&*vfs, &ctx, file)).await;
                 }
-                let end = offset + data.len() as u64;
                 let Some(mark) = mark else { return Ok(data) };
-                match pages.with_state(file, |state| state.end_read(range, end, mark)) {
-                    None | Some(ReadEnd::Safe) => Ok(data),
-                    Some(ReadEnd::Repeat) => Err(FsError::Interrupted),
-                    Some(ReadEnd::Resize) => {
-                        if !cache.resize_for_read(file, thread, mark).await {
-                            return Err(FsError::Interrupted);
-                        }
-                        let is_safe = |data: &Bytes| {
-                            let end = offset + data.len() as u64;
-                            pages.with_state(file, |state| state.end_read_after_resize(range, end))
-                                != Some(false)
-                        };
-                        if is_safe(&data) {
-                            return Ok(data);
-                        }
-                        // The file has grown between the read and the resize.
-                        let data =
-                            vfs.read(&ctx, Read { file, open: Some(open), offset, length }).await?.data;
-                        Some(data).filter(is_safe).ok_or(FsError::Interrupted)
-                    }
+                let end = offset + data.len() as u64;
+                // Any notification can keep the kernel from lowering its size for a short read, so lower it first.
+                if pages.with_state(file, |state| state.is_truncated(range, end, mark)) != Some(true)
+                    || !cache.resize_for_read(file, thread, end, mark).await
+                {
+                    let is_safe = pages.with_state(file, |state| state.end_read(range, end, mark));
+                    return if is_safe == Some(false) { Err(FsError::Interrupted) } else { Ok(data) };
                 }
+                let is_safe = |data: &Bytes| {
+                    let end = offset + data.len() as u64;
+                    pages.with_state(file, |state| state.end_read_after_resize(range, end)) != Some(false)
+                };
+                if is_safe(&data) {
+                    return Ok(data);
+                }
+                // The file has grown between the read and the resize.
+                let data = vfs.read(&ctx, Read { file, open: Some(open), offset, length }).await?.data;
+                Some(data).filter(is_safe).ok_or(FsError::Interrupted)
             })
         },
         |reply, data| reply.data(&data),

@@ -19,6 +19,8 @@ pub(super) struct Racing {
     handler: OnceLock<CallbackHandler>,
     /// The next reply with attributes waits until the mount has invalidated them.
     pub(super) is_armed: AtomicBool,
+    /// Each reply to a read waits until the mount has handled a change of the file's first byte.
+    pub(super) overtakes_reads: AtomicBool,
     /// No read is answered before this time, as during a fail-over.
     pub(super) reads_resume: OnceLock<Instant>,
     /// The methods whose successful replies are held back, and whether each has a reply waiting.
@@ -28,8 +30,9 @@ pub(super) struct Racing {
 impl Racing {
     pub(super) fn mount() -> (Arc<Racing>, Mounted) {
         let model = Arc::new(Model::of_today());
-        let (handler, is_armed, reads_resume, held) = Default::default();
-        let racing = Arc::new(Racing { model: model.clone(), handler, is_armed, reads_resume, held });
+        let (handler, is_armed, overtakes_reads, reads_resume, held) = Default::default();
+        let racing =
+            Arc::new(Racing { model: model.clone(), handler, is_armed, overtakes_reads, reads_resume, held });
         (racing.clone(), Mounted::through(racing, model, MountOptions::default()))
     }
 
@@ -109,6 +112,10 @@ macro_rules! implement {
             $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
                 if stringify!($method) == "read" && let Some(resume) = self.reads_resume.get() {
                     tokio::time::sleep_until(*resume).await;
+                }
+                let read_file = (&request as &dyn Any).downcast_ref::<Read>().map(|read| read.file);
+                if let Some(file) = read_file.filter(|_| self.overtakes_reads.load(Ordering::SeqCst)) {
+                    self.handler.get().unwrap()(HeadCallback::Changed(file, ByteRange::new(0, 1))).await;
                 }
                 let mut reply = self.model.$method(ctx, request).await;
                 if reply.is_ok() {

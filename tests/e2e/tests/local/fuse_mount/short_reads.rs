@@ -1,26 +1,30 @@
-//! A read that follows a write of the same mount, and finds that another client has truncated the file. The mount then
-//! sets the kernel's size, while the read keeps its page locked.
+//! A read that finds that another client has truncated the file. The mount then sets the kernel's size, while the read
+//! keeps its page locked.
 
 use super::mounted::Mounted;
 use super::racing::Racing;
-use rustix::fs::{AtFlags, MemfdFlags, StatxFlags, memfd_create, sendfile, statx};
+use rustix::fs::{AtFlags, MemfdFlags, Mode, OFlags, StatxFlags, memfd_create, open, sendfile, statx};
 use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
 /// The start of a page of any size.
 const PAGE: u64 = 64 << 10;
 
-/// Opens a new file, and lets the kernel see each of `sizes`. The kernel does not see its last size, `PAGE + 5`.
-fn open_after(racing: &Racing, mounted: &Mounted, sizes: &[u64]) -> File {
-    let file = File::options().read(true).write(true).create_new(true).open(mounted.path("file")).unwrap();
+fn create(mounted: &Mounted) -> File {
+    File::options().read(true).write(true).create_new(true).open(mounted.path("file")).unwrap()
+}
+
+/// Lets the kernel see each of `sizes`. The kernel does not see the file's last size, `PAGE + 5`.
+fn show_sizes(racing: &Racing, file: &File, sizes: &[u64]) {
     for size in sizes {
         racing.truncate("file", *size);
-        statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::SIZE).unwrap();
+        statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::SIZE).unwrap();
     }
     racing.truncate("file", PAGE + 5);
-    file
 }
 
 /// Unlike read(2), sendfile(2) asks for no attributes, which would correct the size.
@@ -38,19 +42,54 @@ fn write_and_read(file: &File) -> rustix::io::Result<usize> {
 #[test]
 fn a_read_ends_at_the_new_size_if_only_a_reply_has_raised_the_kernels_size() {
     let (racing, mounted) = Racing::mount();
-    assert_eq!(write_and_read(&open_after(&racing, &mounted, &[2 * PAGE])), Ok(5));
+    let file = create(&mounted);
+    show_sizes(&racing, &file, &[2 * PAGE]);
+    assert_eq!(write_and_read(&file), Ok(5));
+}
+
+#[test]
+fn a_read_ends_at_the_new_size_if_notifications_overlap_each_of_the_kernels_attempts() {
+    let (racing, mounted) = Racing::mount();
+    let file = create(&mounted);
+    // Otherwise each notification would raise the size, and wait for the read that waits for it.
+    file.set_len(1).unwrap();
+    show_sizes(&racing, &file, &[2 * PAGE]);
+    racing.overtakes_reads.store(true, Ordering::SeqCst);
+    assert_eq!(read(&file), Ok(5));
+}
+
+#[test]
+fn a_read_ends_at_the_new_size_if_the_kernel_has_seen_a_larger_one_before_the_open() {
+    let (racing, mounted) = Racing::mount();
+    drop(create(&mounted));
+    let inode = open(mounted.path("file"), OFlags::PATH, Mode::empty()).unwrap();
+    // The release follows the close in the background.
+    thread::sleep(Duration::from_millis(200));
+    racing.truncate("file", 2 * PAGE);
+    let reopen = || File::open(format!("/proc/self/fd/{}", inode.as_raw_fd())).unwrap();
+    let file = thread::scope(|scope| {
+        let opening = racing.hold("getattr", || scope.spawn(reopen));
+        racing.truncate("file", PAGE + 5);
+        racing.release("getattr");
+        opening.join().unwrap()
+    });
+    racing.overtakes_reads.store(true, Ordering::SeqCst);
+    assert_eq!(read(&file), Ok(5));
 }
 
 #[test]
 fn a_read_succeeds_if_the_file_has_grown_beyond_the_kernels_size_again() {
     let (racing, mounted) = Racing::mount();
-    assert_eq!(write_and_read(&open_after(&racing, &mounted, &[2 * PAGE, PAGE + 3])), Ok(3));
+    let file = create(&mounted);
+    show_sizes(&racing, &file, &[2 * PAGE, PAGE + 3]);
+    assert_eq!(write_and_read(&file), Ok(3));
 }
 
 #[test]
 fn a_read_waits_for_a_slow_owner_and_outlasts_a_second_truncate() {
     let (racing, mounted) = Racing::mount();
-    let file = open_after(&racing, &mounted, &[2 * PAGE]);
+    let file = create(&mounted);
+    show_sizes(&racing, &file, &[2 * PAGE]);
     thread::scope(|scope| {
         racing.delay("getattr");
         let reading = scope.spawn(|| write_and_read(&file));
@@ -64,15 +103,19 @@ fn a_read_waits_for_a_slow_owner_and_outlasts_a_second_truncate() {
 #[test]
 fn a_read_of_an_incomplete_page_succeeds_during_the_notification_of_the_truncate() {
     let (racing, mounted) = Racing::mount();
-    let file = open_after(&racing, &mounted, &[2 * PAGE]);
-    let pause = Duration::from_millis(200);
-    file.write_all_at(b"x", PAGE + 4).unwrap();
-    thread::sleep(pause);
-    thread::scope(|scope| {
-        let reading = racing.hold("read", || scope.spawn(|| read(&file)));
-        scope.spawn(|| racing.notify("file"));
+    let (file, pause) = (create(&mounted), Duration::from_millis(200));
+    // The second read must not be taken for the kernel's repetition of the first.
+    for _ in 0..2 {
+        file.set_len(0).unwrap();
+        show_sizes(&racing, &file, &[2 * PAGE]);
+        file.write_all_at(b"x", PAGE + 4).unwrap();
         thread::sleep(pause);
-        racing.release("read");
-        assert_eq!(reading.join().unwrap(), Ok(5));
-    });
+        thread::scope(|scope| {
+            let reading = racing.hold("read", || scope.spawn(|| read(&file)));
+            scope.spawn(|| racing.notify("file"));
+            thread::sleep(pause);
+            racing.release("read");
+            assert_eq!(reading.join().unwrap(), Ok(5));
+        });
+    }
 }
