@@ -98,6 +98,23 @@ class Mount:
             copy.seek(0)
             return copy.read()
 
+    def count_reads_with_zeros(self, path: str, seconds: float) -> int:
+        """Reads a file again and again, through one descriptor."""
+        count, end = 0, time.monotonic() + seconds
+        with (self.root / path).open("rb", buffering=0) as file:
+            while time.monotonic() < end:
+                count += b"\0" in os.pread(file.fileno(), 1 << 16, 0)
+        return count
+
+    def refill_and_truncate(self, path: str, seconds: float) -> None:
+        """The file never holds a zero."""
+        size, end = 1, time.monotonic() + seconds
+        with (self.root / path).open("r+b", buffering=0) as file:
+            while time.monotonic() < end:
+                os.pwrite(file.fileno(), b"x" * 40_000, 0)
+                size = size * 7919 % 39_989
+                file.truncate(size)
+
     def create(self, path: str, data: bytes) -> None:
         with self.synced(path, "wb") as file:
             file.write(data)

@@ -84,6 +84,22 @@ def append_under_open_reader(step: Step) -> None:
     site.remove("file_delete", path=f"default/{path}")
 
 
+@action(None, weight=0.4)
+def truncate_under_reader(step: Step) -> None:
+    """A mount keeps truncating a file. Another mount must never read zeros behind the new end."""
+    path, seconds = step.name("shrinking"), 2
+    reader, writer = two_mounts(step)
+    retry("a new file", partial(writer, "create", path, b"x"))
+    step.launch()
+    step.in_background(lambda: retry("the truncates", partial(writer, "refill_and_truncate", path, seconds)))
+    count = retry("the reads", partial(reader, "count_reads_with_zeros", path, seconds))
+    check(not count, f"{count} reads have shown zeros that the file has never held")
+    step.join()
+    for mount in reader, writer:
+        mount("close")
+    step.site.remove("file_delete", path=f"default/{path}")
+
+
 @action(None, weight=0.6)
 def reclaim_revoked_lock(step: Step) -> None:
     """A client loses its export, and another takes its lock. After a restart the first tries to reclaim it."""
