@@ -32,6 +32,8 @@ const RESIZE_RETRY: Duration = Duration::from_secs(1);
 /// read's page. Polls are counted instead of time, because a pause of the whole process must not end the wait.
 const RESIZE_POLLS: u32 = 100;
 const RESIZE_POLL: Duration = Duration::from_millis(2);
+/// How often a size is read while replies or refreshes keep reporting other sizes.
+const SIZE_ATTEMPTS: u32 = 4;
 
 pub(crate) struct PageCache {
     pages: Arc<Pages>,
@@ -287,16 +289,32 @@ impl PageCache {
     ) -> FsResult<Attr> {
         self.pages.with_state(file, |state| state.is_resize_served = true);
         let found = self.find_on_thread(file, thread).await.ok_or(FsError::Io)?;
-        let attr = self.getattr(ctx, file).await?;
+        let mut attr = self.getattr_after_refreshes(ctx, file).await?;
         if resize::kernel_size(&found).is_ok_and(|kernel_size| kernel_size < attr.size) {
             // After an error, the kernel would still apply an earlier reply, which may have a larger size.
             self.discard_replies(file);
         }
         // The state is locked meanwhile, so that the kernel's size includes every growth that the state has recorded.
         let may_resize = self.pages.with_state(file, |state| {
+            // The reply must not hide what has been appended and notified since the size was read.
+            attr.size = attr.size.max(state.refreshed_size);
             resize::kernel_size(&found).is_ok_and(|kernel_size| state.may_resize(attr.size, kernel_size))
         });
         if may_resize == Some(true) { Ok(attr) } else { Err(FsError::Interrupted) }
+    }
+
+    /// Asks again if a refresh has reported a larger size meanwhile, because either size may be the newer one.
+    async fn getattr_after_refreshes(&self, ctx: &Ctx, file: FileId) -> FsResult<Attr> {
+        let mut attempts = 1;
+        loop {
+            self.pages.with_state(file, |state| state.refreshed_size = 0);
+            let attr = self.getattr(ctx, file).await?;
+            let refreshed_size = self.pages.with_state(file, |state| state.refreshed_size).unwrap_or(0);
+            if refreshed_size <= attr.size || attempts == SIZE_ATTEMPTS {
+                return Ok(Attr { size: attr.size.max(refreshed_size), ..attr });
+            }
+            attempts += 1;
+        }
     }
 
     async fn find_on_thread(self: &Arc<Self>, file: FileId, thread: u32) -> Option<OwnedFd> {
@@ -331,6 +349,7 @@ impl PageCache {
             let result = cache.find(file, thread).and_then(|found| resize::touch(&found));
             cache.pages.with_state(file, |state| {
                 (state.is_resizing, state.is_resize_served, state.resizer) = (false, false, None);
+                state.is_resize_replied = false;
                 state.next_resize.take_if(|_| result.is_ok());
             });
             drop(open);
@@ -372,21 +391,37 @@ impl PageCache {
         refresh: Refresh,
         turn: OwnedMutexGuard<()>,
     ) {
-        if refresh.is_exact {
-            self.pages.with_state(file, |state| state.lower(refresh.size));
+        self.pages.with_state(file, |state| {
+            if refresh.is_exact {
+                state.lower(refresh.size);
+                state.refreshed_size = 0;
+            }
+            state.refreshed_size = state.refreshed_size.max(refresh.size);
+        });
+        let (turn, mut last) = (Arc::new(turn), self.last_byte(ctx, file, refresh).await);
+        if last.is_none() && self.pages.with_state(file, |state| state.has_pages) != Some(true) {
+            return;
         }
-        let last = self.last_byte(ctx, file, refresh).await;
-        if last.is_some() || self.pages.with_state(file, |state| state.has_pages) == Some(true) {
-            self.in_kernel(turn, move |cache| {
-                if let Some(raisings) = refresh.raisings {
-                    cache.pages.with_state(file, |state| state.begin_truncation(refresh.size, raisings));
-                }
-                let dropped = refresh.outdated.map_or(Ok(()), |range| cache.drop_now(file, range));
-                cache.pages.with_state(file, PageState::end_truncation);
-                dropped?;
-                last.map_or(Ok(()), |last| cache.raise_now(file, last))
-            })
-            .await;
+        self.in_kernel(turn.clone(), move |cache| {
+            if let Some(raisings) = refresh.raisings {
+                cache.pages.with_state(file, |state| state.begin_truncation(refresh.size, raisings));
+            }
+            let dropped = refresh.outdated.map_or(Ok(()), |range| cache.drop_now(file, range));
+            cache.pages.with_state(file, PageState::end_truncation);
+            dropped?;
+            last.map_or(Ok(()), |last| cache.raise_now(file, last))
+        })
+        .await;
+        // A size that a reply has set meanwhile may be newer or older than this one. Only another read can tell.
+        for _ in 1..SIZE_ATTEMPTS {
+            let lowerings = self.pages.with_state(file, |state| state.lowerings());
+            if last.is_none_or(|last| Some(last.lowerings) == lowerings) {
+                return;
+            }
+            last = self.last_byte(ctx, file, refresh).await;
+            if let Some(last) = last {
+                self.in_kernel(turn.clone(), move |cache| cache.raise_now(file, last)).await;
+            }
         }
     }
 
@@ -409,10 +444,10 @@ impl PageCache {
     /// Runs `work` on a thread that may block. The turn lasts until its end, even if the caller is cancelled.
     async fn in_kernel(
         self: &Arc<Self>,
-        turn: OwnedMutexGuard<()>,
+        turn: impl Into<Arc<OwnedMutexGuard<()>>>,
         work: impl FnOnce(&PageCache) -> io::Result<()> + Send + 'static,
     ) {
-        let cache = self.clone();
+        let (cache, turn) = (self.clone(), turn.into());
         let working = tokio::task::spawn_blocking(move || {
             // `NotFound`: the kernel no longer has the inode.
             if let Err(error) = work(&cache)
@@ -468,6 +503,9 @@ impl PageCache {
     }
 
     fn raise_now(&self, file: FileId, last: LastByte) -> io::Result<()> {
+        // The reply to a resize would undo the store.
+        let is_replied = |_: &u32| self.pages.with_state(file, |state| state.is_resize_replied) == Some(true);
+        (0..RESIZE_POLLS).take_while(is_replied).for_each(|_| std::thread::sleep(RESIZE_POLL));
         // A dirty page is written up to the size, so a larger size would also put its padding over the new bytes.
         self.wait_for_reader(file);
         self.drop_padding(file)?;

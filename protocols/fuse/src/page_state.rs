@@ -60,6 +60,10 @@ pub(crate) struct PageState {
     pub(crate) resizer: Option<u32>,
     /// The request of a resize has arrived and has not been answered. The answer waits for nothing in the kernel.
     pub(crate) is_resize_served: bool,
+    /// A resize has been answered with a size, which the kernel may not have applied yet.
+    pub(crate) is_resize_replied: bool,
+    /// The size that refreshes have reported since a resize asked for the file's size.
+    pub(crate) refreshed_size: u64,
     has_written: bool,
     /// The notifications since the last read that have each followed a write.
     write_rounds: u32,
@@ -199,6 +203,9 @@ impl PageState {
         if size > kernel_size {
             (self.size_max, self.next_resize) = (self.size_max.clamp(kernel_size, size), None);
             self.sets += 1;
+        } else {
+            self.is_resize_replied = true;
+            self.lower(size);
         }
         // A read that arrives before the kernel has applied the reply must be able to lower the size itself.
         self.last_truncated_read = Some(Instant::now());

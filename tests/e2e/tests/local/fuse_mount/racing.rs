@@ -66,8 +66,12 @@ impl Racing {
 
     /// Notifies the mount of a truncate, and returns when the mount has dropped the pages.
     pub(super) fn notify(&self, name: &str) {
+        self.notify_of(name, ByteRange::ALL);
+    }
+
+    pub(super) fn notify_of(&self, name: &str, range: ByteRange) {
         let handler = self.handler.get().unwrap();
-        self.change(name, async |_, file| Ok(handler(HeadCallback::Changed(file, ByteRange::ALL)).await));
+        self.change(name, async |_, file| Ok(handler(HeadCallback::Changed(file, range)).await));
     }
 
     /// Holds the replies of `method` back.

@@ -5,11 +5,13 @@ use super::mounted::Mounted;
 use super::racing::Racing;
 use rustix::fs::{AtFlags, MemfdFlags, Mode, OFlags, StatxFlags, memfd_create, open, sendfile, statx};
 use std::fs::File;
+use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
+use types::ByteRange;
 
 /// The start of a page of any size.
 const PAGE: u64 = 64 << 10;
@@ -34,6 +36,15 @@ fn read(file: &File) -> rustix::io::Result<usize> {
 }
 
 /// The write leaves an incomplete page. The kernel reads such a page without readahead, and so does not try twice.
+fn kernel_size(file: &File) -> u64 {
+    statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::SIZE).unwrap().stx_size
+}
+
+fn append_elsewhere(racing: &Racing, offset: u64) {
+    racing.write("file", offset, b"x");
+    racing.notify_of("file", ByteRange::new(offset, 1));
+}
+
 fn write_and_read(file: &File) -> rustix::io::Result<usize> {
     file.write_all_at(b"x", PAGE + 1).unwrap();
     read(file)
@@ -117,5 +128,35 @@ fn a_read_of_an_incomplete_page_succeeds_during_the_notification_of_the_truncate
             racing.release("read");
             assert_eq!(reading.join().unwrap(), Ok(5));
         });
+    }
+}
+
+#[test]
+fn a_notification_raises_the_size_although_a_reply_has_set_an_older_size_meanwhile() {
+    let (racing, mounted) = Racing::mount();
+    let file = create(&mounted);
+    thread::scope(|scope| {
+        let setting = racing.hold("setattr", || scope.spawn(|| file.set_len(5).unwrap()));
+        racing.hold("read", || scope.spawn(|| append_elsewhere(&racing, 5)));
+        racing.release("setattr");
+        setting.join().unwrap();
+        racing.release("read");
+    });
+    assert_eq!(kernel_size(&file), 6);
+}
+
+#[test]
+fn a_late_resize_does_not_hide_an_append_that_has_been_notified() {
+    let (racing, mounted) = Racing::mount();
+    create(&mounted).set_len(2 * PAGE).unwrap();
+    let mut file = File::options().read(true).append(true).open(mounted.path("file")).unwrap();
+    // This append lands below the kernel's size, which starts a resize.
+    racing.truncate("file", 5);
+    racing.hold("getattr", || file.write_all(b"x").unwrap());
+    append_elsewhere(&racing, 3 * PAGE);
+    racing.release("getattr");
+    for _ in 0..200 {
+        assert_eq!(kernel_size(&file), 3 * PAGE + 1);
+        thread::sleep(Duration::from_millis(1));
     }
 }
