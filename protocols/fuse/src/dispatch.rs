@@ -134,13 +134,7 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
             let reply = if to_dir == node { reply } else { head.changing_names(request, to_dir, reply) };
             ops::names::rename(head, request, from, to, RenameFlags::from_bits_retain(flags), reply);
         }
-        OPEN => {
-            let (flags, kill_setid) =
-                (OFlags::from_bits_retain(args.u32()?), args.u32()? & OPEN_KILL_SUIDGID != 0);
-            let reply =
-                if flags.contains(OFlags::TRUNC) { head.changing([Key::inode(node)], reply) } else { reply };
-            ops::file::open(head, request, node, (flags, kill_setid), reply);
-        }
+        OPEN => ops::file::open(head, request, node, OFlags::from_bits_retain(args.u32()?), reply),
         CREATE => {
             let (flags, modes) = (OFlags::from_bits_retain(args.u32()?), (args.u32()?, args.u32()?));
             let kill_setid = args.u32()? & OPEN_KILL_SUIDGID != 0;

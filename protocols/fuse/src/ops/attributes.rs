@@ -1,6 +1,6 @@
 //! Requests about attributes, rights and capacity.
 
-use crate::head::Head;
+use crate::head::{Head, UNTIL_DONE};
 use crate::wire::{NodeId, Reply, Request, Stat};
 use std::time::Duration;
 use types::limits::NAME_BYTES_MAX;
@@ -96,8 +96,10 @@ pub(crate) fn setattr(
     }
     let calls = pages.with_state(file, |state| state.has_readers().then(|| state.calls())).flatten();
     let afterwards = calls.map(|calls| (cache.clone(), calls));
+    // The kernel's locks keep later writers behind a truncate only until the reply.
+    let caller = if wanted.set.size.is_some() { UNTIL_DONE } else { request.pid };
     head.serve(
-        request.pid,
+        caller,
         reply,
         |_| {
             Ok(async move {

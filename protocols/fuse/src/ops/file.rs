@@ -46,7 +46,7 @@ fn caching(head: &Head, request: &Request, flags: OFlags) -> impl FnOnce(&OpenRe
     let (access, pages) = (access(flags), head.pages.clone());
     let appends =
         access.write && flags.contains(OFlags::APPEND) && (!access.read || head.features.maps_uncached);
-    let sets_size = request.opcode != opcode::OPEN || flags.contains(OFlags::TRUNC);
+    let sets_size = request.opcode != opcode::OPEN;
     move |opened| {
         pages.opened(&opened.attr, (opened.open, access), sets_size);
         if flags.intersects(OFlags::SYNC) {
@@ -106,28 +106,20 @@ async fn checked_open(
     Ok(opened)
 }
 
-pub(crate) fn open(
-    head: &Head,
-    request: &Request,
-    ino: NodeId,
-    (flags, kill_setid): (OFlags, bool),
-    reply: Reply,
-) {
+/// `flags` never has `O_TRUNC`: the kernel truncates with a SETATTR after the reply.
+pub(crate) fn open(head: &Head, request: &Request, ino: NodeId, flags: OFlags, reply: Reply) {
     let (rights, file, caching) =
         (head.rights(request), head.numbers.file(ino), caching(head, request, flags));
     let (opening, cache) = (head.pages.opening(file), head.page_cache.clone());
     let wanted = request_of(OpenTarget::File(file), flags, None);
-    if wanted.truncate {
-        head.pages.with_state(file, |state| state.begin_own_truncate(0));
-    }
-    let only_reads = !wanted.access.write && !wanted.truncate && !flags.contains(OFlags::DIRECT);
+    let only_reads = !wanted.access.write && !flags.contains(OFlags::DIRECT);
     let prefetch = only_reads.then(|| head.prefetch.clone());
     let access_times = head.access_times.clone().filter(|_| !flags.contains(OFlags::NOATIME));
     head.serve_open(
         (request, flags),
         reply,
         Ok(async move {
-            let opened = checked_open(&rights, wanted, flags, kill_setid).await?;
+            let opened = checked_open(&rights, wanted, flags, false).await?;
             if access(flags).read {
                 cache.before_open(&rights.ctx, &opened.attr, opened.open).await;
             }

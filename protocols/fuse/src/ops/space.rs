@@ -1,6 +1,6 @@
 //! Requests about holes, reservations and copies.
 
-use crate::head::{Head, NONSENSE};
+use crate::head::{Head, NONSENSE, UNTIL_DONE};
 use crate::wire::{NodeId, Reply, Request};
 use rustix::fs::FallocateFlags;
 use types::limits::{BLOCK_BYTES, IO_BYTES_MAX};
@@ -43,15 +43,18 @@ pub(crate) fn fallocate(
     reply: Reply,
 ) {
     let (ctx, file, pages) = (head.writer_ctx(request), head.numbers.file(ino), head.pages.clone());
+    let flags = FallocateFlags::from_bits_retain(mode);
+    // The kernel's locks keep later writers out of the range only until the reply.
+    let erases = flags.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE);
     head.serve(
-        request.pid,
+        if erases { UNTIL_DONE } else { request.pid },
         reply,
         |vfs| {
             let (open, range, how) = (Some(open), ByteRange::new(offset, length), how(mode)?);
             Ok(async move { vfs.allocate(&ctx, Allocate { file, open, range, how }).await })
         },
         move |reply, ()| {
-            if !FallocateFlags::from_bits_retain(mode).contains(FallocateFlags::KEEP_SIZE) {
+            if !flags.contains(FallocateFlags::KEEP_SIZE) {
                 pages.with_state(file, |state| state.raise(offset.saturating_add(length)));
             }
             reply.ok();

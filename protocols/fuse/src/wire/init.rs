@@ -17,7 +17,6 @@ const MINOR_MIN: u32 = 23;
 
 const ASYNC_READ: u64 = 1 << 0;
 const POSIX_LOCKS: u64 = 1 << 1;
-const ATOMIC_O_TRUNC: u64 = 1 << 3;
 const EXPORT_SUPPORT: u64 = 1 << 4;
 const BIG_WRITES: u64 = 1 << 5;
 const DONT_MASK: u64 = 1 << 6;
@@ -37,9 +36,11 @@ const ALLOW_IDMAP: u64 = 1 << 40;
 const OVER_IO_URING: u64 = 1 << 41;
 
 /// The features that every mount takes if the kernel has them.
+///
+/// `FUSE_ATOMIC_O_TRUNC` must stay out. The kernel can still refuse an open after the reply, for example because the
+/// file is a running program, and the file would be empty by then.
 const WANTED: u64 = ASYNC_READ
     | POSIX_LOCKS
-    | ATOMIC_O_TRUNC
     | EXPORT_SUPPORT
     | BIG_WRITES
     | DONT_MASK

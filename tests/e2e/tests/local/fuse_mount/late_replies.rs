@@ -62,3 +62,26 @@ fn a_buffered_append_ends_after_the_direct_append_of_a_killed_process() {
     ended.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
     assert_eq!(fs::read(path).unwrap(), b"abc");
 }
+
+/// Until the reply, the caller holds the file's lock, which keeps later writers behind the truncate.
+#[test]
+fn a_killed_process_waits_for_its_truncate_or_hole() {
+    let (racing, mounted) = Racing::mount();
+    let path = mounted.path("file");
+    for (method, script) in [
+        ("setattr", "exec truncate -s 0 $0"),
+        ("setattr", ": > $0"),
+        ("allocate", "exec fallocate --punch-hole --length 2 $0"),
+    ] {
+        fs::write(&path, "old").unwrap();
+        let truncate = || Command::new("sh").args(["-c", script]).arg(&path).spawn().unwrap();
+        let mut killed = racing.hold(method, truncate);
+        killed.kill().unwrap();
+        // The mount looks for killed callers twice a second.
+        thread::sleep(Duration::from_secs(2));
+        let early = killed.try_wait().unwrap();
+        racing.release(method);
+        killed.wait().unwrap();
+        assert_eq!(early, None, "{script}");
+    }
+}

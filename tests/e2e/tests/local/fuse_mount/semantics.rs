@@ -356,6 +356,29 @@ f = os.open("f", os.O_RDWR | os.O_TRUNC); assert os.fstat(f).st_size == 0
     );
 }
 
+#[test]
+fn an_open_truncates_only_if_the_kernel_allows_it() {
+    Mounted::new().python(
+        r#"
+import errno, os, shutil, subprocess
+shutil.copy("/bin/cat", "cat")
+program = subprocess.Popen(["./cat"], stdin=subprocess.PIPE)
+for access in (os.O_RDONLY, os.O_WRONLY, os.O_RDWR):
+    try:
+        os.open("cat", access | os.O_TRUNC); assert False
+    except OSError as e:
+        assert e.errno == errno.ETXTBSY
+    assert open("cat", "rb").read() == open("/bin/cat", "rb").read(), access
+program.communicate()
+# The second open finds the file empty, and must change its time too.
+for access in (os.O_RDONLY, os.O_WRONLY):
+    os.utime("cat", (1, 1))
+    after = os.fstat(os.open("cat", access | os.O_TRUNC))
+    assert after.st_size == 0 and after.st_mtime > 1, after
+"#,
+    );
+}
+
 /// Nothing that a user can say ends the mount of all others.
 #[test]
 fn the_strangest_arguments_end_no_mount() {
