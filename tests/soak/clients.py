@@ -115,6 +115,18 @@ class Mount:
                 size = size * 7919 % 39_989
                 file.truncate(size)
 
+    def truncate_while_running(self, path: str, access: int) -> bool:
+        """Runs a copy of cat(1), and opens it with O_TRUNC. Returns whether the open was refused."""
+        (self.root / path).chmod(0o755)
+        with subprocess.Popen(["cat"], executable=self.root / path, stdin=subprocess.PIPE):
+            try:
+                os.close(os.open(self.root / path, access | os.O_TRUNC))
+            except OSError as error:
+                if error.errno != errno.ETXTBSY:
+                    raise
+                return True
+        return False
+
     def create(self, path: str, data: bytes) -> None:
         with self.synced(path, "wb") as file:
             file.write(data)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from .. import faults
@@ -96,6 +97,25 @@ def truncate_under_reader(step: Step) -> None:
     check(not count, f"{count} reads have shown zeros that the file has never held")
     step.join()
     for mount in reader, writer:
+        mount("close")
+    step.site.remove("file_delete", path=f"default/{path}")
+
+
+@action(None, weight=0.2)
+def truncate_running_program(step: Step) -> None:
+    """The kernel refuses to open a running program with O_TRUNC. The program must stay whole."""
+    path, program = step.name("program"), Path("/bin/cat").read_bytes()
+    mounts = two_mounts(step)
+    runner = mounts[step.pick("runner", range(len(mounts)))]
+    retry("a new file", partial(runner, "create", path, program))
+    step.launch()
+    for access in os.O_RDONLY, os.O_WRONLY, os.O_RDWR:
+        is_refused = retry("the open", partial(runner, "truncate_while_running", path, access))
+        check(is_refused, "a running program was opened with O_TRUNC")
+        for mount in mounts:
+            check(retry("a read", partial(mount, "read", path)) == program, "a refused open has changed the file")
+    step.join()
+    for mount in mounts:
         mount("close")
     step.site.remove("file_delete", path=f"default/{path}")
 
