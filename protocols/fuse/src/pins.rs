@@ -126,7 +126,7 @@ async fn pin_file(rights: &Rights, entry: &Find, slot: OwnedSemaphorePermit) -> 
         reclaim: false,
         for_execution: false,
     };
-    let opened = rights.open(request, false).await?;
+    let opened = rights.open(request).await?;
     let (rights, open) = (rights.clone(), opened.open);
     env::spawn(async move {
         tokio::time::sleep(PIN_TIME).await;

@@ -115,20 +115,15 @@ impl Rights {
         self.run(self.ctx.clone(), &[Check::Mode(request.dir)], attempt).await
     }
 
-    /// With `kill_setid`, a truncation clears the setuid and setgid bits whichever credential it needed.
-    pub(crate) async fn open(&self, request: Open, kill_setid: bool) -> FsResult<OpenReply> {
+    pub(crate) async fn open(&self, request: Open) -> FsResult<OpenReply> {
         let request = &request;
-        let mut opened = match (&request.target, &request.create) {
-            (OpenTarget::Entry { dir, .. }, Some(create)) => self.create(request, *dir, create).await?,
+        match (&request.target, &request.create) {
+            (OpenTarget::Entry { dir, .. }, Some(create)) => self.create(request, *dir, create).await,
             (OpenTarget::File(file) | OpenTarget::Entry { dir: file, .. }, _) => {
                 let attempt = |ctx| async move { self.vfs.open(&ctx, request.clone()).await };
-                self.run(self.ctx.clone(), &[Check::Mode(*file)], attempt).await?
+                self.run(self.ctx.clone(), &[Check::Mode(*file)], attempt).await
             }
-        };
-        if kill_setid && request.truncate && !opened.created {
-            self.kill_setid(&mut opened.attr).await;
         }
-        Ok(opened)
     }
 
     async fn create(&self, request: &Open, dir: FileId, create: &Create) -> FsResult<OpenReply> {
@@ -162,7 +157,7 @@ impl Rights {
         }
     }
 
-    /// For `kill_setid`, see [`Self::open`].
+    /// With `kill_setid`, a truncate clears the setuid and setgid bits whichever credential it needed.
     pub(crate) async fn setattr(&self, request: SetAttrOf, kill_setid: bool) -> FsResult<Attr> {
         let (request, SetAttrOf { file, set, .. }) = (&request, &request);
         if let Some(owner) = self.acting_owner(*file, set) {

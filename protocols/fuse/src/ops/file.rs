@@ -9,10 +9,10 @@ use crate::wire::{DIRECT_IO, NodeId, Reply, Request};
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::time::Duration;
-use types::{ByteRange, Cred, Flags, FsError};
+use types::{ByteRange, Cred, Flags, FsError, SetAttr};
 use vfs::{
     Close, Commit, Create, CreateHow, Ctx, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget,
-    ReleaseOwner, Tmpfile,
+    ReleaseOwner, SetAttrOf, Tmpfile,
 };
 
 /// Set in the flags of an open by execve(2) (`__FMODE_EXEC` of the Linux kernel).
@@ -31,7 +31,7 @@ fn request_of(target: OpenTarget, flags: OFlags, create: Option<Create>) -> Open
         access: access(flags),
         deny: OpenAccess::default(),
         create,
-        truncate: flags.contains(OFlags::TRUNC),
+        truncate: false,
         reclaim: false,
         for_execution: flags.bits() & FOR_EXECUTION != 0,
     }
@@ -92,13 +92,8 @@ impl Head {
 }
 
 /// An append-only file is opened for writing only with `O_APPEND`, which the server does not see.
-async fn checked_open(
-    rights: &Rights,
-    request: Open,
-    flags: OFlags,
-    kill_setid: bool,
-) -> FsResult<OpenReply> {
-    let opened = rights.open(request, kill_setid).await?;
+async fn checked_open(rights: &Rights, request: Open, flags: OFlags) -> FsResult<OpenReply> {
+    let opened = rights.open(request).await?;
     if opened.attr.flags.has(Flags::APPEND_ONLY) && access(flags).write && !flags.contains(OFlags::APPEND) {
         rights.vfs.close(&rights.ctx, Close { open: opened.open }).await?;
         return Err(FsError::NotPermitted);
@@ -119,7 +114,7 @@ pub(crate) fn open(head: &Head, request: &Request, ino: NodeId, flags: OFlags, r
         (request, flags),
         reply,
         Ok(async move {
-            let opened = checked_open(&rights, wanted, flags, false).await?;
+            let opened = checked_open(&rights, wanted, flags).await?;
             if access(flags).read {
                 cache.before_open(&rights.ctx, &opened.attr, opened.open).await;
             }
@@ -154,14 +149,26 @@ pub(crate) fn create(
         let (mode, set) = super::acl::creation_mode(bits, umask);
         let request = request_of(OpenTarget::Entry { dir, name }, flags, Some(Create { how, mode, set }));
         async move {
-            let opened = checked_open(&rights, request, flags, kill_setid).await?;
-            // The kernel applies the reply's size without the file's lock, and so could discard what has been written
-            // here under another name. After `ESTALE` it looks the name up again, and opens the file.
-            if !opened.created && !flags.contains(OFlags::TRUNC) && pages.is_open(opened.attr.file) {
-                rights.vfs.close(&rights.ctx, Close { open: opened.open }).await?;
-                return Err(FsError::Stale);
+            let opened = checked_open(&rights, request, flags).await?;
+            let (file, open) = (opened.attr.file, opened.open);
+            let attr = if opened.created {
+                return Ok(opened);
+            } else if pages.is_open(file) {
+                // The file is open here under another name. The kernel would apply the reply's size without the file's
+                // lock, and so could discard writes, and it has not checked for a running program. After `ESTALE` it
+                // looks the name up again, and opens the file.
+                Err(FsError::Stale)
+            } else if flags.contains(OFlags::TRUNC) {
+                let set = SetAttr { size: Some(0), ..SetAttr::default() };
+                let open = access(flags).write.then_some(open);
+                Box::pin(rights.setattr(SetAttrOf { file, open, set, if_ctime: None }, kill_setid)).await
+            } else {
+                return Ok(opened);
+            };
+            if attr.is_err() {
+                rights.vfs.close(&rights.ctx, Close { open }).await?;
             }
-            Ok(opened)
+            Ok(OpenReply { attr: attr?, ..opened })
         }
     });
     head.serve_open((request, flags), reply, work, move |reply, opened| {

@@ -1,9 +1,9 @@
 //! Replies for which the kernel holds no lock of the file, so that other calls on the file overtake them.
 
 use super::racing::{LEASE, Racing};
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{CWD, FileType, Mode, OFlags, fcntl_setfl, mknodat};
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
@@ -38,6 +38,30 @@ fn a_create_that_finds_an_open_file_keeps_what_a_mapping_has_written_meanwhile()
     creating.join().unwrap();
     assert!(mapper.wait().unwrap().success());
     assert_eq!(fs::read(first).unwrap()[70_000..], *b"new");
+}
+
+#[test]
+fn a_create_that_finds_a_file_truncates_it_unless_it_is_a_running_program() {
+    let (racing, mounted) = Racing::mount();
+    let create_over = |from: &str, to: &str| {
+        let path = mounted.path(to);
+        let creating = racing.hold("find", || thread::spawn(move || File::create(path)));
+        racing.link(from, to);
+        racing.release("find");
+        creating.join().unwrap().map(drop).map_err(|error| error.kind())
+    };
+    let (path, content) = (mounted.path("cat"), fs::read("/bin/cat").unwrap());
+    assert!(Command::new("cp").arg("/bin/cat").arg(&path).status().unwrap().success());
+    let mut program = Command::new(&path).stdin(Stdio::piped()).spawn().unwrap();
+    assert_eq!(create_over("cat", "running"), Err(ErrorKind::ExecutableFileBusy));
+    assert!(fs::read(&path).unwrap() == content);
+    assert!(program.wait().unwrap().success());
+
+    // This file has never been open on the mount.
+    mknodat(CWD, mounted.path("closed"), FileType::RegularFile, Mode::RWXU, 0).unwrap();
+    racing.write("closed", 0, b"old");
+    assert_eq!(create_over("closed", "found"), Ok(()));
+    assert_eq!(fs::read(mounted.path("found")).unwrap(), b"");
 }
 
 #[test]
