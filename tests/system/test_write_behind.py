@@ -365,16 +365,20 @@ class Quotas(BufferedCase):
         self.assertGreater(self.total("batches"), 4)
         self.assertEqual(self.total("refused"), 0)
 
-    def test_a_new_quota_inside_a_tree_ends_it(self) -> None:
-        (inner := self.root / "inner").mkdir()
-        self.server.plexus("quota", "set", f"default/{self.root.name}/inner", "--files", "5")
+    def assert_limits_at_once(self, directory: Path, *command: str) -> None:
+        self.server.plexus(*command, "--files", "5")
         quotas(self.server)
-        (self.root / "last").touch()
-        sync(self.root)
         with self.assertRaises(OSError) as caught:
-            numbered(inner, range(10))
+            numbered(directory, range(10))
         sync(self.root)
         self.assertEqual((caught.exception.errno, self.total("refused")), (errno.EDQUOT, 0))
+
+    def test_a_new_quota_inside_a_tree_ends_it(self) -> None:
+        (inner := self.root / "inner").mkdir()
+        self.assert_limits_at_once(inner, "quota", "set", f"default/{self.root.name}/inner")
+
+    def test_a_lowered_limit_ends_a_tree(self) -> None:
+        self.assert_limits_at_once(self.root, "quota", "set", "default")
 
     def test_another_client_gets_what_a_tree_has_reserved(self) -> None:
         with open(self.fuse(self.server) / "large", "wb") as large:

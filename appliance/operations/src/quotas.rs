@@ -235,6 +235,14 @@ impl QuotaAdmin {
         self.list(name, fs, Some(target)).await?.quotas.pop().ok_or_else(|| refused(name, FsError::NotFound))
     }
 
+    /// Ends the buffering that mounts were granted under the earlier limits. A recall would cost a silent mount its
+    /// changes, so the grants stay if there is one.
+    async fn end_buffering(&self, fs: FsId) {
+        if self.shared.fetch_buffered(fs).await == Ok(true) {
+            self.shared.recall_delegations(fs).await;
+        }
+    }
+
     async fn remove(&self, name: &str, fs: FsId, target: QuotaTarget) -> Result<QuotaReport, ControlError> {
         let removed = self.one(name, fs, target).await?;
         self.files.quotas().remove_quota(fs, target).await.map_err(|error| refused(name, error))?;
@@ -275,6 +283,7 @@ impl QuotaHandler for QuotaAdmin {
             }
         }
         self.files.quotas().set_quota(fs, target, limits).await.map_err(|error| refused(&name, error))?;
+        self.end_buffering(fs).await;
         self.one(&name, fs, target).await
     }
 
@@ -296,10 +305,14 @@ impl QuotaHandler for QuotaAdmin {
     async fn tenant_quota_set(&self, name: String, limits: QuotaLimits) -> Result<QuotaReport, ControlError> {
         let limits = checked(&limits)?;
         let known = self.files.filesystems().await.map_err(|error| failed("filesystems", error))?;
-        if known.iter().all(|(filesystem, _)| vfs::tenant::of(filesystem) != name) {
+        let own = Vec::from_iter(known.iter().filter(|(filesystem, _)| vfs::tenant::of(filesystem) == name));
+        if own.is_empty() {
             return Err(not_found(format!("there is no tenant {name}")));
         }
         self.files.quotas().set_tenant_quota(&name, limits).await.map_err(|error| refused(&name, error))?;
+        for (_, fs) in own {
+            self.end_buffering(*fs).await;
+        }
         self.one(&name, TENANT_QUOTAS, QuotaTarget::tenant(&name)).await
     }
 
