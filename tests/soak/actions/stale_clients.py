@@ -15,7 +15,7 @@ from .. import faults
 from ..clients import Endpoint, Session
 from ..model import Doubt
 from ..step import Step, action
-from ..verdict import check, require, retry
+from ..verdict import check, require, retry, until
 from . import snapshots
 
 CLIENT, NOBODY = "127.0.0.1", "127.0.0.2"
@@ -118,6 +118,27 @@ def truncate_running_program(step: Step) -> None:
     for mount in mounts:
         mount("close")
     step.site.remove("file_delete", path=f"default/{path}")
+
+
+@action(None, weight=0.2)
+def limit_buffered_tree(step: Step) -> None:
+    """A directory gets a quota while a mount may buffer its changes. The limit must apply at once."""
+    require("quota" in step.world.features)
+    site, directory, limit = step.site, step.name("limited"), 5
+    _, mount = two_mounts(step)
+    quota = {"name": "default", "directory": f"/{directory}"}
+    retry("a new directory", partial(mount, "unpack", {f"{directory}/0": b"x"}))
+    site.insist("quota_set", limits={"files": limit}, **quota)
+    until("a quota is counted", lambda: site.insist("quotas", name="default"), lambda it: not it["counting"])
+    with contextlib.suppress(OSError):
+        mount("unpack", {f"{directory}/{it}": b"x" for it in range(1, 2 * limit)})
+        check(False, f"a mount has buffered {2 * limit} files under a quota of {limit}")
+    step.launch()
+    step.join()
+    mount("close")
+    site.remove("quota_remove", **quota)
+    for path in *(f"{directory}/{it}" for it in range(2 * limit)), directory:
+        site.remove("file_delete", path=f"default/{path}")
 
 
 @action(None, weight=0.6)
