@@ -26,6 +26,9 @@ use std::time::{Duration, Instant};
 const LOOK: Duration = Duration::from_millis(20);
 /// Nobody does anything for so long: somebody is stuck.
 const PATIENCE: Duration = Duration::from_secs(180);
+/// After this long without progress the faults pause. Each restart of the daemon begins the grace period again, so
+/// frequent restarts could keep it from ending, and a further fault could also hide a hang.
+const STALL_WITH_FAULTS_MAX: Duration = Duration::from_secs(30);
 const CLOCK_EACH: Duration = Duration::from_millis(500);
 /// Of a disk whose power is cut; it takes what is written to it.
 const DISK_BYTES: u64 = 16 << 30;
@@ -319,6 +322,7 @@ impl Run<'_> {
             }
             if self.plan.faults
                 && self.plan.cluster.is_none()
+                && last_done.elapsed() < STALL_WITH_FAULTS_MAX
                 && let Some(fault) = faults.due()
             {
                 self.disturb(fault, &mut faults)?;
