@@ -3,6 +3,7 @@
 use super::hands::Far;
 use super::servers::Servers;
 use super::{Coherence, RunError};
+use crate::daemon::tail;
 use crate::guest::{Guest, RunningGuest};
 use crate::programs::build_folder;
 use std::io::{self, ErrorKind};
@@ -18,6 +19,8 @@ pub(super) const CLOCKS_FIRST: u32 = 50;
 /// Mounts twice and leads workers: `PORT MINOR MASTER-PORT SECOND-PORT`. Two mounts of one minor version would be one client to the
 /// server, which has nothing to ask back from a client for the client's own sake.
 const SCRIPT: &str = r#"#!/bin/bash
+# The trace shows where a guest that never connects has stopped.
+set -x
 # The kernel only estimates the rate of the TSC, so its clock would drift. QEMU's HPET follows the host's clock.
 clock=/sys/devices/system/clocksource/clocksource0
 if grep -qsw hpet $clock/available_clocksource; then echo hpet >$clock/current_clocksource || exit 3; fi
@@ -62,7 +65,10 @@ pub(super) fn boot(
             return Err(io::Error::other(format!("the guest ended: {}: {}", done.status, done.output)).into());
         }
         if start.elapsed() > BOOT_LIMIT {
-            return Err(io::Error::other(format!("the guest does not come: {}", guest.cut())).into());
+            let console = guest.job().map(|job| tail(&job.join("console"))).unwrap_or_default();
+            let what =
+                format!("the guest has not connected; its output:\n{}\nits console:\n{console}", guest.cut());
+            return Err(RunError::Failed { seed: plan.seed, what, daemon: servers.logs() });
         }
     };
     for _ in 0..CLOCKS_FIRST {
