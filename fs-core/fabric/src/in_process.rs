@@ -11,7 +11,7 @@ use env::SpawnOn;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -31,6 +31,8 @@ pub(crate) struct InProcess {
     owned: Option<Arc<dyn Dispatch>>,
     /// The handler's runtime; `None` for that of each caller.
     runtime: Option<Handle>,
+    /// Whether callers may poll the handler's work. Each poll holds this lock for reading.
+    may_poll: Arc<RwLock<bool>>,
     in_flight: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
     payload_bytes: u32,
@@ -50,9 +52,21 @@ impl Drop for AbortOnDrop {
     }
 }
 
+/// Belongs in a task of the handler's runtime. Dropping it waits for the callers' polls, and forbids further ones.
+///
+/// A runtime drops its tasks before it stops its timers, and a timer that is polled after that panics.
+pub(crate) struct PollGuard(Arc<RwLock<bool>>);
+
+impl Drop for PollGuard {
+    fn drop(&mut self) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = false;
+    }
+}
+
 /// Work that its caller polls and drops. Its tasks and timers still belong to the handler's runtime.
 struct InCaller<'a> {
     runtime: &'a Handle,
+    may_poll: &'a RwLock<bool>,
     work: Option<Pin<Box<dyn Future<Output = Reply> + Send>>>,
 }
 
@@ -61,7 +75,12 @@ impl Future for InCaller<'_> {
     type Output = Option<Reply>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let InCaller { runtime, work: Some(work) } = self.get_mut() else { return Poll::Ready(None) };
+        let InCaller { runtime, may_poll, work: Some(work) } = self.get_mut() else {
+            return Poll::Ready(None);
+        };
+        let Some(_polling) = may_poll.try_read().ok().filter(|may| **may) else {
+            return Poll::Ready(Some(None));
+        };
         let _entered = runtime.enter();
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
             Ok(polled) => polled.map(Some),
@@ -99,10 +118,15 @@ impl InProcess {
             handler,
             owned: None,
             runtime,
+            may_poll: Arc::new(RwLock::new(true)),
             in_flight,
             waiting,
             payload_bytes: limits.payload_bytes,
         }
+    }
+
+    pub(crate) fn poll_guard(&self) -> PollGuard {
+        PollGuard(self.may_poll.clone())
     }
 
     /// Counts a request against its limit. Handlers may keep their slots for long after a disconnect.
@@ -138,7 +162,7 @@ impl InProcess {
         };
         let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
         let outcome = if runs_in_caller {
-            let work = InCaller { runtime: &runtime, work: Some(Box::pin(work)) };
+            let work = InCaller { runtime: &runtime, may_poll: &self.may_poll, work: Some(Box::pin(work)) };
             tokio::select! {
                 biased;
                 () = peer.disconnected() => Ok(None),
@@ -165,7 +189,7 @@ impl InProcess {
             Ok(None) => false,
             Err(has_panicked) => has_panicked,
         };
-        // Timers panic while their runtime shuts down. The caller must then retry, not fail.
+        // After a panic during the shutdown of the runtime, the caller must retry, not fail.
         if has_panicked && runtime.spawn_boxed(async {}).await.is_ok() {
             return Err(FabricError::Protocol("the peer has dropped the request"));
         }

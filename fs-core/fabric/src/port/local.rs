@@ -73,13 +73,15 @@ impl Inner {
         if service.handler.message_types() != target.message_types {
             return Err(OTHER_TYPES);
         }
-        let (handler, peer) = (service.handler.clone(), membership.peer.clone());
+        let (handler, runtime) = (service.handler.clone(), service.runtime.clone());
+        let connection = InProcess::new(membership.peer.clone(), &handler, Some(runtime), &service.limits);
+        let polls = connection.poll_guard();
         service.runtime.spawn_boxed(async move {
-            let membership = membership;
+            let (_polls, membership) = (polls, membership);
             let _gone = Gone { handler: &*handler, peer: &membership.peer };
             membership.peer.disconnected().await;
         });
-        Ok(InProcess::new(peer, &service.handler, Some(service.runtime.clone()), &service.limits).into())
+        Ok(connection.into())
     }
 }
 

@@ -52,13 +52,19 @@ enum Request {
     Gate,
     /// As `Gate`, as a waiting request.
     Wait,
+    /// Blocks its caller's thread, then polls a timer, and counts as entered a second time.
+    Block,
     Authenticate,
     Disconnect,
 }
 
 impl Query for Request {
     fn waits(&self) -> bool {
-        matches!(self, Request::Wait)
+        matches!(self, Request::Wait | Request::Block)
+    }
+
+    fn runs_in_caller(&self) -> bool {
+        matches!(self, Request::Block)
     }
 }
 
@@ -81,6 +87,16 @@ impl Handler<Request, Option<u32>> for Echo {
         match request {
             Request::Echo => {}
             Request::Gate | Request::Wait => drop(self.gate.acquire().await),
+            Request::Block => {
+                std::thread::sleep(Duration::from_millis(500));
+                tokio::select! {
+                    biased;
+                    () = sleep(Duration::from_secs(1)) => {}
+                    () = async {} => {}
+                }
+                self.entered.fetch_add(1, SeqCst);
+                pending().await
+            }
             Request::Authenticate => peer.set_authenticated(),
             Request::Disconnect => peer.disconnect(),
         }
@@ -327,6 +343,26 @@ async fn a_node_calls_itself_in_process_until_the_runtime_of_the_service_ends() 
     }
     assert!(client.is_closed());
     assert!(refusal(&own).await.contains("does not offer"));
+}
+
+#[tokio::test]
+async fn the_timers_of_a_service_outlast_a_poll_in_its_caller() {
+    let node = Fixture::new().await;
+    let own = Address::Node { address: node.address, node: 1, identity: node.port.identity() };
+    let serving = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (echo, _service) = {
+        let _entered = serving.enter();
+        node.register(Access::Nodes, Limits::default())
+    };
+    let (client, watched) = (connect(&own).await.unwrap(), echo.clone());
+    std::thread::spawn(move || {
+        while watched.entered.load(SeqCst) == 0 {
+            std::thread::yield_now();
+        }
+        drop(serving);
+    });
+    assert_closed(call(&client, Request::Block)).await;
+    assert_eq!(echo.entered.load(SeqCst), 2, "the timer has panicked");
 }
 
 #[tokio::test]
