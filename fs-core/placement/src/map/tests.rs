@@ -76,7 +76,9 @@ proptest! {
         let scheme = Scheme::new(data, [0, 1, 2, 4][p]).unwrap();
         let domains = count.div_ceil(per_domain) as usize;
         let made = ClusterMap::create([1; 16], scheme, drives(count, per_domain, |n| 100 * weights[n as usize]));
-        if domains < scheme.domains_needed() {
+        // A map also serves a single node, where a mirror needs only two drives.
+        let needed = if (scheme.data(), scheme.parity()) == (1, 1) { 2 } else { scheme.domains_needed() };
+        if domains < needed {
             let refused = matches!(made, Err(MapError::Scheme(SchemeError::TooFewDomains { .. })));
             prop_assert!(refused);
             return Ok(());
