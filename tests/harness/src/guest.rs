@@ -334,6 +334,12 @@ impl RunningGuest {
         self.job.as_ref().map(TempDir::path)
     }
 
+    /// The last lines of the kernel's console.
+    #[must_use]
+    pub fn console_tail(&self) -> String {
+        self.job().map(|job| tail(&job.join("console"))).unwrap_or_default()
+    }
+
     /// Whether it has ended.
     ///
     /// # Errors

@@ -3,7 +3,6 @@
 use super::hands::Far;
 use super::servers::Servers;
 use super::{Coherence, RunError};
-use crate::daemon::tail;
 use crate::guest::{Guest, RunningGuest};
 use crate::programs::build_folder;
 use std::io::{self, ErrorKind};
@@ -13,6 +12,8 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BOOT_LIMIT: Duration = Duration::from_secs(120);
+/// A boot that takes longer is short of CPU time. Beside busy workers, an emulated guest gets a fraction of a core.
+const SLOW_BOOT: Duration = Duration::from_secs(10);
 /// Comparisons of clocks before work begins.
 pub(super) const CLOCKS_FIRST: u32 = 50;
 
@@ -38,12 +39,14 @@ fi
 umount -a -t nfs4,cifs || exit 5
 "#;
 
+/// Boots the guest and waits until it has mounted and connected. Calls `when_slow` once, after [`SLOW_BOOT`].
 pub(super) fn boot(
     guest: &Guest,
     plan: &Coherence,
     servers: &Servers,
     listener: &TcpListener,
     job: &Path,
+    when_slow: impl FnOnce() -> io::Result<()>,
 ) -> Result<(RunningGuest, Far), RunError> {
     let for_operations = Duration::from_millis(50) * u32::try_from(plan.operations).unwrap_or(u32::MAX);
     let limit = Duration::from_secs(600) + plan.cluster.map_or(for_operations, |cluster| cluster.duration);
@@ -54,6 +57,7 @@ pub(super) fn boot(
     let mut guest = guest.start(SCRIPT, &[&ports[0], &plan.minor.to_string(), &ports[1], &ports[2]])?;
     listener.set_nonblocking(true)?;
     let start = Instant::now();
+    let mut when_slow = Some(when_slow);
     let mut far = loop {
         match listener.accept() {
             Ok((stream, _)) => break Far::new(stream)?,
@@ -64,8 +68,11 @@ pub(super) fn boot(
             let done = guest.wait()?;
             return Err(io::Error::other(format!("the guest ended: {}: {}", done.status, done.output)).into());
         }
+        if let Some(when_slow) = when_slow.take_if(|_| start.elapsed() > SLOW_BOOT) {
+            when_slow()?;
+        }
         if start.elapsed() > BOOT_LIMIT {
-            let console = guest.job().map(|job| tail(&job.join("console"))).unwrap_or_default();
+            let console = guest.console_tail();
             let what =
                 format!("the guest has not connected; its output:\n{}\nits console:\n{console}", guest.cut());
             return Err(RunError::Failed { seed: plan.seed, what, daemon: servers.logs() });

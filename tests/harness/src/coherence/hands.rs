@@ -54,7 +54,7 @@ impl Hands {
         self.try_to(order).unwrap_or_else(|error| Reply::Failed(error.to_string()))
     }
 
-    fn try_to(&mut self, order: &Order) -> io::Result<Reply> {
+    pub(super) fn try_to(&mut self, order: &Order) -> io::Result<Reply> {
         match order {
             Order::Clock => return Ok(Reply::Clock(now())),
             Order::Hire(number, arguments) => {

@@ -11,7 +11,7 @@ use super::places::Way;
 use super::servers::Servers;
 use super::worker::log_of;
 use super::{Coherence, CoherenceReport, RunError};
-use crate::daemon::{Daemon, tail};
+use crate::daemon::Daemon;
 use crate::disk::Disk;
 use crate::guest::RunningGuest;
 use crate::mount::Mount;
@@ -129,7 +129,11 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, RunError> {
     if plan.s3 {
         servers.prepare_s3(5, &job)?;
     }
-    let guest = plan.guest.as_ref().map(|guest| boot(guest, plan, &servers, &listener, &job)).transpose()?;
+    let guest = plan
+        .guest
+        .as_ref()
+        .map(|guest| boot(guest, plan, &servers, &listener, &job, || Ok(())))
+        .transpose()?;
     let (at_nfs, at_cifs) = if guest.is_some() { (plan.at_nfs, plan.cifs.into()) } else { (0, 0) };
     let workers = [plan.at_fuse, plan.at_fuse, at_nfs, at_nfs, at_cifs, plan.s3.into()];
     let mount_points = [mounts[0].at.as_path(), mounts[1].at.as_path()];
@@ -212,7 +216,7 @@ impl Run<'_> {
         match does(far) {
             Ok(done) => Ok(Some(done)),
             Err(error) => {
-                let console = guest.job().map(|job| tail(&job.join("console"))).unwrap_or_default();
+                let console = guest.console_tail();
                 let output = guest.cut();
                 Err(self.failed(format!("{error}\n{output}\n{console}")))
             }
@@ -516,7 +520,18 @@ impl Run<'_> {
             self.clocks.push(far.behind);
         }
         self.wake(|other| other == Fault::StopDaemon)?;
-        self.guest = Some(boot(plan, self.plan, &self.servers, &self.listener, &self.job)?);
+        // The workers on this machine first meet what the killed guest has left, and then make room for a slow boot.
+        let stop_local_workers = || {
+            for (post, Post { door, number }) in self.posts.iter().enumerate() {
+                if !Self::in_guest(*door) {
+                    self.here.try_to(&Order::Push(*number, Push::Stop))?;
+                    self.resumed.push((Instant::now(), Fault::StopWorker(post)));
+                }
+            }
+            Ok(())
+        };
+        self.guest =
+            Some(boot(plan, self.plan, &self.servers, &self.listener, &self.job, stop_local_workers)?);
         for post in 0..self.posts.len() {
             if Self::in_guest(self.posts[post].door) {
                 self.hire(post)?;
