@@ -50,7 +50,7 @@ impl Desk {
         done: impl FnOnce(Reply, T) + Send + 'static,
         undo: impl FnOnce(T) + Send + 'static,
     ) {
-        let (room, guard) = (self.room.clone(), reply.guard.take());
+        let (room, guard, turn) = (self.room.clone(), reply.guard.take(), reply.turn.clone());
         let is_parked = reply.is_parked();
         let permit = match room.clone().try_acquire_owned() {
             // It may wait for other requests, and so must leave them their slots.
@@ -67,6 +67,9 @@ impl Desk {
                 // The entries of an io_uring queue bound how many requests wait here.
                 let _permit =
                     if permit.is_some() || is_parked { permit } else { room.acquire_owned().await.ok() };
+                if let Some(turn) = &turn {
+                    turn.wait().await;
+                }
                 work.await
             });
             let (reply, result) = match at_once(work.as_mut()).await {

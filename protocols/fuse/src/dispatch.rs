@@ -49,6 +49,18 @@ impl Head {
         reply
     }
 
+    /// Keeps later requests for `inodes` behind this change, even if its caller is killed.
+    fn in_order(&self, request: &Request, inodes: [NodeId; 2], mut reply: Reply) -> Reply {
+        reply.turn = Some(self.orphans.change(request.unique, inodes));
+        reply
+    }
+
+    /// Keeps a request behind the changes that killed callers have begun in its inode.
+    pub(crate) fn after_orphans(&self, request: &Request, mut reply: Reply) -> Reply {
+        reply.turn = Some(self.orphans.follow(request.unique, request.node));
+        reply
+    }
+
     /// Marks a request as one that adds or removes a name in `dir`.
     fn changing_names(&self, request: &Request, dir: NodeId, mut reply: Reply) -> Reply {
         reply.guard = Some(Box::new((reply.guard.take(), self.late_replies.change(dir, request.pid))));
@@ -69,6 +81,13 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
         CREATE | MKNOD | MKDIR | SYMLINK | LINK | UNLINK | RMDIR | RENAME | RENAME2 => {
             head.changing_names(request, node, reply)
         }
+        _ => reply,
+    };
+    let reply = match request.opcode {
+        SETATTR | SETXATTR | REMOVEXATTR | WRITE | FALLOCATE | IOCTL | CREATE | MKNOD | MKDIR | SYMLINK
+        | LINK | UNLINK | RMDIR => head.in_order(request, [node; 2], reply),
+        // A lookup could find a file that is about to be removed. The others let another client take a lock.
+        LOOKUP | RELEASE | SETLK | SETLKW => head.after_orphans(request, reply),
         _ => reply,
     };
     // These change their inode, or an entry of it. Those that change more say so below.
@@ -132,6 +151,7 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
             let reply =
                 head.changing([Key::inode(node), Key::inode(to_dir), entry_key(from), entry_key(to)], reply);
             let reply = if to_dir == node { reply } else { head.changing_names(request, to_dir, reply) };
+            let reply = head.in_order(request, [node, to_dir], reply);
             ops::names::rename(head, request, from, to, RenameFlags::from_bits_retain(flags), reply);
         }
         OPEN => ops::file::open(head, request, node, OFlags::from_bits_retain(args.u32()?), reply),
@@ -218,7 +238,7 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
         COPY_FILE_RANGE => {
             let from = (node, OpenId(args.u64()?), args.u64()?);
             let to = (NodeId(args.u64()?), OpenId(args.u64()?), args.u64()?);
-            let reply = head.changing([Key::inode(to.0)], reply);
+            let reply = head.in_order(request, [to.0; 2], head.changing([Key::inode(to.0)], reply));
             ops::space::copy_file_range(head, request, from, to, args.u64()?, reply);
         }
         _ => reply.error(Errno::NOSYS),

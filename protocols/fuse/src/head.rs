@@ -10,6 +10,7 @@ use crate::late_replies::LateReplies;
 use crate::lockers::Lockers;
 use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
+use crate::orphans::Orphans;
 use crate::owners::Owners;
 use crate::page_cache::PageCache;
 use crate::page_state::PageState;
@@ -39,6 +40,7 @@ pub(crate) struct Head {
     pub(crate) callers: Callers,
     pub(crate) lockers: Arc<Lockers>,
     pub(crate) interrupts: Arc<Interrupts>,
+    pub(crate) orphans: Arc<Orphans>,
     pub(crate) owners: Arc<Owners>,
     pub(crate) gone: Arc<Gone>,
     pub(crate) late_replies: Arc<LateReplies>,
@@ -100,6 +102,7 @@ impl Head {
             callers: Callers::default(),
             lockers: Arc::default(),
             interrupts: Arc::default(),
+            orphans: Arc::default(),
             gone: Arc::default(),
             late_replies: Arc::new(LateReplies::new(device.clone())),
             moved: Arc::new(MovedDirectories::new(features.names_expire.then(|| device.clone()), numbers)),

@@ -32,6 +32,7 @@ mod lockers;
 mod mount;
 mod moved;
 mod options;
+mod orphans;
 mod owners;
 mod page_cache;
 mod page_state;

@@ -98,6 +98,7 @@ fn look(table: &Table) -> bool {
     for (_, reply) in old.into_iter().filter(|(caller, _)| is_killed(*caller)) {
         let reply = reply.lock().take();
         if let Some(reply) = reply {
+            reply.turn.iter().for_each(|turn| turn.abandon());
             reply.error(Errno::INTR);
         }
     }

@@ -96,7 +96,8 @@ pub(crate) fn setattr(
     }
     let calls = pages.with_state(file, |state| state.has_readers().then(|| state.calls())).flatten();
     let afterwards = calls.map(|calls| (cache.clone(), calls));
-    // The kernel's locks keep later writers behind a truncate only until the reply.
+    let turn = reply.turn.clone();
+    // The kernel drops the truncated pages only after a successful reply.
     let caller = if wanted.set.size.is_some() { UNTIL_DONE } else { request.pid };
     head.serve(
         caller,
@@ -109,6 +110,7 @@ pub(crate) fn setattr(
                 // During a truncate, the kernel writes no page back.
                 let truncates = wanted.set.size.is_some();
                 let attr = rights.setattr(wanted, kill_setid).await?;
+                turn.iter().for_each(|turn| turn.end());
                 if !truncates {
                     cache.before_binding_attributes(&rights.ctx, &attr).await;
                 }

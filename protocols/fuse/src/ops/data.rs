@@ -136,6 +136,7 @@ pub(crate) fn write(
     };
     let wanted = Write { file, open: Some(open), offset, data, durability };
     let (pages, cache, thread) = (head.pages.clone(), head.page_cache.clone(), request.pid);
+    let turn = reply.turn.clone();
     pages.with_writers(file, |writers| writers.add(request.pid));
     pages.with_state(file, |state| state.begin_write(range, is_direct));
     head.serve(
@@ -157,8 +158,9 @@ pub(crate) fn write(
                     pages.with_appends(file, |appends, _| {
                         appends.written_end = appends.written_end.max(range.end)
                     });
-                    // If the caller was killed, the next append may be waiting with a page that the drop needs.
+                    // If the caller was killed, the next write may be waiting with a page that the drop needs.
                     append.into_iter().for_each(Append::succeed);
+                    turn.iter().for_each(|turn| turn.end());
                     // For `O_DIRECT` the kernel drops the pages at its own offset, which an append may not have used.
                     if is_direct && (appends || !flags.contains(OFlags::DIRECT)) {
                         cache.drop_before_reply(file).await;

@@ -72,7 +72,7 @@ impl Head {
             // If this fails, the open ends with the mount.
             env::spawn(async move { vfs.close(&ctx, Close { open: opened.open }).await });
         };
-        // The kernel's locks keep later writers behind a truncation only until the reply.
+        // A create can truncate a file that it finds, which later writers can reach under another name.
         let caller = if flags.contains(OFlags::TRUNC) { UNTIL_DONE } else { request.pid };
         let (owners, is_lookup) = (self.owners.clone(), request.opcode != opcode::OPEN);
         let (pins, thread) = (self.pins.clone(), request.pid);
@@ -209,6 +209,7 @@ pub(crate) fn flush(head: &Head, request: &Request, (ino, open): (NodeId, OpenId
     let file = head.numbers.file(ino);
     let locks = head.lockers.closes(file, owner, open.0).then(|| (head.ctx(request), head.owner(owner)));
     let (lockers, pages, thread) = (head.lockers.clone(), head.pages.clone(), request.pid);
+    let reply = if locks.is_some() { head.after_orphans(request, reply) } else { reply };
     head.serve(
         request.pid,
         reply,

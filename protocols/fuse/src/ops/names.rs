@@ -229,7 +229,7 @@ pub(crate) fn link(
     reply: Reply,
 ) {
     let (rights, file, dir) = (head.rights(request), head.numbers.file(ino), head.numbers.file(parent));
-    let cache = head.page_cache.clone();
+    let (cache, turn) = (head.page_cache.clone(), reply.turn.clone());
     head.serve(
         request.pid,
         reply,
@@ -237,6 +237,7 @@ pub(crate) fn link(
             let request = Link { file, dir, name: name(text)? };
             Ok(async move {
                 let attr = rights.link(request).await?.attr;
+                turn.iter().for_each(|turn| turn.end());
                 cache.before_binding_attributes(&rights.ctx, &attr).await;
                 Ok(attr)
             })

@@ -44,7 +44,7 @@ pub(crate) fn fallocate(
 ) {
     let (ctx, file, pages) = (head.writer_ctx(request), head.numbers.file(ino), head.pages.clone());
     let flags = FallocateFlags::from_bits_retain(mode);
-    // The kernel's locks keep later writers out of the range only until the reply.
+    // The kernel drops the pages of the range only after a successful reply.
     let erases = flags.intersects(FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE);
     head.serve(
         if erases { UNTIL_DONE } else { request.pid },

@@ -3,6 +3,7 @@
 use super::device::Device;
 use super::request::NodeId;
 use super::ring::Slot;
+use crate::orphans::Turn;
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,11 +142,13 @@ pub(crate) struct Reply {
     is_parked: bool,
     /// Lives until the request's work has ended, even if its caller is killed.
     pub(crate) guard: Option<Box<dyn Send>>,
+    /// Orders the request after the changes of killed callers.
+    pub(crate) turn: Option<Arc<Turn>>,
 }
 
 impl Reply {
     pub(crate) fn new(unique: u64, sink: Sink) -> Reply {
-        Reply { unique, sink: Some(sink), is_parked: false, guard: None }
+        Reply { unique, sink: Some(sink), is_parked: false, guard: None, turn: None }
     }
 
     /// Whether the receiving thread may block. The thread of an io_uring queue may not: it also submits replies.

@@ -19,6 +19,7 @@ os.write(1, b'.')
 sys.stdin.read()
 mapping.flush()
 ";
+const WAIT_FOR_LOCK: &str = "python3 -c 'import fcntl; fcntl.lockf(1, fcntl.LOCK_EX)' 1<>$0";
 
 #[test]
 fn a_create_that_finds_an_open_file_keeps_what_a_mapping_has_written_meanwhile() {
@@ -87,7 +88,7 @@ fn a_buffered_append_ends_after_the_direct_append_of_a_killed_process() {
     assert_eq!(fs::read(path).unwrap(), b"abc");
 }
 
-/// Until the reply, the caller holds the file's lock, which keeps later writers behind the truncate.
+/// The kernel drops the erased pages only if the caller takes the reply.
 #[test]
 fn a_killed_process_waits_for_its_truncate_or_hole() {
     let (racing, mounted) = Racing::mount();
@@ -108,4 +109,43 @@ fn a_killed_process_waits_for_its_truncate_or_hole() {
         killed.wait().unwrap();
         assert_eq!(early, None, "{script}");
     }
+}
+
+#[test]
+fn the_change_of_a_killed_process_ends_before_that_of_a_later_one() {
+    let (racing, mounted) = Racing::mount();
+    let mut overtaken = Vec::new();
+    for (number, (held, change, later)) in [
+        ("before write", "os.write(1, b'old')", "printf new 1<>$0"),
+        ("before write", "os.copy_file_range(0, 1, 3, 1, 0)", "printf new 1<>$0"),
+        ("before setattr", "os.chmod(path, 0o400)", "chmod 644 $0; printf new >$0"),
+        ("before unlink", "os.unlink(path)", "printf new >$0"),
+        ("before rename", "os.rename(path + '.source', path)", "printf new >$0"),
+        ("before write", "fcntl.flock(f := os.open(path, 2), 2); os.write(f, b'new')", "flock $0 true"),
+        ("before write", "fcntl.lockf(1, 2); os.write(1, b'new')", WAIT_FOR_LOCK),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (path, source) = (mounted.path(&number.to_string()), mounted.path(&format!("{number}.source")));
+        fs::write(&source, ".old").unwrap();
+        // These opens outlive the killed process, as those of its parent would.
+        let (input, output) = (File::open(source).unwrap(), File::create(&path).unwrap());
+        let mut python = Command::new("python3");
+        python.arg("-c").arg(format!("import fcntl, os, sys; path = sys.argv[1]; {change}"));
+        python.arg(&path).stdin(input).stdout(output);
+        let mut killed = racing.hold(held, || python.spawn().unwrap());
+        killed.kill().unwrap();
+        killed.wait().unwrap();
+
+        let mut later = Command::new("sh").args(["-c", later]).arg(&path).spawn().unwrap();
+        thread::sleep(LEASE * 50);
+        let was_early = later.try_wait().unwrap().is_some();
+        racing.release(held);
+        assert!(later.wait().unwrap().success(), "{change}");
+        if was_early || fs::read(path).unwrap() != b"new" {
+            overtaken.push(change);
+        }
+    }
+    assert!(overtaken.is_empty(), "{overtaken:?}");
 }

@@ -24,6 +24,7 @@ pub(super) struct Racing {
     /// No read is answered before this time, as during a fail-over.
     pub(super) reads_resume: OnceLock<Instant>,
     /// The methods whose successful replies are held back, and whether each has a reply waiting.
+    /// `before METHOD` holds back the next request instead, before it is carried out.
     held: Mutex<HashMap<&'static str, bool>>,
 }
 
@@ -120,6 +121,10 @@ macro_rules! implement {
                 let read_file = (&request as &dyn Any).downcast_ref::<Read>().map(|read| read.file);
                 if let Some(file) = read_file.filter(|_| self.overtakes_reads.load(Ordering::SeqCst)) {
                     self.handler.get().unwrap()(HeadCallback::Changed(file, ByteRange::new(0, 1))).await;
+                }
+                let before = concat!("before ", stringify!($method));
+                if self.held.lock().unwrap().get(before) == Some(&false) {
+                    self.wait_for_release(before).await;
                 }
                 let mut reply = self.model.$method(ctx, request).await;
                 if reply.is_ok() {
