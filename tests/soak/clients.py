@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -126,6 +127,30 @@ class Mount:
                     raise
                 return True
         return False
+
+    def overwrite_killed_copies(self, source: str, paths: list[str], daemons: list[int]) -> None:
+        """While the daemons are stopped, kills copies into the files, and then writes `new` over each."""
+        copy = [sys.executable, "-ISc", "import os; os.copy_file_range(0, 1, 3, 1, 0)"]
+        with contextlib.ExitStack() as stack:
+            # These opens outlive the killed processes.
+            origin = stack.enter_context((self.root / source).open("rb"))
+            files = [stack.enter_context(self.synced(it, "r+b")) for it in paths]
+            try:
+                for pid in daemons:
+                    os.kill(pid, signal.SIGSTOP)
+                copies = [subprocess.Popen(copy, stdin=origin, stdout=it) for it in files]
+                time.sleep(0.5)
+                for process in copies:
+                    process.kill()
+                for process in copies:
+                    process.wait()
+                writers = [subprocess.Popen(["printf", "new"], stdout=it) for it in files]
+                time.sleep(0.2)
+            finally:
+                for pid in daemons:
+                    os.kill(pid, signal.SIGCONT)
+            if sum(it.wait() != 0 for it in writers):
+                raise OSError("a write has failed")
 
     def create(self, path: str, data: bytes) -> None:
         with self.synced(path, "wb") as file:

@@ -97,7 +97,9 @@ def restore_file(step: Step) -> None:
     volume = step.volume
     name = step.pick("snapshot", [name for name, it in volume.snapshots.items() if not it.automatic])
     tree = volume.snapshots[name].tree
-    path = step.pick("path", [it for it in tree.documents() for _ in range(20 if tree.files[it].tag else 1)])
+    # Few files have a tag, or have been deleted since the snapshot.
+    rare = [it for it in tree.documents() if tree.files[it].tag or it not in volume.tree.files]
+    path = step.pick("path", [*tree.documents(), *rare * 19])
     require(path.rpartition("/")[0] in volume.tree.directories())
     operation = "file_copy" if path in volume.tree.files else "file_restore"
     volume.begin(path, Doubt(tree.files[path]))

@@ -121,6 +121,29 @@ def truncate_running_program(step: Step) -> None:
 
 
 @action(None, weight=0.2)
+def kill_waiting_writers(step: Step) -> None:
+    """Programs are killed while they wait for the daemons. Their changes must not overwrite those of later programs."""
+    require("pause" in step.world.features)
+    source = step.name("killed")
+    paths = [f"{source}-{it}" for it in range(8)]
+    mount, _ = two_mounts(step)
+    step.site.wait_until_healthy()
+    for path in source, *paths:
+        retry("a new file", partial(mount, "create", path, b".old" if path == source else b"xxx"))
+    daemons = [it.process.pid for it in step.site.nodes]
+    retry("the writes", partial(mount, "overwrite_killed_copies", source, paths, daemons))
+    step.site.wait_until_healthy()
+    step.launch()
+    step.join()
+    for path in paths:
+        content = retry("a read", partial(mount, "read", path))
+        check(content == b"new", f"a killed program has overwritten a later write with {content!r}")
+    mount("close")
+    for path in source, *paths:
+        step.site.remove("file_delete", path=f"default/{path}")
+
+
+@action(None, weight=0.2)
 def limit_buffered_tree(step: Step) -> None:
     """A directory gets a quota while a mount may buffer its changes. The limit must apply at once."""
     require("quota" in step.world.features)
