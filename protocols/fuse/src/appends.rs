@@ -31,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The appends to one open file. All offsets are the kernel's.
 #[derive(Default)]
 pub(crate) struct Appends {
-    pending: Vec<u64>,
+    /// The number of each request, and its offset.
+    pending: Vec<(u64, u64)>,
     /// The lowest offset since none was pending.
     first: u64,
     /// The end of the last append, or of a later write beyond it.
@@ -47,6 +48,10 @@ pub(crate) struct Appends {
 }
 
 impl Appends {
+    pub(crate) fn is_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Whether a truncate may be the kernel's attempt to undo a failed append. It makes only one.
     pub(crate) fn may_be_rollback(&mut self, open: OpenId, size: u64) -> bool {
         let is_recent = |(failed, at): (OpenId, Instant)| failed == open && at.elapsed() < ROLLBACK_WINDOW;
@@ -87,7 +92,7 @@ impl Append {
                 appends.written_end = 0;
             }
             appends.has_parts |= length >= PART_BYTES_MIN;
-            appends.pending.push(offset);
+            appends.pending.push((number, offset));
         });
         Append { pages, file, unfinished: Some(open), offset, arrivals, number }
     }
@@ -100,7 +105,11 @@ impl Append {
             // This comes first, because an earlier part is pending once its request has arrived.
             let waits_for_gap = polls < GAP_POLLS || self.arrivals.lacks_one_before(self.number, since);
             let state = self.pages.with_appends(self.file, |appends, size| {
-                let is_next = appends.pending.iter().all(|other| *other >= self.offset);
+                // A later request at a lower offset belongs to another write, and may be waiting for this one.
+                let is_next = appends
+                    .pending
+                    .iter()
+                    .all(|&(number, offset)| offset >= self.offset || number > self.number);
                 (appends.failed.is_some(), is_next, self.offset <= size || self.offset == appends.written_end)
             });
             match state {
@@ -122,7 +131,7 @@ impl Append {
 impl Drop for Append {
     fn drop(&mut self) {
         self.pages.with_appends(self.file, |appends, _| {
-            appends.pending.retain(|other| *other != self.offset);
+            appends.pending.retain(|(number, _)| *number != self.number);
             if self.unfinished.is_some() {
                 appends.failed_request = appends.failed_request.max(self.number);
             }

@@ -86,8 +86,8 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
     let reply = match request.opcode {
         SETATTR | SETXATTR | REMOVEXATTR | WRITE | FALLOCATE | IOCTL | CREATE | MKNOD | MKDIR | SYMLINK
         | LINK | UNLINK | RMDIR => head.in_order(request, [node; 2], reply),
-        // A lookup could find a file that is about to be removed. The others let another client take a lock.
-        LOOKUP | RELEASE | SETLK | SETLKW => head.after_orphans(request, reply),
+        // The first two could give the kernel a name that is about to be removed.
+        LOOKUP | READDIRPLUS | SETLK | SETLKW => head.after_orphans(request, reply),
         _ => reply,
     };
     // These change their inode, or an entry of it. Those that change more say so below.

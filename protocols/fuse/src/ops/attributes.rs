@@ -1,5 +1,6 @@
 //! Requests about attributes, rights and capacity.
 
+use crate::caller::is_killed;
 use crate::head::{Head, UNTIL_DONE};
 use crate::wire::{NodeId, Reply, Request, Stat};
 use std::time::Duration;
@@ -68,8 +69,13 @@ pub(crate) fn setattr(
     // The open speaks for the size only; an open that reads must not stand in the way of the rest.
     let open = open.filter(|_| set.size.is_some());
     let wanted = SetAttrOf { file, open, set, if_ctime: None };
+    // For a killed caller, the kernel also rolls back an append that is still in progress.
+    let has_left_append = || {
+        pages.with_appends(file, |appends, _| appends.is_pending()) == Some(true) && is_killed(request.pid)
+    };
     if let Some((open, size)) = open.zip(wanted.set.size)
-        && pages.with_appends(file, |appends, _| appends.may_be_rollback(open, size)) == Some(true)
+        && (pages.with_appends(file, |appends, _| appends.may_be_rollback(open, size)) == Some(true)
+            || has_left_append())
     {
         // The kernel holds back the file's pages until the reply, so they must not be invalidated as for a GETATTR.
         let ctx = head.ctx(request);

@@ -245,6 +245,9 @@ pub(crate) fn release(
     }
     let owners: Vec<_> = head.lockers.ends(file, open.0).into_iter().map(|owner| head.owner(owner)).collect();
     let lockers = head.lockers.clone();
+    // The closes of mere readers do not wait, since they would use up the kernel's limit of background requests.
+    let reply =
+        if access(flags).write || !owners.is_empty() { head.after_orphans(request, reply) } else { reply };
     head.serve(
         UNTIL_DONE,
         reply,

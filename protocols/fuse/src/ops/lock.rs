@@ -5,6 +5,7 @@ use crate::head::{Head, NONSENSE};
 use crate::interrupts::Interruptible;
 use crate::locked_pages;
 use crate::lockers::Lockers;
+use crate::orphans::Turn;
 use crate::page_cache::PageCache;
 use crate::pages::Pages;
 use crate::wire::{NodeId, Reply, Request};
@@ -132,7 +133,8 @@ pub(crate) fn set(
         if head.vfs.is_downgrade(&attempt.lock) {
             head.desk.answer(pid, reply, attempt.downgrade(interruptible, pid), |reply, ()| reply.ok());
         } else {
-            head.desk.answer_at_leisure(reply, attempt.wait(interruptible, pid), |reply, ()| reply.ok());
+            let waiting = attempt.wait(reply.turn.clone(), interruptible, pid);
+            head.desk.answer_at_leisure(reply, waiting, |reply, ()| reply.ok());
         }
     } else {
         head.desk.answer(pid, reply, attempt.at_once(), |reply, ()| reply.ok());
@@ -189,7 +191,13 @@ impl Attempt {
     }
 
     /// Waits until the lock is granted or the caller gets a signal.
-    async fn wait(self, interruptible: Interruptible, caller: u32) -> FsResult<()> {
+    async fn wait(self, turn: Option<Arc<Turn>>, interruptible: Interruptible, caller: u32) -> FsResult<()> {
+        let sent = async {
+            if let Some(turn) = turn {
+                turn.wait().await;
+            }
+            self.send_across_closes().await
+        };
         // Over io_uring the kernel sends no interrupt for a signal that precedes the request's delivery.
         let was_signalled = async move {
             tokio::time::sleep(SIGNAL_CHECK_DELAY).await;
@@ -197,7 +205,7 @@ impl Attempt {
         };
         tokio::select! {
             biased;
-            granted = self.send_across_closes() => granted?,
+            granted = sent => granted?,
             () = interruptible.interrupted() => return Err(FsError::Interrupted),
             true = was_signalled => return Err(FsError::Interrupted),
         }
@@ -210,7 +218,7 @@ impl Attempt {
     async fn downgrade(self, interruptible: Interruptible, caller: u32) -> FsResult<()> {
         let mut repeated = self.clone();
         repeated.lock.wait = false;
-        match self.wait(interruptible, caller).await {
+        match self.wait(None, interruptible, caller).await {
             Err(FsError::Interrupted) => match repeated.at_once().await {
                 Err(FsError::LockConflict) => Err(FsError::Interrupted),
                 outcome => outcome,

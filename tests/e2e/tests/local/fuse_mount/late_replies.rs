@@ -123,6 +123,7 @@ fn the_change_of_a_killed_process_ends_before_that_of_a_later_one() {
         ("before rename", "os.rename(path + '.source', path)", "printf new >$0"),
         ("before write", "fcntl.flock(f := os.open(path, 2), 2); os.write(f, b'new')", "flock $0 true"),
         ("before write", "fcntl.lockf(1, 2); os.write(1, b'new')", WAIT_FOR_LOCK),
+        ("before write", "os.pwrite(1, b'new', 0)", "flock $0 true"),
     ]
     .into_iter()
     .enumerate()
@@ -148,4 +149,34 @@ fn the_change_of_a_killed_process_ends_before_that_of_a_later_one() {
         }
     }
     assert!(overtaken.is_empty(), "{overtaken:?}");
+}
+
+#[test]
+fn appends_of_killed_processes_do_not_wait_for_a_later_one_at_a_lower_offset() {
+    let (racing, mounted) = Racing::mount();
+    let path = mounted.path("log");
+    fs::write(&path, "long").unwrap();
+    let append =
+        |text: &str| Command::new("sh").args(["-c", "printf $1 >> $0"]).arg(&path).arg(text).spawn().unwrap();
+    let mut first = racing.hold("before write", || append("a"));
+    first.kill().unwrap();
+    first.wait().unwrap();
+    let mut second = append("b");
+    thread::sleep(LEASE * 50);
+    second.kill().unwrap();
+    second.wait().unwrap();
+    racing.truncate("log", 0);
+    racing.notify("log");
+    while fs::metadata(&path).unwrap().len() > 0 {
+        thread::sleep(LEASE);
+    }
+    let mut third = append("c");
+    thread::sleep(LEASE * 50);
+    racing.release("before write");
+    let (sender, ended) = mpsc::sync_channel(1);
+    thread::spawn(move || sender.send(third.wait()));
+    assert!(ended.recv_timeout(Duration::from_secs(60)).unwrap().unwrap().success());
+    // On a busy machine, the second process may be killed before it writes.
+    let content = fs::read_to_string(path).unwrap();
+    assert!(["abc", "ac"].contains(&&*content), "{content}");
 }
