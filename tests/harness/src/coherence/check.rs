@@ -232,6 +232,14 @@ impl Of<'_> {
             }
         }
         let mut shown: Vec<usize> = kept.iter().map(|one| one.from).collect();
+        // A change that was refused but has taken effect would be the cause.
+        let is_refused = |one: &&Timed<M::Act>| {
+            let Operation { act, outcome, .. } = &self.operations[one.from];
+            matches!(outcome, Some(Outcome::Failed(_))) && !matches!(act, Act::Lookup { .. })
+        };
+        let overlaps = |one: &&Timed<M::Act>| one.began <= last && one.ended >= timed[wrong].began;
+        shown.extend(timed.iter().filter(overlaps).filter(is_refused).map(|one| one.from));
+        shown.sort_unstable();
         shown.dedup();
         let operations = shown.into_iter().map(|from| self.operations[from].clone()).collect();
         let what = "no order explains this".to_owned();
