@@ -51,13 +51,13 @@ impl Head {
 
     /// Keeps later requests for `inodes` behind this change, even if its caller is killed.
     fn in_order(&self, request: &Request, inodes: [NodeId; 2], mut reply: Reply) -> Reply {
-        reply.turn = Some(self.orphans.change(request.unique, inodes));
+        reply.turn = Some(self.killed_callers.change(request.unique, inodes));
         reply
     }
 
     /// Keeps a request behind the changes that killed callers have begun in its inode.
-    pub(crate) fn after_orphans(&self, request: &Request, mut reply: Reply) -> Reply {
-        reply.turn = Some(self.orphans.follow(request.unique, request.node));
+    pub(crate) fn after_killed_callers(&self, request: &Request, mut reply: Reply) -> Reply {
+        reply.turn = Some(self.killed_callers.follow(request.unique, request.node));
         reply
     }
 
@@ -87,7 +87,7 @@ fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) ->
         SETATTR | SETXATTR | REMOVEXATTR | WRITE | FALLOCATE | IOCTL | CREATE | MKNOD | MKDIR | SYMLINK
         | LINK | UNLINK | RMDIR => head.in_order(request, [node; 2], reply),
         // The first two could give the kernel a name that is about to be removed.
-        LOOKUP | READDIRPLUS | SETLK | SETLKW => head.after_orphans(request, reply),
+        LOOKUP | READDIRPLUS | SETLK | SETLKW => head.after_killed_callers(request, reply),
         _ => reply,
     };
     // These change their inode, or an entry of it. Those that change more say so below.

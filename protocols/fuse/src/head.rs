@@ -6,11 +6,11 @@ use crate::arrivals::Arrivals;
 use crate::caller::Callers;
 use crate::gone::Gone;
 use crate::interrupts::Interrupts;
+use crate::killed_callers::KilledCallers;
 use crate::late_replies::LateReplies;
 use crate::lockers::Lockers;
 use crate::moved::MovedDirectories;
 use crate::options::MountOptions;
-use crate::orphans::Orphans;
 use crate::owners::Owners;
 use crate::page_cache::PageCache;
 use crate::page_state::PageState;
@@ -40,7 +40,7 @@ pub(crate) struct Head {
     pub(crate) callers: Callers,
     pub(crate) lockers: Arc<Lockers>,
     pub(crate) interrupts: Arc<Interrupts>,
-    pub(crate) orphans: Arc<Orphans>,
+    pub(crate) killed_callers: Arc<KilledCallers>,
     pub(crate) owners: Arc<Owners>,
     pub(crate) gone: Arc<Gone>,
     pub(crate) late_replies: Arc<LateReplies>,
@@ -102,7 +102,7 @@ impl Head {
             callers: Callers::default(),
             lockers: Arc::default(),
             interrupts: Arc::default(),
-            orphans: Arc::default(),
+            killed_callers: Arc::default(),
             gone: Arc::default(),
             late_replies: Arc::new(LateReplies::new(device.clone())),
             moved: Arc::new(MovedDirectories::new(features.names_expire.then(|| device.clone()), numbers)),

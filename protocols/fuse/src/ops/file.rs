@@ -209,7 +209,7 @@ pub(crate) fn flush(head: &Head, request: &Request, (ino, open): (NodeId, OpenId
     let file = head.numbers.file(ino);
     let locks = head.lockers.closes(file, owner, open.0).then(|| (head.ctx(request), head.owner(owner)));
     let (lockers, pages, thread) = (head.lockers.clone(), head.pages.clone(), request.pid);
-    let reply = if locks.is_some() { head.after_orphans(request, reply) } else { reply };
+    let reply = if locks.is_some() { head.after_killed_callers(request, reply) } else { reply };
     head.serve(
         request.pid,
         reply,
@@ -246,8 +246,11 @@ pub(crate) fn release(
     let owners: Vec<_> = head.lockers.ends(file, open.0).into_iter().map(|owner| head.owner(owner)).collect();
     let lockers = head.lockers.clone();
     // The closes of mere readers do not wait, since they would use up the kernel's limit of background requests.
-    let reply =
-        if access(flags).write || !owners.is_empty() { head.after_orphans(request, reply) } else { reply };
+    let reply = if access(flags).write || !owners.is_empty() {
+        head.after_killed_callers(request, reply)
+    } else {
+        reply
+    };
     head.serve(
         UNTIL_DONE,
         reply,

@@ -3,9 +3,9 @@
 use crate::caller::is_interrupted;
 use crate::head::{Head, NONSENSE};
 use crate::interrupts::Interruptible;
+use crate::killed_callers::Turn;
 use crate::locked_pages;
 use crate::lockers::Lockers;
-use crate::orphans::Turn;
 use crate::page_cache::PageCache;
 use crate::pages::Pages;
 use crate::wire::{NodeId, Reply, Request};

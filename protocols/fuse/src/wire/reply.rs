@@ -3,7 +3,7 @@
 use super::device::Device;
 use super::request::NodeId;
 use super::ring::Slot;
-use crate::orphans::Turn;
+use crate::killed_callers::Turn;
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
