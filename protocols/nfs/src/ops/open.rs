@@ -109,6 +109,10 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
     let delegation = match plan.wish {
         // Linux takes for its own what has changed in a file that it writes, keeps its old pages, and would believe them under a delegation.
         Wish::Some(_) if wrote => delegations::not_given(NotDelegated::Contended, explain),
+        // Linux does not revalidate the name of a delegated file, and nothing would recall this delegation.
+        Wish::Some(_) if may_have_lost_name(&reply) => {
+            delegations::not_given(NotDelegated::Contended, explain)
+        }
         wish => delegations::offer(c, &client, (&file, &reply.attr), wish, explain).await,
     };
 
@@ -116,6 +120,12 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
     c.current_stateid = Some(stateid);
     c.opened = has_all_writes(&plan.request, &reply).then(|| reply.attr.clone());
     Ok(answer(stateid, &reply, plan, delegation))
+}
+
+/// Whether another client may have unlinked or renamed the file since the open found or created it. A fail-over
+/// can come between a create and its open.
+fn may_have_lost_name(reply: &OpenReply) -> bool {
+    reply.attr.links == 0 || reply.created && reply.attr.ctime != reply.attr.btime
 }
 
 /// Whether the attributes in the reply are certain to include what other clients had buffered.
