@@ -1,5 +1,5 @@
 //! Serializes overlapping writes of a head session, so that it retains them in the order in which the owner
-//! applied them. A mount needs none of this: its kernel serializes writes.
+//! applied them. A mount needs none of this: its kernel serializes writes, and its FUSE head those of killed callers.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
