@@ -2,7 +2,7 @@
 //! can see the name and remove it.
 //!
 //! So a remove or rename of a name first waits for the opens that may have created the file that it saw. If
-//! the file is hard-linked in that window and then loses both names, its creator creates another file.
+//! the file is hard-linked in that window and then loses both names, its creator gets a new orphan in its place.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -74,23 +74,37 @@ async fn find_and_open(
             return Ok((OpenReply { dir: found.dir, ..reply }, delegated));
         }
         must_be_file(found.kind)?;
+        let (created, dir_change) = (found.created, found.dir);
         let opened = match fe.holds.foreign(found.file) {
             Some(owner) => {
-                let (created, step) = (found.created, Step::Open(Box::new(request.clone()), found));
+                let step = Step::Open(Box::new(request.clone()), found);
                 let opened = Box::pin(fe.holds.forward::<OpenReply>(owner, &ctx, step)).await;
                 if created { opened.map_err(after_effect) } else { opened }
             }
             None => open_found(fe, &ctx, &request, found, &mut making).await,
         };
         match opened {
+            Err(FsError::Stale) if ctx.again => return Err(FsError::NotDone),
+            Err(FsError::Stale) if created => {
+                let reply = Box::pin(open_for_deleted(fe, &ctx, &request)).await?;
+                return Ok((OpenReply { dir: dir_change, ..reply }, None));
+            }
             // The file at that name has been removed meanwhile: look the name up again. The request's cached
             // reply is of no more use.
-            Err(FsError::Stale) if ctx.again => return Err(FsError::NotDone),
             Err(FsError::Stale) if matches!(request.target, OpenTarget::Entry { .. }) => ctx.request = None,
             result => return Ok((result?, None)),
         }
     }
     Err(FsError::Delay)
+}
+
+/// Answers a create whose file another client has deleted before it was opened, as during a fail-over. A second create
+/// could fail with EEXIST or bring the name back. So the caller gets an unlinked file, which is what it would have by now.
+async fn open_for_deleted(fe: &Frontend, ctx: &Ctx, request: &Open) -> Result<OpenReply, FsError> {
+    let (OpenTarget::Entry { dir, .. }, Some(create)) = (&request.target, &request.create) else {
+        return Err(FsError::Stale);
+    };
+    super::stage::open_orphan(fe, ctx, *dir, create.mode, request.access).await.map_err(after_effect)
 }
 
 /// Waits out reclaims that could conflict, which none can with a file that `is_new`, and records the client.

@@ -5,24 +5,40 @@ use crate::inode::opens::{Opened, Role};
 use crate::propose::{TRIES, unexpected};
 use namespace::{Action, Reply};
 use std::time::Duration;
-use types::{FsError, FsId};
+use types::{FileId, FsError, FsId, Mode};
 use vfs::{Ctx, OpenAccess, OpenReply, Stage, Tmpfile};
 
 const READ_WRITE: OpenAccess = OpenAccess { read: true, write: true };
 const NOTHING: OpenAccess = OpenAccess { read: false, write: false };
 
 pub(crate) async fn stage(fe: &Frontend, ctx: &Ctx, request: Stage) -> Result<OpenReply, FsError> {
-    let Stage { near, mode } = request;
-    open_unnamed(fe, ctx, near.fs, Action::Stage { near: near.ino, mode }).await
+    open_orphan(fe, ctx, request.near, request.mode, READ_WRITE).await
+}
+
+/// Opens a new, empty file that is like one that has been unlinked from the directory `near`.
+pub(super) async fn open_orphan(
+    fe: &Frontend,
+    ctx: &Ctx,
+    near: FileId,
+    mode: Mode,
+    access: OpenAccess,
+) -> Result<OpenReply, FsError> {
+    open_unnamed(fe, ctx, near.fs, Action::Stage { near: near.ino, mode }, access).await
 }
 
 pub(crate) async fn tmpfile(fe: &Frontend, ctx: &Ctx, request: Tmpfile) -> Result<OpenReply, FsError> {
     let Tmpfile { dir, mode, mode_before_umask, uid } = request;
     let (modes, uid) = ((mode, mode_before_umask), uid.unwrap_or(ctx.cred.uid));
-    open_unnamed(fe, ctx, dir.fs, Action::CreateUnnamed { near: dir.ino, modes, uid }).await
+    open_unnamed(fe, ctx, dir.fs, Action::CreateUnnamed { near: dir.ino, modes, uid }, READ_WRITE).await
 }
 
-async fn open_unnamed(fe: &Frontend, ctx: &Ctx, fs: FsId, action: Action) -> Result<OpenReply, FsError> {
+async fn open_unnamed(
+    fe: &Frontend,
+    ctx: &Ctx,
+    fs: FsId,
+    action: Action,
+    access: OpenAccess,
+) -> Result<OpenReply, FsError> {
     // There is no name to recognise a retry by, so a retry creates another file.
     let ctx = Ctx { request: None, ..ctx.clone() };
     for _ in 0..TRIES {
@@ -37,13 +53,13 @@ async fn open_unnamed(fe: &Frontend, ctx: &Ctx, fs: FsId, action: Action) -> Res
             continue;
         }
         let open = fe.opens.next();
-        fe.locks.open(file, open, ctx.client, READ_WRITE, NOTHING)?;
+        fe.locks.open(file, open, ctx.client, access, NOTHING)?;
         {
             let mut state = active.state.lock();
             state.opens += 1;
             state.orphan = true;
         }
-        fe.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE, role: Role::Posix });
+        fe.opens.add(open, Opened { file, client: ctx.client, access, role: Role::Posix });
         let attr = fe.attr(file).await?;
         return Ok(OpenReply { open, attr, created: true, dir: None, trust: Duration::ZERO });
     }

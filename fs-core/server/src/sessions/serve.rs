@@ -134,7 +134,7 @@ impl Service {
                 *trust = trusted(missing.and_then(|missing| self.vfs.grant(client, missing, mark, false)));
             }
             Reply::Open(OpenReply { created: true, attr, trust, .. }) => {
-                let name = name(asked.name.as_ref(), attr.file, 1, false);
+                let name = name(asked.name.as_ref().filter(|_| attr.links > 0), attr.file, 1, false);
                 // The owner of a foreign file has leased its attributes already.
                 let is_leased = !trust.is_zero();
                 *trust = trusted(name.filter(|_| is_leased || attributes(attr.file, false).is_some()));

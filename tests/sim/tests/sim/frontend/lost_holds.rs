@@ -1,12 +1,12 @@
 //! An owner is replaced at each message of an operation between two, and the other notices only afterwards.
 
 use crate::frontend::holds::{foreign_file, opening, start};
-use crate::frontend::rig::{asking, attr, clear, close, file, name, read, refused, root, unlink};
+use crate::frontend::rig::{asking, attr, clear, close, file, name, read, refused, root, unlink, write};
 use server::Routed;
 use sim::weather::Weather;
 use std::time::Duration;
 use tokio::time::sleep;
-use types::{FileId, FsError, Mode, RequestId, Retention};
+use types::{FileId, FsError, Mode, RequestId, Retention, SetAttr};
 use vfs::*;
 
 const CLIENT: u128 = 7;
@@ -180,6 +180,45 @@ async fn each_change_survives_the_loss_of_either_side_at_every_message() {
             assert!(share_modes_hold(change, side, false).await);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resent_create_whose_file_has_been_deleted_leaves_the_name_alone() {
+    let kinds = [CreateHow::Unchecked, CreateHow::Guarded, CreateHow::Exclusive([1; 8])];
+    for (how, is_name_reused) in kinds.into_iter().flat_map(|how| [(how, false), (how, true)]) {
+        let (mut rig, mut tenure, [_, dir]) = start(0, &Weather::default()).await;
+        let ctx = Ctx { request: Some(RequestId { client: 0, channel: 0, sequence: 1, step: 0 }), ..root() };
+        let create = || Open {
+            create: Some(Create { how, mode: Mode(0o640), set: SetAttr::default() }),
+            truncate: how == CreateHow::Unchecked,
+            ..opening(OpenTarget::Entry { dir, name: name("file") })
+        };
+        let first = tenure.vfs.open(&ctx, create()).await.unwrap();
+        // The NFS head delegates a new file only while these times are equal.
+        assert_eq!(first.attr.ctime, first.attr.btime);
+        let owner = tenure.owner_of(dir);
+        rig.restart_owner(&mut tenure, owner).await;
+        let vfs = &tenure.vfs;
+        vfs.reclaimed(&root(), Reclaimed { client: root().client }).await.unwrap();
+        until_answered(async || unlink(vfs, dir, "file").await).await.unwrap();
+        until_deleted(vfs, first.attr.file).await;
+        let other = if is_name_reused { Some(file(vfs, dir, "file").await) } else { None };
+
+        let second = until_answered(async || vfs.open(&ctx, create()).await).await.unwrap();
+        let named = vfs.lookup(&root(), Lookup { dir, name: name("file") }).await;
+        assert_eq!(named.map(|found| found.attr.file), other.ok_or(FsError::NotFound), "{how:?}");
+        assert_eq!((second.created, second.dir), (true, first.dir), "{how:?}");
+        assert_eq!((second.attr.links, second.attr.mode), (0, Mode(0o640)), "{how:?}");
+        write(vfs, second.attr.file, 0, CONTENT).await.unwrap();
+        assert_eq!(read(vfs, second.attr.file, 0, 10_000).await, CONTENT);
+        close(vfs, second.open).await;
+        until_deleted(vfs, second.attr.file).await;
+    }
+}
+
+async fn until_deleted(vfs: &dyn Vfs, file: FileId) {
+    let deleted = async || attr(vfs, file).await.and(Err::<(), _>(FsError::Delay));
+    refused(until_answered(deleted).await, FsError::Stale);
 }
 
 #[tokio::test(start_paused = true)]
