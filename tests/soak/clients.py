@@ -140,8 +140,8 @@ class Mount:
                     os.kill(pid, signal.SIGSTOP)
                 copies = [subprocess.Popen(copy, stdin=origin, stdout=it) for it in files]
                 time.sleep(0.5)
-                for process in copies:
-                    process.kill()
+                for number, process in enumerate(copies):
+                    process.send_signal(signal.SIGTERM if number % 2 else signal.SIGKILL)
                 for process in copies:
                     process.wait()
                 writers = [subprocess.Popen(["printf", "new"], stdout=it) for it in files]

@@ -52,12 +52,16 @@ impl Callers {
 }
 
 fn status_of(pid: u32) -> Option<String> {
+    read_procfs(pid, "status")
+}
+
+fn read_procfs(pid: u32, file: &str) -> Option<String> {
     // Requests carry the process IDs of the mount's PID namespace. Another namespace's procfs shows others.
     static IS_OWN_PROCFS: LazyLock<bool> = LazyLock::new(|| {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         field(&status, "NSpid").is_none_or(|ids| ids.split_whitespace().count() == 1)
     });
-    IS_OWN_PROCFS.then(|| fs::read_to_string(format!("/proc/{pid}/status")).ok())?
+    IS_OWN_PROCFS.then(|| fs::read_to_string(format!("/proc/{pid}/{file}")).ok())?
 }
 
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
@@ -73,6 +77,22 @@ fn groups_in(status: &str) -> Vec<u32> {
 pub(crate) fn is_killed(pid: u32) -> bool {
     const SIGKILL: u64 = 1 << 8;
     status_of(pid).and_then(|status| pending_in(&status)).is_some_and(|pending| pending & SIGKILL != 0)
+        || read_procfs(pid, "stat").is_some_and(|stat| is_exiting_by_signal(&stat))
+}
+
+/// Whether `stat` shows a process that is closing its files after a fatal signal. SIGKILL is then pending only if it was
+/// that signal, since the kernel drops later ones.
+fn is_exiting_by_signal(stat: &str) -> bool {
+    const PF_EXITING: u64 = 4;
+    const SIGNAL_BITS: u64 = 0x7f;
+    // The numbers of the fields in proc_pid_stat(5). The third follows the name, which may contain anything.
+    const FLAGS: usize = 9;
+    const EXIT_CODE: usize = 52;
+    let has = |field: usize, bits: u64| {
+        let text = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(field - 3));
+        text.and_then(|text| text.parse::<u64>().ok()).is_some_and(|value| value & bits != 0)
+    };
+    has(FLAGS, PF_EXITING) && has(EXIT_CODE, SIGNAL_BITS)
 }
 
 /// Whether a signal has interrupted the caller's wait for a reply. The state tells this from a signal that another

@@ -111,6 +111,29 @@ fn a_killed_process_waits_for_its_truncate_or_hole() {
     }
 }
 
+/// The kernel drops all signals for a process that is exiting, so a later SIGKILL would not free it.
+#[test]
+fn an_exiting_process_waits_for_its_flush_unless_a_signal_has_ended_it() {
+    let (racing, mounted) = Racing::mount();
+    for (end, waits) in [("os.kill(os.getpid(), 15)", false), ("os.abort()", false), ("os._exit(1)", true)] {
+        let script = format!(
+            "import os, resource, sys; resource.setrlimit(resource.RLIMIT_CORE, (0, 0)); \
+             os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT), b'new'); {end}"
+        );
+        let write =
+            || Command::new("python3").args(["-c", &script]).arg(mounted.path("file")).spawn().unwrap();
+        let mut exiting = racing.hold("settle", write);
+        // The mount looks for killed callers twice a second.
+        let has_exited = (0..if waits { 20 } else { 300 }).any(|_| {
+            thread::sleep(Duration::from_millis(100));
+            exiting.try_wait().unwrap().is_some()
+        });
+        racing.release("settle");
+        exiting.wait().unwrap();
+        assert_eq!(has_exited, !waits, "{end}");
+    }
+}
+
 #[test]
 fn the_change_of_a_killed_process_ends_before_that_of_a_later_one() {
     let (racing, mounted) = Racing::mount();

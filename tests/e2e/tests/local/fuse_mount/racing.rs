@@ -154,6 +154,7 @@ macro_rules! implement {
             fn give_back(&self, _: DelegationId) {}
 
             async fn settle(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                self.wait_for_release("settle").await;
                 Ok(())
             }
 
