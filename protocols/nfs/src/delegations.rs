@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::{Attr, Cred, Delegation, FileKind};
 use vfs::{
-    AskHolder, Close, Ctx, Delegate, FsResult, GetAttr, HolderQuestion, NotDelegated, Open, OpenAccess,
-    OpenId, OpenTarget, Vfs,
+    AskHolder, Close, Ctx, Delegate, FsResult, GetAttr, HolderQuestion, Lookup, NotDelegated, Open,
+    OpenAccess, OpenId, OpenTarget, Vfs,
 };
 use xdr::{Decoder, Opaque};
 
@@ -50,6 +50,23 @@ pub(crate) enum WhyNone {
     Cancelled,
     /// It fits nothing that is delegated.
     Unfit,
+}
+
+/// A file or directory, as the client is about to see it.
+pub(crate) struct Candidate<'a> {
+    pub(crate) file: &'a FileRef,
+    pub(crate) attr: &'a Attr,
+    /// The directory entry that has led to the file; `None` if the client has used a handle.
+    pub(crate) entry: Option<Lookup>,
+}
+
+impl Candidate<'_> {
+    /// Linux does not revalidate the name of a delegated file. One check after the grant is enough, because a
+    /// later rename or unlink recalls the delegation.
+    async fn has_name(&self, vfs: &dyn Vfs, ctx: &Ctx) -> bool {
+        let Some(entry) = self.entry.clone() else { return true };
+        vfs.lookup(ctx, entry).await.is_ok_and(|found| found.attr.file == self.attr.file)
+    }
 }
 
 /// What an OPEN with these bits and rights asks for. As others do it, a file is delegated for writing to who opens it for both, and for reading to
@@ -88,11 +105,12 @@ pub(crate) fn unasked(wish: Wish) -> OpenDelegation {
     }
 }
 
-/// What a client that has opened `file` is delegated of it. `explain`: it has said what it wants, and is told why it does not get it.
+/// The delegation for a file that the client has opened. With `explain`, the client has stated what it wants, and a
+/// refusal gives the reason.
 pub(crate) async fn offer(
     c: &Compound<'_>,
     client: &Arc<Client>,
-    (file, attr): (&FileRef, &Attr),
+    candidate: &Candidate<'_>,
     wish: Wish,
     explain: bool,
 ) -> OpenDelegation {
@@ -101,10 +119,10 @@ pub(crate) async fn offer(
         Wish::Again(kind) => (kind, true),
         Wish::Nothing | Wish::None(_) => return unasked(wish),
     };
-    if attr.kind != FileKind::File {
+    if candidate.attr.kind != FileKind::File {
         return not_given(NotDelegated::NotSupported, explain);
     }
-    match give(c, client, (file, attr), kind, reclaim).await {
+    match give(c, client, candidate, kind, reclaim).await {
         Ok(stateid) => given(stateid, kind),
         Err(why) => not_given(why, explain),
     }
@@ -134,16 +152,20 @@ fn given(stateid: Stateid, kind: Delegation) -> OpenDelegation {
     OpenDelegation::Write(WriteDelegation { stateid, recall: false, space_limit, permissions })
 }
 
-/// Delegates `file`, if it still is as `attr` has it.
+/// Delegates the candidate, if it is unchanged and still has its name.
 pub(crate) async fn give(
     c: &Compound<'_>,
     client: &Arc<Client>,
-    (file, attr): (&FileRef, &Attr),
+    candidate: &Candidate<'_>,
     kind: Delegation,
     reclaim: bool,
 ) -> Result<Stateid, NotDelegated> {
+    let Candidate { file, attr, .. } = *candidate;
     if !c.shared.grants_delegations() {
         return Err(NotDelegated::NotSupported);
+    }
+    if attr.links == 0 && !reclaim {
+        return Err(NotDelegated::Contended);
     }
     // Who cannot be asked is given nothing.
     if !c.shared.clients.can_be_called(client) || !client.state().table.has_room() {
@@ -157,8 +179,8 @@ pub(crate) async fn give(
         c.vfs().give_back(id);
         return Err(NotDelegated::Contended);
     };
-    // Others may have changed it, or taken its name away, before it was delegated: nobody would tell the client, which has seen it as it was.
-    let is_as_seen = reclaim || change == attr.change;
+    // Nothing would notify the client of a change that came before the grant.
+    let is_as_seen = reclaim || change == attr.change && candidate.has_name(c.vfs(), &ctx).await;
     let delegation = DelegationState { id, kind, open, handle: file.handle().encode(), change };
     let entered = {
         let mut state = client.state();

@@ -113,6 +113,11 @@ impl Model {
         self.state().stall = Some(Box::pin(until));
     }
 
+    /// The next open finds its file, and reads the attributes only when `until` has ended.
+    pub fn stall_open(&self, until: impl Future<Output = ()> + Send + 'static) {
+        self.state().open_stall = Some(Box::pin(until));
+    }
+
     /// The next `times` that a client is to end fail, and it has what it had.
     pub fn refuse_ends(&self, times: u32) {
         self.state().refused_ends = times;
@@ -379,12 +384,18 @@ impl Vfs for Model {
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         let first = request.clone();
-        self.change_or(
+        let mut reply = self.change_or(
             ctx,
             false,
             |state| state.open(ctx, request),
             |state, reply| state.revive(ctx, &first, &reply),
-        )
+        )?;
+        let stall = self.state().open_stall.take();
+        if let Some(until) = stall {
+            until.await;
+            reply.attr = self.getattr(ctx, GetAttr { file: reply.attr.file }).await?.attr;
+        }
+        Ok(reply)
     }
 
     async fn open_handle(&self, _ctx: &Ctx, _request: OpenHandle) -> FsResult<OpenHandleReply> {

@@ -34,6 +34,7 @@ pub(crate) struct State {
     pub(crate) deferred_locks: u32,
     pub(crate) refused_commit: Option<FsError>,
     pub(crate) stall: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    pub(crate) open_stall: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl State {
@@ -54,6 +55,7 @@ impl State {
             deferred_locks: 0,
             refused_commit: None,
             stall: None,
+            open_stall: None,
         };
         let now = state.now();
         let body = Body::Directory(Directory::new(InodeId::ROOT));

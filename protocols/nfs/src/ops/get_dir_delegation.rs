@@ -2,7 +2,7 @@
 
 use super::readdir::COOKIE_VERIFIER;
 use crate::compound::{Compound, FileRef, OrStatus, Place};
-use crate::delegations;
+use crate::delegations::{self, Candidate};
 use nfs_wire::{Bitmap, DirDelegation, GetDirDelegationOk, Stateid, Status};
 use types::{AccessMask, Delegation, FileKind};
 use vfs::{Access, AccessReply};
@@ -43,5 +43,6 @@ async fn give(c: &Compound<'_>, dir: &FileRef) -> Result<Option<Stateid>, Status
     {
         return Ok(None);
     }
-    Ok(delegations::give(c, client, (dir, &attr), Delegation::Directory, false).await.ok())
+    let candidate = Candidate { file: dir, attr: &attr, entry: None };
+    Ok(delegations::give(c, client, &candidate, Delegation::Directory, false).await.ok())
 }

@@ -3,7 +3,7 @@
 use crate::attrs;
 use crate::clients::Client;
 use crate::compound::{Compound, FileRef, OrStatus, Place, name};
-use crate::delegations::{self, WANT_MASK, Wish};
+use crate::delegations::{self, Candidate, WANT_MASK, Wish};
 use crate::state::Opened;
 use crate::status::status;
 use nfs_wire::{
@@ -11,7 +11,9 @@ use nfs_wire::{
 };
 use std::sync::Arc;
 use types::{Cred, Delegation, FileId, FsError, Mode, SetAttr};
-use vfs::{Close, Create, CreateHow, DirChange, NotDelegated, Open, OpenAccess, OpenReply, OpenTarget};
+use vfs::{
+    Close, Create, CreateHow, DirChange, Lookup, NotDelegated, Open, OpenAccess, OpenReply, OpenTarget,
+};
 
 /// Locks are those of POSIX (OPEN4_RESULT_LOCKTYPE_POSIX).
 const LOCKTYPE_POSIX: u32 = 4;
@@ -109,11 +111,10 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
     let delegation = match plan.wish {
         // Linux takes for its own what has changed in a file that it writes, keeps its old pages, and would believe them under a delegation.
         Wish::Some(_) if wrote => delegations::not_given(NotDelegated::Contended, explain),
-        // Linux does not revalidate the name of a delegated file, and nothing would recall this delegation.
-        Wish::Some(_) if may_have_lost_name(&reply) => {
-            delegations::not_given(NotDelegated::Contended, explain)
+        wish => {
+            let candidate = Candidate { file: &file, attr: &reply.attr, entry: entry(&plan.request.target) };
+            delegations::offer(c, &client, &candidate, wish, explain).await
         }
-        wish => delegations::offer(c, &client, (&file, &reply.attr), wish, explain).await,
     };
 
     c.set_current(Place::File(file));
@@ -122,10 +123,11 @@ pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk,
     Ok(answer(stateid, &reply, plan, delegation))
 }
 
-/// Whether another client may have unlinked or renamed the file since the open found or created it. A fail-over
-/// can come between a create and its open.
-fn may_have_lost_name(reply: &OpenReply) -> bool {
-    reply.attr.links == 0 || reply.created && reply.attr.ctime != reply.attr.btime
+fn entry(target: &OpenTarget) -> Option<Lookup> {
+    match target {
+        OpenTarget::Entry { dir, name } => Some(Lookup { dir: *dir, name: name.clone() }),
+        OpenTarget::File(_) => None,
+    }
 }
 
 /// Whether the attributes in the reply are certain to include what other clients had buffered.

@@ -307,40 +307,6 @@ async fn nothing_is_delegated_to_who_cannot_be_called_or_does_not_want_it() {
 }
 
 #[tokio::test]
-async fn a_file_that_may_have_lost_its_name_is_not_delegated() {
-    const NOT_WANTED: u32 = 0x400;
-    let (files, running) = serve(config(1)).await;
-    let mut client = callable(&running, "a").await;
-    let dir = files.filesystem(&root(), vfs::Filesystem { name: "default".to_owned() }).await.unwrap().root;
-    let name = |text: &str| Name::new(text.as_bytes().to_vec()).unwrap();
-
-    let (unlinked, _) = open(&mut client, "unlinked", READ | NOT_WANTED).await.unwrap();
-    files.unlink(&root(), Unlink { dir, name: name("unlinked") }).await.unwrap();
-    let (how, claim) = (OpenHow::NoCreate(()), OpenClaim::Fh(()));
-    let by_handle = Args::Open(OpenArgs { how, claim, ..open_args("", "o", READ, 0) });
-    let Ok(Reply::Open(opened)) = client.on(&unlinked, by_handle).await else { panic!() };
-    assert_eq!(opened.delegation, OpenDelegation::None(()));
-
-    // A repeated exclusive create is answered as a create, like one that is resent after a fail-over.
-    for (text, is_changed) in [("untouched", false), ("changed", true)] {
-        let mut create = async |access| {
-            let how = OpenHow::Create(CreateHow::Exclusive([7; 8]));
-            let mut ops = walk(&[]);
-            ops.push(Args::Open(OpenArgs { how, ..open_args(text, "o", access, 0) }));
-            let Some(Ok(Reply::Open(opened))) = client.run(ops).await.pop() else { panic!() };
-            opened.delegation
-        };
-        create(READ | NOT_WANTED).await;
-        if is_changed {
-            let file = find(&files, text).await.attr.file;
-            files.link(&root(), vfs::Link { file, dir, name: name("link") }).await.unwrap();
-        }
-        assert_eq!(create(READ).await == OpenDelegation::None(()), is_changed, "{text}");
-    }
-    running.stop().await;
-}
-
-#[tokio::test]
 async fn a_client_that_comes_back_over_another_connection_is_asked_there() {
     let (files, running) = serve(config(1)).await;
     let mut a = callable(&running, "a").await;
