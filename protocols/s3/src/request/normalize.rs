@@ -146,7 +146,8 @@ pub(super) fn rewrite_headers(method: &Method, headers: &mut HeaderMap) -> S3Res
             "x-amz-if-match-size" | "x-amz-mp-object-size" if !is_number(&value) => return Err(invalid()),
             "x-amz-copy-source" => Some(escape_non_ascii(&value).replace('+', "%20")),
             "x-amz-tagging" => Some(escape_non_ascii(&value)),
-            _ if name.starts_with("x-amz-meta-") || name.starts_with("x-amz-grant-") => Some(value),
+            _ if name.starts_with("x-amz-meta-") => Some(protect_from_decoding(value)),
+            _ if name.starts_with("x-amz-grant-") => Some(value),
             _ => continue,
         };
         match rewritten {
@@ -155,6 +156,22 @@ pub(super) fn rewrite_headers(method: &Method, headers: &mut HeaderMap) -> S3Res
         };
     }
     Ok(())
+}
+
+/// `s3s` decodes user metadata that look like the encoded words of RFC 2047. It knows only UTF-8, drops plain
+/// text between the words, and trims every value. A value that it would refuse or damage is encoded once more, and
+/// so stored as it came.
+fn protect_from_decoding(value: String) -> String {
+    let is_utf8_word = |word: &str| word.to_ascii_uppercase().starts_with("=?UTF-8?") && word.ends_with("?=");
+    let survives_reply = |text: &str| {
+        s3s_rfc2047::encode(text).is_ok_and(|reply| s3s_rfc2047::decode(&reply).is_ok_and(|it| it == text))
+    };
+    let is_safe = match s3s_rfc2047::decode(&value) {
+        Ok(text) if text == value => true,
+        Ok(text) => value.split_ascii_whitespace().all(is_utf8_word) && survives_reply(&text),
+        Err(_) => false,
+    };
+    if is_safe { value } else { format!("=?UTF-8?B?{}?=", base64_simd::STANDARD.encode_to_string(&value)) }
 }
 
 pub(super) fn is_number(text: &str) -> bool {

@@ -116,6 +116,19 @@ def test_content_headers_come_back_as_they_were_sent():
     same(client(query="response-content-type=c%2Fd").head_object(Bucket=PUBLIC, Key="a b")["ContentType"], "c/d")
 
 
+def test_metadata_that_look_like_encoded_words_lose_nothing():
+    at = {"Bucket": bucket(), "Key": "k"}
+    kept = ["=?ISO-8859-1?Q?Andr=E9?=", "=?what?=", "=?UTF-8?Q?a?= and =?UTF-8?Q?b?=", "=?UTF-8?Q?_a_?="]
+    kept += ["=?UTF-8?B?PT9VVEYtOD9RP3g/PQ==?=", "=?UTF-8?B?TMOpw7Y=?="]
+    decoded = {"=?utf-8?q?a_b?= =?UTF-8?B?Yw==?=": "a bc", "=?UTF-8?Q?L=C3=A9=C3=B6?=": "=?UTF-8?B?TMOpw7Y=?="}
+    for sent, expected in [*zip(kept, kept, strict=True), *decoded.items()]:
+        s3.put_object(**at, Metadata={"v": sent})
+        same(s3.head_object(**at)["Metadata"], {"v": expected})
+    url, wide_space = f"{ENDPOINT}/{PUBLIC}/spaces", "a\u3000".encode()
+    same(fetch("PUT", url, b"", {"x-amz-meta-v": wide_space, "x-amz-acl": "public-read"}).status, 200)
+    same(fetch("GET", url).headers["x-amz-meta-v"], f"=?UTF-8?B?{base64.b64encode(wide_space).decode()}?=")
+
+
 def test_forms_take_file_names_and_large_files():
     name, large = bucket(), os.urandom(1 << 20) * 17
     form = s3.generate_presigned_post(name, "in/${filename}", Conditions=[["content-length-range", 2, len(large)]])
