@@ -16,6 +16,7 @@ use crate::text::header_text;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Response, S3Result, s3_error};
+use std::sync::LazyLock;
 use types::FsError;
 use vfs::FsResult;
 
@@ -195,7 +196,7 @@ fn slice(object: &Object, range: Option<&Range>, part: Option<i32>) -> S3Result<
 macro_rules! described {
     ($sums:expr, ($bucket:expr, $object:expr, $slice:expr), $output:ident { $($field:ident: $value:expr),* }) => {{
         let (bucket, object, slice): (&Bucket, &Object, Slice) = ($bucket, $object, $slice);
-        let (seen, lock) = (seen_headers(object), object.lock());
+        let (stored, lock) = (stored_headers(object), object.lock());
         summed!(
             $sums,
             $output {
@@ -206,8 +207,8 @@ macro_rules! described {
                 parts_count: slice.parts_count,
                 e_tag: Some(object.etag()),
                 last_modified: Some(object.last_modified()),
-                storage_class: seen.storage_class.map(StorageClass::from),
-                metadata: Some(seen.metadata.into_iter().collect()),
+                storage_class: stored.storage_class.clone().map(StorageClass::from),
+                metadata: Some(stored.metadata.iter().cloned().collect()),
                 version_id: version_shown(bucket, object),
                 object_lock_mode: lock.retention.map(|(_, compliance)| mode(compliance).to_owned().into()),
                 object_lock_retain_until_date: lock.retention.map(|(until, _)| at_second(until)),
@@ -324,25 +325,26 @@ pub(crate) async fn head_object(
     Ok(S3Response::with_headers(output, headers))
 }
 
-/// What a client said of the object, as it hears it again.
-fn seen_headers(object: &Object) -> Headers {
-    object.record.as_ref().map(|record| record.headers.clone()).unwrap_or_default()
+/// The headers that came with the object. A file from another protocol has none.
+fn stored_headers(object: &Object) -> &Headers {
+    static NONE: LazyLock<Headers> = LazyLock::new(Headers::default);
+    object.record.as_ref().map_or(&NONE, |record| &record.headers)
 }
 
 /// The headers that are returned as they were given. The outputs of `s3s` can hold only ASCII.
 fn content_headers(object: &Object) -> HeaderMap {
-    let seen = seen_headers(object);
+    let stored = stored_headers(object);
     let values = [
-        ("cache-control", seen.cache_control),
-        ("content-disposition", seen.content_disposition),
-        ("content-encoding", seen.content_encoding),
-        ("content-language", seen.content_language),
-        ("content-type", seen.content_type.or_else(|| Some(DEFAULT_TYPE.to_owned()))),
-        ("expires", seen.expires),
-        ("x-amz-website-redirect-location", seen.redirect),
+        ("cache-control", stored.cache_control.as_deref()),
+        ("content-disposition", stored.content_disposition.as_deref()),
+        ("content-encoding", stored.content_encoding.as_deref()),
+        ("content-language", stored.content_language.as_deref()),
+        ("content-type", stored.content_type.as_deref().or(Some(DEFAULT_TYPE))),
+        ("expires", stored.expires.as_deref()),
+        ("x-amz-website-redirect-location", stored.redirect.as_deref()),
     ];
     let header =
-        |(name, value): (_, Option<String>)| Some((HeaderName::from_static(name), header_text(&value?)?));
+        |(name, value): (_, Option<&str>)| Some((HeaderName::from_static(name), header_text(value?)?));
     values.into_iter().filter_map(header).collect()
 }
 
@@ -404,7 +406,7 @@ pub(crate) async fn get_object_attributes(
         output.object_size = i64::try_from(object.size()).ok();
     }
     if wants(ObjectAttributes::STORAGE_CLASS) {
-        let class = seen_headers(&object).storage_class.unwrap_or_else(|| "STANDARD".to_owned());
+        let class = stored_headers(&object).storage_class.clone().unwrap_or_else(|| "STANDARD".to_owned());
         output.storage_class = Some(class.into());
     }
     if wants(ObjectAttributes::CHECKSUM) && !object.sums().is_empty() {
