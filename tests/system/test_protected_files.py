@@ -245,6 +245,40 @@ class ProtectedCase(Share):
         self.assertEqual(len({(top / it).stat().st_ino for it in names}), 1)
         self.assertEqual([(top / it).read_text() for it in ["a", "b"]], ["newer", "old"])
 
+    def snapshots_are_not_hidden(self):
+        self.node.plexus("filesystem", "create", "hiding")
+        mount = self.fuse(self.node, "hiding")
+        top = mount / "top"
+        (top / "old/.snapshots").mkdir(parents=True)
+        for name in ["file", "old/.snapshots/a"]:
+            (top / name).write_text("old")
+        self.node.plexus("bucket", "set", "hiding", "--filesystem", "hiding", "--path", "/top")
+        self.s3.put_bucket_versioning(Bucket="hiding", VersioningConfiguration={"Status": "Enabled"})
+        older = [{"Bucket": "hiding", "Key": key} for key in ["old/file/.snapshots", "old/made/.snapshots/file"]]
+        for at in older:
+            self.s3.put_object(**at, Body=b"first")
+        self.node.plexus("snapshot", "create", "hiding", "s")
+
+        (top / "forged/s").mkdir(parents=True)
+        for name in [".snapshots", ".Snapshots"]:
+            self.assertRaises(PermissionError, (top / "forged").rename, top / name)
+            for key in [name, f"{name}/s/file"]:
+                with self.assertRaisesRegex(ClientError, "AccessDenied"):
+                    self.s3.put_object(Bucket="hiding", Key=key, Body=b"forged")
+        self.assertRaises(PermissionError, os.link, top / "file", top / ".Snapshots")
+        self.assertRaises(PermissionError, (top / ".Snapshots").touch)
+        self.assertEqual(sorted(os.listdir(top)), ["file", "forged", "old"])
+        self.assertEqual((top / ".snapshots/s/file").read_text(), "old")
+
+        # An entry from before the first snapshot stays usable, and an administrator can add one.
+        for at in older:
+            for supersede in [self.s3.put_object, self.s3.delete_object]:
+                self.s3.delete_object(**at, VersionId=supersede(**at)["VersionId"])
+                self.assertEqual(self.s3.get_object(**at)["Body"].read(), b"first")
+        self.assertEqual((top / "old/.snapshots/a").read_text(), "old")
+        self.node.request("PUT", "/v1/files/content?path=hiding/top/.Snapshots", 7).json()
+        self.assertEqual((top / ".Snapshots").read_text(), "7")
+
     def restore_among_case_variants(self):
         top = self.mount / "cases"
         top.mkdir()
@@ -318,7 +352,7 @@ class OneNode(ProtectedCase):
         opens = [self.share_modes, self.nfs_reservations, self.overwritten_streams, self.locked_streams]
         files = [self.whole_file, self.replaced_file, self.filtered_listing]
         files += [self.restored_directory, self.restore_among_changes, self.restore_of_a_taken_name]
-        files += [self.restored_links, self.restore_among_case_variants, self.repeated_restore]
+        files += [self.restored_links, self.restore_among_case_variants, self.repeated_restore, self.snapshots_are_not_hidden]
         self.run_parts(*opens, self.refused_deletes, *files, self.chosen_entry, self.object_locks)
 
     def enable_locks(self, bucket):
@@ -417,7 +451,8 @@ class SeveralOwners(ProtectedCase):
         return nodes
 
     def test_guards_and_restores(self):
-        self.run_parts(self.share_modes, self.nfs_reservations, self.whole_file, self.replaced_file, self.direct_writes)
+        files = [self.whole_file, self.replaced_file, self.snapshots_are_not_hidden]
+        self.run_parts(self.share_modes, self.nfs_reservations, *files, self.direct_writes)
 
     def direct_writes(self):
         self.node.plexus("tenant", "create", "acme")

@@ -113,6 +113,9 @@ impl Frontend {
         if let Some(request) = &request {
             self.reclaim().settled(request).await?;
         }
+        if !again {
+            self.snapshots().refuse_hiding(ctx, fs, &action).await?;
+        }
         let keeps_parents = self.supports(Feature::ParentLinks);
         if let (Action::Create(create), false) = (&mut action, keeps_parents) {
             // No directory has inheritable entries yet.

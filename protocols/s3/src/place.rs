@@ -12,7 +12,7 @@ use crate::versions::{Old, dirs_of};
 use bytes::Bytes;
 use s3s::dto::ETagCondition;
 use s3s::{S3Result, s3_error};
-use types::{Attr, FileId, FileKind, FsError, Guard, Name};
+use types::{Attr, FileId, FileKind, FsError, Guard, Name, SNAPSHOTS_NAME};
 use vfs::{Put, PutIf, PutSource};
 
 /// How often a change is tried again that others have come in the way of.
@@ -261,11 +261,16 @@ impl Head {
         if object.is_marker() {
             return Ok(());
         }
-        let acting = self.acting(bucket)?;
+        let (mut acting, mut root) = (self.acting(bucket)?, self.files(types::Cred::root()));
+        let is_reserved = |name: &Name| name.as_bytes().eq_ignore_ascii_case(SNAPSHOTS_NAME.as_bytes());
+        if path.dirs.iter().chain([last]).any(is_reserved) {
+            // Once there are snapshots, only the daemon's own work may create this name.
+            (acting.ctx.origin, root.ctx.origin) = (None, None);
+        }
         for _ in 0..TRIES {
             let dir = make_dirs(&acting, bucket.dir, &path.dirs).await?;
             self.guard_way(bucket, &path.dirs, object.retention).await?;
-            match self.files(types::Cred::root()).restore((from, &name), (dir, last)).await {
+            match root.restore((from, &name), (dir, last)).await {
                 Ok(()) | Err(FsError::Exists | FsError::NotFound) => {
                     return self.prune_versions(bucket, path).await;
                 }

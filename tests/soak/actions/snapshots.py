@@ -55,6 +55,17 @@ def read_snapshot(step: Step) -> None:
         check(retry(what, partial(client, "read", path)) == file.data, f"{what} differs from the model")
 
 
+@action("snapshot", weight=0.5)
+def hide_snapshots(step: Step) -> None:
+    """The other clients look the name up first, and so find the snapshots."""
+    pick_snapshot(step)
+    protocol = step.pick("protocol", [it for it in work.protocols_of(step.world) if it in ("nfs", "s3")])
+    client = step.world.client(step.volume, protocol, "root")
+    with contextlib.suppress(OSError):
+        client("create", "data/.snapshots", b"forged")
+        check(False, f"{protocol} hides the snapshots of {step.volume.name}/data")
+
+
 @action(None, weight=2, faults=0.15)
 def delete_snapshot(step: Step) -> None:
     volume, (name, snapshot) = step.volume, pick_snapshot(step)

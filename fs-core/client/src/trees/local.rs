@@ -97,8 +97,9 @@ impl State {
         let Node { attr, body: Body::Directory(entries), .. } = self.node(dir)? else {
             return Err(Stop::Forward);
         };
-        require(name.as_bytes() != SNAPSHOTS_NAME.as_bytes())?;
-        require(!name.as_bytes().eq_ignore_ascii_case(RECYCLE_BIN_NAME.as_bytes()))?;
+        for reserved in [SNAPSHOTS_NAME, RECYCLE_BIN_NAME] {
+            require(!name.as_bytes().eq_ignore_ascii_case(reserved.as_bytes()))?;
+        }
         allow(cred, attr, mask)?;
         Ok(entries.get(name).copied())
     }

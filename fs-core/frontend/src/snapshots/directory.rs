@@ -5,10 +5,12 @@
 //! Only the steps between these three are special; everything else is an ordinary query on the snapshot.
 
 use super::Snapshots;
-use namespace::queries::{directory, inode};
+use namespace::Action;
+use namespace::queries::{directory, inode, system};
 use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{AccessMask, Attr, Cookie, FileId, FileKind, FsError, FsId, InodeId, Name, SNAPSHOTS_NAME};
+use vfs::audit::Protocol;
 use vfs::{Access, Ctx, DirEntry, HandleTarget, Open, OpenHandle, OpenTarget, ReadDir, ReadDirReply};
 
 /// No path of 4,096 bytes is deeper.
@@ -128,6 +130,37 @@ impl Snapshots<'_> {
             return Err(FsError::IsDirectory);
         }
         Ok(())
+    }
+
+    /// Refuses a client's new entry `.snapshots`, which would hide its directory's snapshots from all users, or
+    /// imitate them. Administrators may import and restore such entries.
+    pub(crate) async fn refuse_hiding(self, ctx: &Ctx, fs: FsId, action: &Action) -> Result<(), FsError> {
+        let new_entry = match action {
+            Action::Create(_) | Action::Link { .. } | Action::Put(_) => action.names()[0],
+            Action::Rename { .. } => action.names()[1],
+            _ => None,
+        };
+        // SMB ignores case.
+        if let Some((ino, name)) = new_entry
+            && name.as_bytes().eq_ignore_ascii_case(SNAPSHOTS_NAME.as_bytes())
+            && ctx.origin.as_ref().is_some_and(|origin| origin.protocol != Protocol::Console)
+            && self.state.catalog(fs).existing().next().is_some()
+            && Box::pin(self.would_hide(ctx, FileId { fs, ino }, name)).await?
+        {
+            return Err(FsError::NotPermitted);
+        }
+        Ok(())
+    }
+
+    /// An existing entry stays usable. That includes its old versions, which S3 keeps under the same path in the
+    /// system directory.
+    async fn would_hide(self, ctx: &Ctx, dir: FileId, name: &Name) -> Result<bool, FsError> {
+        if crate::ops::has_entry(self.core, ctx, dir, name, false).await? {
+            return Ok(false);
+        }
+        let find_system = || self.core.query_across(|map| system::directory(map, dir.fs));
+        let Some(system) = self.core.unlocked(find_system).await? else { return Ok(true) };
+        Ok(self.ancestors(ctx, dir).await?.iter().all(|&(ino, _)| ino != system.ino))
     }
 
     async fn may_use_directory(self, ctx: &Ctx, dir: FileId, mask: AccessMask) -> Result<(), FsError> {
