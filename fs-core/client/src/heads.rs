@@ -254,7 +254,10 @@ impl Shared {
         // Once an attempt may have taken effect: the number of expiries before it.
         let mut in_doubt_since: Option<u64> = None;
         let (mut deferred_since, mut pauses) = (None::<Instant>, Backoff::new());
+        let creates = matches!(request, Request::Open(open) if open.create.is_some());
         loop {
+            // A resent create waits at the owner with the other clients. During a pause here, they could delete its file.
+            ctx.impatient &= !(creates && in_doubt_since.is_some());
             let owner =
                 deadline::reach(&self.links, to, &ctx, in_doubt_since.is_some(), releases(request)).await?;
             let permit = owner.link.limits.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;

@@ -311,13 +311,14 @@ impl Cluster {
 
     /// Starts the heads of a node.
     pub(crate) async fn node(&self, session: u128) -> Node {
-        self.session(session, None).await
+        self.session(ClientOptions::new(session)).await
     }
 
     /// Moves the floating address to a new session.
     pub(crate) async fn holder(&self, session: u128) -> Node {
         let generation = self.generation.fetch_add(1, Ordering::SeqCst) + 1;
-        self.session(session, Some(Holding { server_id: 1 << 16, generation })).await
+        let holding = Some(Holding { server_id: 1 << 16, generation });
+        self.session(ClientOptions { holding, ..ClientOptions::new(session) }).await
     }
 
     /// Starts a mount, and waits until the next owner would wait for it.
@@ -344,10 +345,10 @@ impl Cluster {
         (Address::Cluster(Arc::new(move || addresses.clone())), links)
     }
 
-    async fn session(&self, session: u128, holding: Option<Holding>) -> Node {
+    /// Starts the heads of a node with these options.
+    pub(crate) async fn session(&self, options: ClientOptions) -> Node {
         let (address, links) = self.network().await;
-        let options =
-            ClientOptions { commit_after: Duration::from_secs(3600), holding, ..ClientOptions::new(session) };
+        let options = ClientOptions { commit_after: Duration::from_secs(3600), ..options };
         let vfs = VfsClient::for_heads(address, options);
         Node { vfs: Arc::new(vfs), links }
     }

@@ -115,6 +115,33 @@ async fn a_change_whose_reply_was_lost_takes_effect_once() {
     assert_eq!(node.vfs.mkdir(&later, mkdir("never")).await.err(), Some(FsError::NotDone));
 }
 
+/// If the head polled, the waiting clients could delete the new file during its pause. This head would give up polling.
+#[tokio::test]
+async fn a_resent_create_waits_at_the_new_owner_with_the_other_clients() {
+    const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+    let mut cluster = Cluster::start().await;
+    let node = cluster.session(ClientOptions { patience: RETRY_TIMEOUT, ..ClientOptions::new(100) }).await;
+    let (other, root) = (cluster.node(200).await, cluster.root);
+    open(&*other.vfs, 9, root, "file", NONE).await.unwrap();
+    open(&*node.vfs, 1, root, "file", NONE).await.unwrap();
+    node.set(Link::OneWay);
+    let (vfs, nfs) = (node.vfs.clone(), Ctx { impatient: true, ..of(1) });
+    let creating = tokio::spawn(async move { vfs.open(&nfs, opening(root, "new", NONE)).await });
+    let lookup = || Lookup { dir: root, name: name("new") };
+    eventually("the file exists", async || cluster.files().lookup(&of(0), lookup()).await.is_ok()).await;
+    let first = cluster.files().lookup(&of(0), lookup()).await.unwrap().attr.file;
+
+    // The new owner waits for the other node.
+    other.set(Link::Down);
+    node.set(Link::Down);
+    cluster.fail_over().await;
+    node.set(Link::Up);
+    tokio::time::sleep(4 * RETRY_TIMEOUT).await;
+    other.set(Link::Up);
+    let created = creating.await.unwrap().unwrap();
+    assert_eq!((created.created, created.attr.file), (true, first));
+}
+
 #[tokio::test]
 async fn only_a_client_that_is_reclaiming_holds_up_the_grace_period() {
     let mut cluster = Cluster::start().await;
