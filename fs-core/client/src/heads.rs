@@ -256,8 +256,6 @@ impl Shared {
         let (mut deferred_since, mut pauses) = (None::<Instant>, Backoff::new());
         let creates = matches!(request, Request::Open(open) if open.create.is_some());
         loop {
-            // A resent create waits at the owner with the other clients. During a pause here, they could delete its file.
-            ctx.impatient &= !(creates && in_doubt_since.is_some());
             let owner =
                 deadline::reach(&self.links, to, &ctx, in_doubt_since.is_some(), releases(request)).await?;
             let permit = owner.link.limits.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;
@@ -310,6 +308,7 @@ impl Shared {
             let is_repeated = in_doubt_since.is_some() || deferred_since.is_some();
             let known = if is_repeated { skip_applied(client, &ctx, &mut sent).await } else { Ok(None) };
             let (sent, data) = wire::split_request(sent);
+            let resent_create_at = (creates && in_doubt_since.is_some()).then(Instant::now);
             let answer = match known.transpose() {
                 Some(known) => known.map(|outcome| (outcome, None)),
                 None => {
@@ -369,7 +368,11 @@ impl Shared {
                 }
             }
             drop((guard, permit));
-            pauses.pause().await;
+            match resent_create_at {
+                // During a pause, the clients that wait at the owner could delete the new file.
+                Some(sent_at) => pauses.pause_unless_held(sent_at).await,
+                None => pauses.pause().await,
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The mount's session: implements the VFS interface over its links to the owners.
 
 pub(crate) mod all_owners;
+mod backoff;
 pub(crate) mod closes;
 mod direct_io;
 pub(crate) mod forwarded;
@@ -14,6 +15,7 @@ mod small_files;
 mod uploads;
 mod writes;
 
+pub(crate) use backoff::Backoff;
 pub(crate) use direct_io::WriteRun;
 pub(crate) use requests::{Exchanged, exchange, once, once_locating};
 pub(crate) use writes::again;
@@ -45,9 +47,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 use types::{FileId, FsError, FsId};
 use vfs::{CallbackHandler, FsResult, OwnerId, OwnerMap};
-
-/// The first and the longest delay between retries.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long ending this client waits for an unreachable daemon.
 pub(crate) const FAREWELL: Duration = Duration::from_secs(5);
@@ -102,20 +101,6 @@ pub(crate) enum Saying {
     Noted(Noted),
     /// A note that is the same for every attempt.
     Fixed(rpc::wire::RequestNote),
-}
-
-/// Exponential backoff.
-pub(crate) struct Backoff(Duration);
-
-impl Backoff {
-    pub(crate) fn new() -> Backoff {
-        Backoff(PAUSE.0)
-    }
-
-    pub(crate) async fn pause(&mut self) {
-        tokio::time::sleep(self.0).await;
-        self.0 = (self.0 * 2).min(PAUSE.1);
-    }
 }
 
 impl Drop for VfsClient {

@@ -4,6 +4,7 @@ use crate::heads::cluster::Node;
 use crate::heads::owners::start;
 use crate::heads::proxy::Link;
 use crate::heads::requests::*;
+use client::ClientOptions;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,6 +103,26 @@ async fn a_new_owner_protects_only_the_delegated_files_of_an_absent_head() {
     other.vfs.getattr(&Ctx { impatient: true, ..of(2) }, GetAttr { file: file.id }).await.unwrap();
     holder.node.set(Link::Up);
     holder.is_recalled_by(&other, (file, id)).await;
+}
+
+/// A create that waited out the recall would keep one of the head's permits, and could run long after the head has died.
+#[tokio::test]
+async fn a_resent_create_waits_only_briefly_for_a_recall() {
+    let (cluster, dirs) = start().await;
+    let holder = Holder::start(cluster.node(100).await, 900).await;
+    let options = ClientOptions { patience: Duration::from_secs(1), ..ClientOptions::new(200) };
+    let other = cluster.session(options).await;
+    let (_, id) = holder.take(dirs[0]).await;
+    open(&*other.vfs, 2, dirs[0], "plain", NONE).await.unwrap();
+    other.set(Link::OneWay);
+    let (vfs, nfs) = (other.vfs.clone(), Ctx { impatient: true, ..of(2) });
+    let creating = tokio::spawn(async move { vfs.open(&nfs, opening(dirs[0], "delegated", NONE)).await });
+    eventually("the recall", async || holder.was_asked(id, GiveBack)).await;
+    other.set(Link::Down);
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    other.set(Link::Up);
+    eventually("the head's retry timeout", async || creating.is_finished()).await;
+    assert_eq!(creating.await.unwrap().err(), Some(FsError::Uncertain));
 }
 
 #[tokio::test]
