@@ -102,7 +102,7 @@ def chosen_runs(names: list[str]) -> list[str]:
     for name in names:
         if name not in parts and name not in runs:
             sys.exit(f"release-check: there is no part or long run {name}; the parts are {', '.join(parts)}")
-    return [run for name in names for run in parts.get(name, [name])] or runs
+    return list(dict.fromkeys(run for name in names for run in parts.get(name, [name]))) or runs
 
 
 def main() -> bool:

@@ -15,7 +15,8 @@ unavailable() {
 building() {
   began=$(date +%s)
   mkdir -p "${lock%/*}"
-  (flock 9 && "$@" 9>&-) 9>"$lock" || return
+  # Without `exit`, dash replaces the subshell by the command, and nothing holds the lock.
+  (flock 9 && "$@" 9>&- && exit) 9>"$lock" || return
   [ -z "${PLEXUS_BUILD_TIMES:-}" ] || echo $(($(date +%s) - began)) >>"$PLEXUS_BUILD_TIMES"
 }
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import tempfile
 import unittest
 
 import runner
@@ -78,6 +79,15 @@ class Tooling(unittest.TestCase):
             (["kills", "api"], None),
         ]:
             self.assertEqual(check.next_run(waiting, running, jobs=2), expected, running)
+
+    def test_a_run_that_is_named_twice_runs_once(self):
+        self.assertEqual(check.chosen_runs(["growth", "upgrades", "growth"]), ["growth", "upgrade"])
+
+    def test_a_build_of_a_long_run_holds_the_lock(self):
+        script = '. "$0"; building flock --nonblock --conflict-exit-code 9 target/long-run.lock true'
+        with tempfile.TemporaryDirectory() as work:
+            command = ["sh", "-c", script, REPOSITORY / "tests/scripts/long-run.sh"]
+            self.assertEqual(subprocess.run(command, cwd=work, timeout=120, check=False).returncode, 9)
 
     def test_the_summaries_of_all_runners_are_counted(self):
         result = record.Result(False, "c", 1)
