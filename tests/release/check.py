@@ -20,7 +20,7 @@ LOGS = REPOSITORY / "target/release-check"
 NOT_RUN = 77
 OPTIMISED_PROFILES = ["release", "checked", "dist"]
 # These use all processors, or their time limits need an idle machine.
-ALONE = {"slow", "soak", "library", "fixed-share", "rdma", "newest-kernel", "mount-coherence-io-uring"}
+ALONE = {"slow", "soak", "library", "fixed-share", "rdma", "newest-kernel", "mount-coherence-io-uring", "million-keys"}
 # All files but those that no run depends on. The fuzzers add to their corpus.
 TESTED = [".", ":!docs", ":!README.md", ":!tests/release/results.json", ":!tests/fuzz/corpus"]
 

@@ -76,6 +76,7 @@ class Tooling(unittest.TestCase):
             (["kills"], "tier"),
             (["clones"], "pnfs"),
             (["rdma"], None),
+            (["million-keys"], None),
             (["kills", "api"], None),
         ]:
             self.assertEqual(check.next_run(waiting, running, jobs=2), expected, running)
