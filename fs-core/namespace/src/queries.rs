@@ -7,6 +7,7 @@ pub mod directory;
 pub mod highest_id;
 pub mod inode;
 pub mod pending;
+mod read_ahead;
 pub mod removal;
 pub mod reserved;
 pub mod route;

@@ -13,6 +13,7 @@ use types::{
 
 mod batch;
 mod inconsistent;
+mod listing;
 mod permissions;
 mod recycle;
 mod removal;

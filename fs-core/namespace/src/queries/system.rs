@@ -1,12 +1,12 @@
 //! System attributes, the system directory, and listings in the order of names.
 
-use super::{Answer, reader};
+use super::{Answer, read_ahead, reader};
 use crate::commands::system;
 use crate::inodes::{Reader, allow};
 use crate::keys;
 use crate::records::{EntryName, Inode, Record, SystemValue};
 use crate::split::{PARTS, parts_from};
-use map::{MapError, OrderedMap};
+use map::{MapError, OrderedMap, Overlay};
 use std::cmp::Ordering;
 use types::{AccessMask, Cred, FileId, FileKind, FsId, InodeId, Name};
 
@@ -113,13 +113,23 @@ pub fn list(
     allow(cred, &inode, AccessMask::READ)?;
     let (mut entries, end) =
         if inode.split().is_some() { merged(&read, dir.ino, at)? } else { page(&read, dir.ino, at, None)? };
-    for entry in entries.iter_mut().filter(|entry| near(entry.holder, entry.file.ino)) {
+    let nearby = entries.iter_mut().filter(|entry| near(entry.holder, entry.file.ino));
+    add_inodes(&read, nearby.collect(), value)?;
+    Ok((entries, end))
+}
+
+/// Gives each entry but those of split directories its inode and its system attribute `value`.
+fn add_inodes(read: &Reader<'_>, entries: Vec<&mut Named>, value: Option<&Name>) -> Answer<()> {
+    let mut records = read_ahead::inodes(read.map, entries.iter().map(|entry| entry.file).collect());
+    let map = Overlay::new(read.map, &mut records);
+    let read = reader(&map, read.fs);
+    for entry in entries {
         let inode = read.inode(entry.file.ino)?;
         if inode.split().is_none() {
             entry.found = Some(with_value(&read, entry.file, inode, value)?);
         }
     }
-    Ok((entries, end))
+    Ok(())
 }
 
 /// A page of a split directory. It ends where the first of them ends that has more, so it may be short.
