@@ -8,9 +8,12 @@ use types::limits::READDIR_ENTRIES_MAX;
 use types::{FileId, FileKind, FsError, Name};
 use vfs::{List, ListEntry};
 
-/// Entries of a directory that are looked at together first. Each time after it is twice as many: where a page of keys is in
-/// many directories, few of those are needed, and each is in another shard.
+/// The size of a directory's first batch of entries. Batches begin small and then double, because a page of keys needs few
+/// subdirectories, and each is in another shard.
 const FIRST: u32 = 32;
+
+/// The factor by which batches grow while they have no subdirectories. Each batch reads all parts of a split directory.
+const GROWTH_AMONG_FILES: u32 = 8;
 
 /// Levels below a bucket: a key has 1024 bytes.
 const DEPTH_MAX: usize = 512;
@@ -141,9 +144,10 @@ async fn fill(files: &Files, value: Option<&Name>, most: u32, frame: &mut Frame)
         limit: frame.step.min(most),
         value: value.cloned(),
     };
-    frame.step = frame.step.saturating_mul(2);
     match files.list(request).await {
         Ok(reply) => {
+            let has_directories = reply.entries.iter().any(|entry| entry.attr.kind == FileKind::Directory);
+            frame.step = frame.step.saturating_mul(if has_directories { 2 } else { GROWTH_AMONG_FILES });
             frame.end = reply.end;
             if let Some(last) = reply.entries.last() {
                 frame.from = last.name.as_bytes().to_vec();
