@@ -64,7 +64,9 @@ pub struct PowerCut {
     /// Shell that mounts what is tested and sets `TREES` to folders in it, one worker each.
     /// `$ROUND` is 0 on an empty disk; the disk is /dev/ubda; built programs are in /host.
     pub setup: String,
-    /// Shell that runs beside checks and work; when /tmp/checked is there, the checks are done. It tells /tmp/logs/repairs, a line each, of repairs that the last cut interrupted.
+    /// Shell that runs beside the checks and the work; /tmp/checked exists once the checks are done. It adds a line
+    /// to /tmp/logs/repairs if the last cut interrupted a repair. Unless it is empty, the cut waits until it has
+    /// created /tmp/logs/degraded-$ROUND.
     pub beside: String,
     /// Shell that runs when all trees are found good at the end.
     pub check: String,
@@ -76,7 +78,7 @@ pub struct PowerCut {
     pub seed: u64,
     /// Sync folders, too: for file systems whose names are not durable when acknowledged.
     pub sync_names: bool,
-    /// The plug is pulled at most so long after the first acknowledgement of a round.
+    /// The plug is pulled at most so long after a round's first acknowledgement and the signal of `beside`.
     pub longest: Duration,
     /// No round begins later than this after the start.
     pub within: Duration,
@@ -94,7 +96,8 @@ pub struct PowerCutReport {
 }
 
 /// Replaces what the last life left failed; while there is work it fails one drive after the other and puts a new one
-/// in its place, so that something is always being rebuilt.
+/// in its place, so that something is always being rebuilt. On a slow machine one command takes longer than the delay
+/// of the cut, so the delay starts after the first failure in even rounds, and after the first replacement in odd ones.
 const BESIDE: &str = r#"
 drive() { PLEXUS_DATA=/mnt/data /host/plexus drive "$@"; }
 found=$(drive list)
@@ -106,7 +109,10 @@ RANDOM=$ROUND
 # It is refused while too few would be left.
 [ -n "$last" ] || while :; do
   id=$((RANDOM % count))
-  if drive fail $id; then drive replace $id; else sleep 0.1; fi
+  drive fail $id || { sleep 0.1; continue; }
+  [ $((ROUND % 2)) = 1 ] || : >/tmp/logs/degraded-$ROUND
+  drive replace $id
+  : >/tmp/logs/degraded-$ROUND
 done
 "#;
 
@@ -213,7 +219,7 @@ TREES=
         self.run_telling(|_, _| ())
     }
 
-    /// The same, telling after each round how long its machine took to the first acknowledgement.
+    /// The same, telling after each round how long its machine took until the delay of the cut began.
     ///
     /// # Errors
     /// See [`PowerCutError`].
@@ -261,7 +267,8 @@ TREES=
         let of_guest = |source| PowerCutError::Guest { round, source };
         let mut guest = self.guest(disk)?.start(&self.script(round, logs, false), &[]).map_err(of_guest)?;
         let started = Instant::now();
-        while acknowledged_in(logs, Some(round))? == 0 {
+        let is_degraded = || self.beside.is_empty() || logs.join(format!("degraded-{round}")).exists();
+        while acknowledged_in(logs, Some(round))? == 0 || !is_degraded() {
             if guest.has_ended()? {
                 let done = guest.wait().map_err(of_guest)?;
                 return Err(self.failed(round, done.status, done.output));
