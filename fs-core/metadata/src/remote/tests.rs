@@ -236,6 +236,14 @@ async fn a_locked_key_stops_only_a_reader_that_needs_it() {
     };
     assert_eq!(read(&view, with_prefetch).await, (Ok(None), 1));
     assert!(matches!(read(&view, |map| map.get(&[2])).await.0, Err(MapError::Locked(_))));
+
+    let view = shard.view(Locking::AllOthers(None)).unwrap();
+    let after_failed_scan = |map: &dyn OrderedMap| {
+        let _ = map.scan(&[2], &[4], &mut |_, _| true);
+        map.get(&[3])
+    };
+    assert_eq!(read(&view, after_failed_scan).await, (Ok(None), 2));
+    assert!(matches!(view.scan(&[2], &[4], &mut |_, _| true), Err(MapError::Locked(_))));
 }
 
 #[tokio::test(start_paused = true)]

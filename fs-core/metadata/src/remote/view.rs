@@ -8,7 +8,7 @@ use super::serve::ALIKE;
 use super::wire::{Ask, Found, PAGE_ENTRIES, Tell, WANTS_MAX, Want};
 use crate::{Locking, ShardView};
 use bytes::Bytes;
-use map::{MapError, OrderedMap, Visit};
+use map::{Locked, MapError, OrderedMap, Visit};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +35,8 @@ pub struct RemoteView {
 struct State {
     cache: Arc<RangeCache>,
     wants: Vec<Want>,
+    /// Ranges that begin at a lock. A scan of one fails without a fetch, so it cannot keep other wants from being served.
+    locked: Vec<(Want, Locked)>,
     bytes: usize,
     /// Set once the server may know the view. It keeps the connection open.
     asked: Option<Arc<()>>,
@@ -57,6 +59,9 @@ impl RemoteView {
     fn want(&self, want: impl FnOnce(&mut State) -> Want) -> MapError {
         let mut state = self.state.lock();
         let want = want(&mut state);
+        if let Some(&(_, locked)) = state.locked.iter().find(|(range, _)| *range == want) {
+            return MapError::Locked(locked);
+        }
         if state.wants.len() < WANTS_MAX && !state.wants.contains(&want) {
             state.wants.push(want);
         }
@@ -97,8 +102,16 @@ impl RemoteView {
         let cache = Arc::make_mut(&mut state.cache);
         for (at, (want, found)) in wants.iter().zip(found).enumerate() {
             if let Some(stopped) = found.stopped {
-                // The reader may not need the later wants. If it does, it asks again.
-                return if at == 0 { Err(stopped.into()) } else { Ok(()) };
+                return match (want, stopped.into()) {
+                    // The reader may not need the later wants. If it does, it asks again.
+                    _ if at > 0 => Ok(()),
+                    // The reader has gone on after this scan, so it may be able to do without the range.
+                    (Want::Range { .. }, MapError::Locked(locked)) if wants.len() > 1 => {
+                        state.locked.push((want.clone(), locked));
+                        Ok(())
+                    }
+                    (_, error) => Err(error),
+                };
             }
             if !answers(want, &found) {
                 return Err(confused());
@@ -173,7 +186,7 @@ impl ShardView for RemoteView {
 
     fn forget(&self) {
         let mut state = self.state.lock();
-        (state.cache, state.bytes) = Default::default();
+        (state.cache, state.locked, state.bytes) = Default::default();
     }
 
     async fn fetch(&self) -> Result<bool, MapError> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use map::{OrderedMap, WriteSet, key_after};
 use types::FileId;
 
-/// Starting a scan costs about as much as this many lookups.
+/// Shorter runs are left to lookups, because a scan is expensive to start.
 const RUN_MIN: usize = 4;
 /// The largest difference between the numbers of two inodes that count as neighbours.
 const GAP_MAX: u64 = 4;
