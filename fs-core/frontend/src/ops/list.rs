@@ -4,7 +4,7 @@ use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
-use namespace::queries::system::{self, From, Named};
+use namespace::queries::system::{self, From, Named, PAGE_VALUE_BYTES};
 use namespace::records::{Inode, SystemValue};
 use namespace::undecodable::is_inconsistent;
 use types::limits::READDIR_ENTRIES_MAX;
@@ -42,11 +42,17 @@ pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<List
         };
         let (listed, next, end) = fe.read_stable(look).await?;
         let mut entries = Vec::with_capacity(listed.len());
+        let mut value_bytes = 0;
         for entry in listed {
+            if value_bytes >= PAGE_VALUE_BYTES {
+                return Ok(ListReply { entries, end: false });
+            }
             let entry = match entry {
                 Ok(entry) => Some(entry),
                 Err(named) => fe.read_remote_entry(request.dir, named, request.value.as_ref()).await?,
             };
+            value_bytes +=
+                entry.iter().flat_map(|entry| &entry.value).map(|it| it.value.len()).sum::<usize>();
             entries.extend(entry);
         }
         // A page whose entries have all been removed meanwhile must not look like the end.

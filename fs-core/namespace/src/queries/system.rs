@@ -13,6 +13,9 @@ use types::{AccessMask, Cred, FileId, FileKind, FsId, InodeId, Name};
 /// Entries that a part is asked for beyond its share of a page.
 const BEYOND_SHARE: usize = 32;
 
+/// A page of a listing ends once its system attributes have this many bytes, so that it fits one message.
+pub const PAGE_VALUE_BYTES: usize = 512 << 10;
+
 /// The system directory of a filesystem, where it has been made.
 ///
 /// # Errors
@@ -96,7 +99,7 @@ pub struct From<'a> {
 
 /// Up to `limit` entries in the order of names, and whether the directory ends there; with inode and the system
 /// attribute `value` of those for which `near` says so, given what keeps the entry and the inode, but for split directories.
-/// It needs no two shards at one moment.
+/// Entries beyond [`PAGE_VALUE_BYTES`] get neither. It needs no two shards at one moment.
 ///
 /// # Errors
 /// [`types::FsError::NotDirectory`], [`types::FsError::AccessDenied`].
@@ -118,15 +121,21 @@ pub fn list(
     Ok((entries, end))
 }
 
-/// Gives each entry but those of split directories its inode and its system attribute `value`.
+/// Gives each entry but those of split directories its inode and its system attribute `value`, until the attributes
+/// have [`PAGE_VALUE_BYTES`].
 fn add_inodes(read: &Reader<'_>, entries: Vec<&mut Named>, value: Option<&Name>) -> Answer<()> {
     let mut records = read_ahead::inodes(read.map, entries.iter().map(|entry| entry.file).collect());
     let map = Overlay::new(read.map, &mut records);
     let read = reader(&map, read.fs);
+    let mut value_bytes = 0;
     for entry in entries {
+        if value_bytes >= PAGE_VALUE_BYTES {
+            break;
+        }
         let inode = read.inode(entry.file.ino)?;
         if inode.split().is_none() {
-            entry.found = Some(with_value(&read, entry.file, inode, value)?);
+            let (_, found) = entry.found.insert(with_value(&read, entry.file, inode, value)?);
+            value_bytes += found.as_ref().map_or(0, |found| found.value.len());
         }
     }
     Ok(())

@@ -4,8 +4,9 @@ use crate::frontend::rig::{Rig, read};
 use bytes::Bytes;
 use sim::weather::Weather;
 use std::time::Duration;
+use types::limits::XATTR_VALUE_BYTES_MAX;
 use types::{Cred, FileId, FsError, Mode, Name, Retention, StripeId};
-use vfs::{Ctx, FsResult, Put, PutIf, PutSource, Vfs};
+use vfs::{Ctx, FsResult, List, Put, PutIf, PutSource, Vfs};
 
 const STRIPE: usize = 64 << 10;
 
@@ -65,4 +66,39 @@ async fn a_rebuild_misses_no_stripe_that_is_on_its_way_into_the_map() {
         let (made, seen) = tokio::join!(put(&real, top, &data, PutIf::Any), rebuild);
         assert_eq!((made.err(), seen.len()), (None, 2), "seed {seed}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_page_of_a_listing_with_large_attributes_fits_a_message() {
+    let mut rig = Rig::new(STRIPE);
+    let (real, top) = rig.start().await;
+    let (ctx, tag) = (Ctx::new(Cred::root()), Name::new("tag").unwrap());
+    let expected: Vec<(Name, Bytes)> = (10..50)
+        .map(|number| (Name::new(number.to_string()).unwrap(), vec![number; XATTR_VALUE_BYTES_MAX].into()))
+        .collect();
+    for (name, value) in expected.clone() {
+        let request = Put {
+            dir: top,
+            name,
+            source: PutSource::Content { data: Bytes::new(), mode: Mode(0o644) },
+            values: vec![(tag.clone(), value)],
+            only: PutIf::Any,
+            keep: None,
+            retention: Retention::default(),
+        };
+        real.put(&ctx, request).await.unwrap();
+    }
+    let mut listed: Vec<(Name, Bytes)> = Vec::new();
+    loop {
+        let from = listed.last().map(|(name, _)| Bytes::copy_from_slice(name.as_bytes())).unwrap_or_default();
+        let request = List { dir: top, from, past: true, limit: 1000, value: Some(tag.clone()) };
+        let page = real.list(&ctx, request).await.unwrap();
+        let bytes = page.entries.len() * XATTR_VALUE_BYTES_MAX;
+        assert!(0 < bytes && bytes < rpc::wire::limits().meta_bytes as usize, "a page has {bytes} bytes");
+        listed.extend(page.entries.into_iter().map(|entry| (entry.name, entry.value.unwrap().value)));
+        if page.end {
+            break;
+        }
+    }
+    assert!(listed == expected);
 }
