@@ -23,6 +23,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 RUN = "--run-here"
+LOG_LINES = 100
 # `packaging/prepare test` installs smbprotocol there.
 sys.path.insert(1, str(HERE.parents[1] / "target/python"))
 
@@ -88,9 +89,28 @@ def select(options):
     ]
 
 
+class ResultWithLogs(unittest.TextTestResult):
+    """Shows the end of each daemon's log when a test fails, because the test's cleanup deletes the logs."""
+
+    def addFailure(self, test, err):
+        super().addFailure(test, err)
+        self.show_logs(test)
+
+    def addError(self, test, err):
+        super().addError(test, err)
+        self.show_logs(test)
+
+    def show_logs(self, test):
+        # Other directories may be mounts that hang.
+        for log in sorted(test.scratch.glob("node*/log")) if hasattr(test, "scratch") else []:
+            lines = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
+            print(f"--- the end of the log of {log.parent.name}", *lines, sep="\n", file=sys.stderr)
+
+
 def run_here(tests):
     """A test that skips itself fails, since the caller would report it as passed."""
-    result = unittest.TextTestRunner(verbosity=2).run(unittest.defaultTestLoader.loadTestsFromNames(tests))
+    runner = unittest.TextTestRunner(verbosity=2, resultclass=ResultWithLogs)
+    result = runner.run(unittest.defaultTestLoader.loadTestsFromNames(tests))
     for test, reason in result.skipped:
         print(f"{test} skipped itself ({reason}); mark it with `requires` instead", file=sys.stderr)
     return result.wasSuccessful() and result.testsRun > 0 and not result.skipped
