@@ -90,7 +90,7 @@ def select(options):
 
 
 class ResultWithLogs(unittest.TextTestResult):
-    """Shows the end of each daemon's log when a test fails, because the test's cleanup deletes the logs."""
+    """Shows the log ends of the daemons named node* when a test fails, because the test's cleanup deletes the logs."""
 
     def addFailure(self, test, err):
         super().addFailure(test, err)

@@ -53,7 +53,7 @@ fn plexus_keeps_what_it_acknowledged_at_both_doors() {
 #[ignore = "run by the long run slow"]
 fn plexus_keeps_what_it_acknowledged_while_drives_are_exchanged() {
     let flags = "--drives 6 --protection 4+2 --drive-size 128M";
-    // On a fast machine, about half of the cuts fall between two rebuilds.
+    // On a fast machine, a cut can fall between two rebuilds.
     let has_cut_a_rebuild = (12..18).any(|seed| {
         let report = PowerCut::plexus(flags, &[Door::Fuse, Door::Nfs], 2, seed).run();
         let report = report.unwrap_or_else(|err| panic!("{err}"));
