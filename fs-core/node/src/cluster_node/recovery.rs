@@ -89,7 +89,7 @@ impl ClusterNode {
     pub async fn plan_recovery(&self) -> Result<RecoveryPlan, NodeError> {
         let replicas = survey(self).await?;
         if self.topology().groups.is_some() {
-            return separate::plan(self, &replicas);
+            return separate::plan(self, replicas).await;
         }
         let survivors = complete_voters(self, replicas).await?;
         let topology = self.topology();

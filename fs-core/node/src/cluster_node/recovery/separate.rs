@@ -7,7 +7,7 @@
 //! 2. [`restore_documents`] puts them into the control shard.
 //! 3. [`finish`] skips the ids of all shards, and reconciles them. No owner serves before, since any may create an inode in any slot.
 
-use super::{POLL_INTERVAL, RecoveryPlan, check_skipped, lost_stripe_groups, refuse, skip_commands};
+use super::{POLL_INTERVAL, RecoveryPlan, check_skipped, lost_stripe_groups, refuse, skip_commands, survey};
 use crate::cluster_node::claims::EPOCH_DOCUMENT;
 use crate::cluster_node::shard_service::{self, Answer, Question};
 use crate::cluster_node::witness::Replicas;
@@ -19,8 +19,12 @@ use control::topology::{self, Topology, Voter, node_of_voter};
 use metadata::{Course, LeaderShard, ShardProgress, Tenure};
 use placement::BLOCK_SLOTS;
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use types::{FsId, ShardId, Slot};
+
+/// An owner resigns 7 s after the loss of its majority, and the next heartbeat shows the resignation.
+const RESIGNATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a recovery has been decided, and the ids have not been skipped yet.
 pub(super) fn is_pending(topology: &Topology) -> bool {
@@ -43,32 +47,58 @@ fn complete_voters(
     group.all().filter_map(progress).collect()
 }
 
-/// While voters are replaced, the shards may also need those that retire.
+/// During a move, the shards may need a majority of the old voters as well as one of the new voters.
 fn has_majority(group: &GroupVoters, complete: &[(Voter, Vec<ShardProgress>)]) -> bool {
     let votes = |voter: &Voter| {
         complete.iter().any(|(it, shards)| it == voter && shards.iter().all(|shard| !shard.is_reverted))
     };
     let (all, voters) = (group.all().count(), group.voters.len());
+    // The topology does not list a voter that was replaced on its own node, but the shards may still count it.
+    let new_id =
+        group.voters.iter().map(|it| it.id).max().filter(|_| group.is_moving && group.retiring.is_empty());
+    let old_votes = group.all().filter(|voter| Some(voter.id) != new_id).filter(votes).count();
     // The only voter cannot get lost entries back, although all voters answer.
     (complete.len() == all && (voters > 1 || group.voters.iter().all(votes)))
-        || (2 * group.all().filter(votes).count() > all
-            && 2 * group.all().take(voters).filter(votes).count() > voters)
+        || (2 * old_votes > all && 2 * group.all().take(voters).filter(votes).count() > voters)
 }
 
-pub(super) fn plan(
+/// The groups that seem to lack a majority, but are served. Either a move has been completed without the first owner's
+/// knowledge, or the owner is about to resign.
+fn served_without_majority(node: &ClusterNode, replicas: &BTreeMap<u32, Replicas>) -> BTreeSet<usize> {
+    let topology = node.topology();
+    let groups = topology.groups.iter().flat_map(|layout| &layout.groups).zip(node.group_owners());
+    let found = groups.enumerate().filter(|(_, (group, (_, serves)))| {
+        group.is_moving && *serves && !has_majority(group, &complete_voters(group, replicas))
+    });
+    found.map(|(index, _)| index).collect()
+}
+
+/// Plans the recovery once every owner that has lost its majority has resigned. `replicas` is a recent survey.
+pub(super) async fn plan(
     node: &ClusterNode,
-    replicas: &BTreeMap<u32, Replicas>,
+    replicas: BTreeMap<u32, Replicas>,
 ) -> Result<RecoveryPlan, NodeError> {
+    let is_in_doubt = || !served_without_majority(node, &replicas).is_empty();
+    if !is_in_doubt() {
+        return plan_from(node, &replicas);
+    }
+    let deadline = Instant::now() + RESIGNATION_TIMEOUT;
+    while is_in_doubt() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    plan_from(node, &survey(node).await?)
+}
+
+fn plan_from(node: &ClusterNode, replicas: &BTreeMap<u32, Replicas>) -> Result<RecoveryPlan, NodeError> {
     let (topology, owners) = (node.topology(), node.group_owners());
     let (Some(layout), Some(groups)) = (&topology.layout, &topology.groups) else {
         return refuse("the cluster is still forming");
     };
+    let moved = served_without_majority(node, replicas);
     let (mut survivors, mut lost_nodes) = (BTreeMap::new(), BTreeSet::new());
     for (index, group) in groups.groups.iter().enumerate() {
         let complete = complete_voters(group, replicas);
-        // A move may have been completed without the first owner's knowledge.
-        let has_moved = group.is_moving && owners.get(index).is_some_and(|(_, serves)| *serves);
-        if has_moved || has_majority(group, &complete) {
+        if moved.contains(&index) || has_majority(group, &complete) {
             continue;
         }
         let nodes: BTreeSet<u32> = group.all().map(|voter| node_of_voter(voter.id)).collect();
@@ -203,4 +233,29 @@ pub(in crate::cluster_node) async fn finish(ownership: &Ownership) -> Result<(),
     finished.await?;
     tracing::warn!("the cluster is recovered; it frees nothing until `plexus cluster recover --confirm`");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn voter(id: u64) -> Voter {
+        Voter { id, drive: types::DriveId(0) }
+    }
+
+    fn is_majority(group: &GroupVoters, ids: &[u64]) -> bool {
+        let shard =
+            ShardProgress { term: 1, last: 1, last_term: 1, applied: 1, is_voter: true, is_reverted: false };
+        has_majority(group, &Vec::from_iter(ids.iter().map(|id| (voter(*id), vec![shard]))))
+    }
+
+    #[test]
+    fn a_voter_that_replaces_another_on_its_node_does_not_count_for_the_old_voters() {
+        let new = (1 << 32) | 3;
+        let mut group = GroupVoters { voters: [1, 2, new].map(voter).into(), ..GroupVoters::default() };
+        assert!(is_majority(&group, &[1, new]));
+        group.is_moving = true;
+        assert!(is_majority(&group, &[1, 2]));
+        assert!(!is_majority(&group, &[1, new]));
+    }
 }

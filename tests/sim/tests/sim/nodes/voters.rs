@@ -14,6 +14,7 @@ use futures_util::future::try_join_all;
 use map::OrderedMap;
 use placement::{Scheme, SlotTable};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -157,8 +158,47 @@ async fn create(vfs: &VfsClient, dir: FileId, text: &str) -> FileId {
 
 /// The group with the seed's number loses two of its three voters for good.
 fn recover(seed: u64) {
+    recover_after(seed, |site| {
+        let lost = lose_voters(site, seed as usize, 0..2);
+        site.wait(Duration::from_secs(15));
+        lost
+    });
+}
+
+/// Group 0 loses both followers while the topology shows a move. The recovery begins before its owner has resigned.
+fn recover_during_a_move(seed: u64) {
+    recover_after(seed, |site| {
+        let (first, runtime) = site.owner(0).unwrap();
+        let changing = runtime.spawn(async move {
+            let begun = first.change(|topology, _| {
+                let group = &mut topology.groups.as_mut().unwrap().groups[0];
+                (group.change, group.is_moving) = (group.change + 1, true);
+                Ok(())
+            });
+            begun.await.unwrap();
+        });
+        site.finish(changing);
+        let lost = lose_voters(site, 0, 1..3);
+        site.wait(Duration::from_secs(4));
+        let (first, _) = site.owner(0).unwrap();
+        assert!(first.node().topology().groups.as_ref().unwrap().groups[0].is_moving);
+        lost
+    });
+}
+
+/// Cuts the power of some voters of a group, and returns their nodes.
+fn lose_voters(site: &mut Site, group: usize, positions: Range<usize>) -> BTreeSet<u32> {
+    let topology = site.topologies().next().unwrap();
+    let voters = &topology.voters_of_group(group)[positions];
+    let lost = BTreeSet::from_iter(voters.iter().map(|voter| node_of_voter(voter.id)));
+    lost.iter().for_each(|node| site.cut_power(*node));
+    lost
+}
+
+/// Recovers six nodes from the loss of those that `lose` returns.
+fn recover_after(seed: u64, lose: impl FnOnce(&mut Site) -> BTreeSet<u32>) {
     let mut site = Site::of_owners(6, &SeededRandom::new(seed));
-    let ((vfs, dirs), topology) = (start_heads(&mut site), site.topologies().next().unwrap());
+    let (vfs, dirs) = start_heads(&mut site);
     let before = site.run(async move {
         let mut files = Vec::new();
         for dir in dirs {
@@ -167,11 +207,7 @@ fn recover(seed: u64) {
         files
     });
     site.wait(Duration::from_secs(2));
-    let lost = BTreeSet::from_iter(
-        topology.voters_of_group(seed as usize)[..2].iter().map(|it| node_of_voter(it.id)),
-    );
-    lost.iter().for_each(|node| site.cut_power(*node));
-    site.wait(Duration::from_secs(15));
+    let lost = lose(&mut site);
     // All nodes but one refuse, and name that one.
     let is_recovered = Vec::from_iter(site.daemons.keys().copied()).into_iter().any(|id| {
         let daemon = &site.daemons[&id];
@@ -300,6 +336,11 @@ fn shards_split_and_groups_merge_through_a_power_loss() {
 #[test]
 fn a_group_is_recovered_from_one_voter() {
     replay::check(3..4, recover);
+}
+
+#[test]
+fn a_recovery_includes_a_moving_group_whose_owner_has_not_resigned_yet() {
+    replay::check(0..1, recover_during_a_move);
 }
 
 #[test]
