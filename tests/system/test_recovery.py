@@ -419,13 +419,16 @@ class CopyOfTheOnlyVoter(RecoveryCase):
 class DiscardedDrive(RecoveryCase):
     def test_a_new_key_ends_the_connections_of_a_mount_and_not_those_of_its_node(self):
         # With one owner, the mount has no connection to the third node.
-        first, second, third = self.cluster(3, "2+1", "--owners", 1)
+        nodes = self.cluster(3, "2+1", "--owners", 1)
+        owner = status(nodes[0])["cluster"]["owner"]
+        first, second, third = sorted(nodes, key=lambda node: node is not nodes[owner - 1])
+        drive = 100 * (nodes.index(second) + 1)
         with (self.fuse(second) / "file").open("w+b", buffering=0) as file:
             file.write(b"unsynced")
-            first.plexus("drive", "fail", 200)
+            first.plexus("drive", "fail", drive)
             closing = "closing a connection whose key is not listed"
             wait_for("the revocation", lambda: closing in log(first))
-            first.plexus("drive", "replace", 200)
+            first.plexus("drive", "replace", drive)
             self.wait_until_healthy()
             os.fsync(file.fileno())
             self.assertEqual(os.pread(file.fileno(), 100, 0), b"unsynced")
