@@ -610,3 +610,5 @@ def a_lease_key_still_opens_its_name_after_a_replacement():
 
 
 globals()[CASE]()
+# The receiving threads of smbprotocol may still be checking a signature, and can crash while the interpreter shuts down.
+os._exit(0)

@@ -43,7 +43,13 @@ impl Fixture {
     /// Runs a command that must succeed, and returns its output.
     pub(crate) fn succeed(&self, command: &mut Command) -> String {
         let output = command.output().unwrap();
-        assert!(output.status.success(), "{command:?}:\n{}\n{}", text(&output), self.daemon.log());
+        let status = output.status;
+        assert!(
+            status.success(),
+            "{command:?} ended with {status}:\n{}\n{}",
+            text(&output),
+            self.daemon.log()
+        );
         text(&output)
     }
 }

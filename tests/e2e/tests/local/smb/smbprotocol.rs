@@ -8,7 +8,7 @@ fn run(case: &str, configuration: &str) {
     let fixture = Fixture::start(configuration);
     let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
     let mut python = Command::new("python3");
-    python.arg("-B");
+    python.args(["-B", "-u", "-X", "faulthandler"]);
     python.arg(repository().join("tests/system/smb/cases.py")).args([case, &fixture.port, PASSWORD]);
     python.arg(&mount.at).arg(program("plexus").unwrap());
     python.env("PLEXUS_DATA", fixture.daemon.data()).env("PYTHONPATH", repository().join("target/python"));
