@@ -149,19 +149,29 @@ impl Sealed<'_> {
         let mut low = group_of(from).unwrap_or(from).to_vec();
         let mut high = group_of(to).map_or_else(|| to.to_vec(), behind);
         while low < high {
-            let (mut met, mut outcome) = (None, Ok(()));
+            // Only a group of several pages, or of plain keys, interrupts the scan of the LSM.
+            let (mut met, mut walked, mut outcome) = (None, Vec::new(), Ok(()));
+            let mut step = |key: &[u8], stored: &[u8]| {
+                let Some(prefix) = group_of(key) else {
+                    return Ok(visit(key, self.open(key, stored)?.as_deref().unwrap_or(stored)));
+                };
+                // Damage can leave pages that the root does not name.
+                if walked == prefix {
+                    return Ok(true);
+                }
+                let group = Group { store: *self, prefix };
+                let goes_on = group.walk_only_page((key, stored), (from, to), is_back, visit)?;
+                match goes_on {
+                    Some(_) => prefix.clone_into(&mut walked),
+                    None => met = Some(prefix.to_vec()),
+                }
+                Ok(goes_on == Some(true))
+            };
             let mut each = |key: &[u8], stored: &[u8]| {
-                if let Some(prefix) = group_of(key) {
-                    met = Some(prefix.to_vec());
-                    return false;
-                }
-                match self.open(key, stored) {
-                    Ok(opened) => visit(key, opened.as_deref().unwrap_or(stored)),
-                    Err(error) => {
-                        outcome = Err(error);
-                        false
-                    }
-                }
+                step(key, stored).unwrap_or_else(|error: MapError| {
+                    outcome = Err(error);
+                    false
+                })
             };
             match is_back {
                 true => self.raw.scan_back(&low, &high, &mut each)?,

@@ -75,9 +75,12 @@ impl Group<'_> {
 
     fn page(&self, number: u64) -> Result<Option<Page>, MapError> {
         let key = self.page_key(number);
-        let Some(stored) = self.store.raw.get(&key)? else { return Ok(None) };
-        let plain = self.store.open(&key, &stored)?.ok_or_else(|| self.broken("is not encrypted"))?;
-        postcard::from_bytes(&plain).map(Some).map_err(|_| self.broken("does not decode"))
+        self.store.raw.get(&key)?.map(|stored| self.decode(&key, &stored)).transpose()
+    }
+
+    fn decode(&self, key: &[u8], stored: &[u8]) -> Result<Page, MapError> {
+        let plain = self.store.open(key, stored)?.ok_or_else(|| self.broken("is not encrypted"))?;
+        postcard::from_bytes(&plain).map_err(|_| self.broken("does not decode"))
     }
 
     fn number(&self, child: &[u8]) -> Result<u64, MapError> {
@@ -107,15 +110,12 @@ impl Group<'_> {
         is_back: bool,
         visit: &mut Visit<'_>,
     ) -> Result<bool, MapError> {
-        let end = behind(self.prefix);
-        let (from, to) = (from.max(self.prefix), to.min(&end));
-        if from >= to {
-            return Ok(true);
-        }
+        let Some(rests) = self.rests(from, to) else { return Ok(true) };
         if let Some(root) = self.page(ROOT)? {
-            let rests = (from.strip_prefix(self.prefix).unwrap_or_default(), to.strip_prefix(self.prefix));
             return self.walk_page(&root, rests, is_back, visit);
         }
+        let end = behind(self.prefix);
+        let (from, to) = (from.max(self.prefix), to.min(&end));
         let mut goes_on = true;
         let mut each = |key: &[u8], value: &[u8]| {
             goes_on = visit(key, value);
@@ -126,6 +126,27 @@ impl Group<'_> {
             false => self.store.raw.scan(from, to, &mut each)?,
         }
         Ok(goes_on)
+    }
+
+    /// As [`Group::walk`], but without a read of the LSM, if its entry `key` is the group's only page. Otherwise `None`.
+    pub(super) fn walk_only_page(
+        &self,
+        (key, stored): (&[u8], &[u8]),
+        (from, to): (&[u8], &[u8]),
+        is_back: bool,
+        visit: &mut Visit<'_>,
+    ) -> Result<Option<bool>, MapError> {
+        let Some(rests) = self.rests(from, to).filter(|_| key == self.page_key(ROOT)) else {
+            return Ok(None);
+        };
+        let root = self.decode(key, stored)?;
+        (!root.is_inner).then(|| self.walk_page(&root, rests, is_back, visit)).transpose()
+    }
+
+    /// The bounds of the group's part of `from..to`, without the prefix. `None` if that part is empty.
+    fn rests<'a>(&self, from: &'a [u8], to: &'a [u8]) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+        let overlaps = from.max(self.prefix) < to.min(&behind(self.prefix));
+        overlaps.then(|| (from.strip_prefix(self.prefix).unwrap_or_default(), to.strip_prefix(self.prefix)))
     }
 
     fn walk_page(

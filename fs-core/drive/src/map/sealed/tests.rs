@@ -2,7 +2,7 @@
 
 use super::*;
 use crypto::Key;
-use map::{MemoryMap, OrderedMapMut};
+use map::{MemoryMap, OrderedMapMut, Recorder};
 use proptest::prelude::*;
 
 const NAME: &[u8] = b"secret";
@@ -148,4 +148,47 @@ fn a_lost_page_costs_only_its_own_names_once_the_group_is_rebuilt() {
         missing += 40 - found.len();
     }
     assert_eq!(missing, 40, "each name is lost with one page");
+}
+
+/// A store of 20 inodes with one small attribute each, and what it holds.
+fn small_groups(cipher: &Cipher) -> (MemoryMap, MemoryMap) {
+    let (mut raw, mut model, mut changes) = (MemoryMap::default(), MemoryMap::default(), WriteSet::default());
+    for inode in 1..=20 {
+        changes.record(&key(&[0x51], inode, NAME), Some(Bytes::from(vec![inode])));
+    }
+    let pages = Sealed { raw: &raw, cipher }.write(&changes).unwrap();
+    apply(&mut raw, &pages);
+    apply(&mut model, &changes);
+    (raw, model)
+}
+
+#[test]
+fn groups_of_one_page_need_only_one_scan() {
+    let cipher = &Cipher::new(&Key::generate(), "store");
+    let (raw, model) = small_groups(cipher);
+    for is_back in [false, true] {
+        let recorder = Recorder::new(&raw);
+        let found = list(&Sealed { raw: &recorder, cipher }, &[], END, is_back, usize::MAX);
+        assert_eq!(found, list(&model, &[], END, is_back, usize::MAX));
+        let reads = recorder.into_reads();
+        assert_eq!((reads.gets.len(), reads.ranges.len()), (0, 1));
+    }
+}
+
+#[test]
+fn a_scan_ignores_a_stray_page_and_fails_at_a_forged_root() {
+    let cipher = &Cipher::new(&Key::generate(), "store");
+    let (mut raw, model) = small_groups(cipher);
+    let page = |number: u64| key(&[0x51], 7, &[&[0][..], &number.to_be_bytes()].concat());
+    let root = raw.get(&page(0)).unwrap().unwrap();
+    raw.put(&page(3), root.clone());
+    for is_back in [false, true] {
+        let found = list(&Sealed { raw: &raw, cipher }, &[], END, is_back, usize::MAX);
+        assert_eq!(found, list(&model, &[], END, is_back, usize::MAX));
+    }
+    raw.put(&page(0), root.slice(..root.len() - 1));
+    assert!(matches!(
+        Sealed { raw: &raw, cipher }.scan(&[], END, &mut |_, _| true),
+        Err(MapError::Broken(_))
+    ));
 }
