@@ -6,7 +6,7 @@ use crate::inodes::{Reader, allow};
 use crate::keys;
 use crate::records::{EntryName, Inode, Record, SystemValue};
 use crate::split::{PARTS, parts_from};
-use map::{MapError, OrderedMap, Overlay};
+use map::{MapError, OrderedMap};
 use std::cmp::Ordering;
 use types::{AccessMask, Cred, FileId, FileKind, FsId, InodeId, Name};
 
@@ -124,17 +124,31 @@ pub fn list(
 /// Gives each entry but those of split directories its inode and its system attribute `value`, until the attributes
 /// have [`PAGE_VALUE_BYTES`].
 fn add_inodes(read: &Reader<'_>, entries: Vec<&mut Named>, value: Option<&Name>) -> Answer<()> {
-    let mut records = read_ahead::inodes(read.map, entries.iter().map(|entry| entry.file).collect());
-    let map = Overlay::new(read.map, &mut records);
-    let read = reader(&map, read.fs);
+    let inodes: Vec<Option<Inode>> =
+        read_ahead::records(read.map, entries.iter().map(|entry| Some(entry.file)), keys::inode);
+    let with_attributes = entries
+        .iter()
+        .zip(&inodes)
+        .map(|(entry, inode)| inode.as_ref().is_some_and(|inode| inode.xattrs > 0).then_some(entry.file));
+    let values =
+        value.map(|name| read_ahead::records(read.map, with_attributes, |file| keys::system(file, name)));
+    let mut values = values.into_iter().flatten();
     let mut value_bytes = 0;
-    for entry in entries {
+    for (entry, inode) in entries.into_iter().zip(inodes) {
         if value_bytes >= PAGE_VALUE_BYTES {
             break;
         }
-        let inode = read.inode(entry.file.ino)?;
+        let scanned_value = values.next().flatten();
+        // Only a lookup checks whether an inode without links is still open.
+        let inode = match inode {
+            Some(inode) if inode.links > 0 => inode,
+            _ => read.inode(entry.file.ino)?,
+        };
         if inode.split().is_none() {
-            let (_, found) = entry.found.insert(with_value(&read, entry.file, inode, value)?);
+            let (_, found) = entry.found.insert(match scanned_value {
+                Some(scanned) => (inode, Some(scanned)),
+                None => with_value(read, entry.file, inode, value)?,
+            });
             value_bytes += found.as_ref().map_or(0, |found| found.value.len());
         }
     }
