@@ -8,7 +8,7 @@ use types::limits::READDIR_ENTRIES_MAX;
 use types::{FileId, FileKind, FsError, Name};
 use vfs::{List, ListEntry};
 
-/// The size of a directory's first batch of entries. Batches begin small and then double, because a page of keys needs few
+/// The least size of a directory's first batch of entries. Batches begin small and then double, because a page of keys needs few
 /// subdirectories, and each is in another shard.
 const FIRST: u32 = 32;
 
@@ -39,6 +39,8 @@ pub(crate) struct Walk {
     page: u32,
     /// Paths that are still wanted of a page, after which another one begins.
     left: u32,
+    /// The size of the next directory's first batch.
+    first: u32,
     frames: Vec<Frame>,
     /// The directory that was given last, to go down into.
     next: Option<Frame>,
@@ -61,7 +63,7 @@ struct Frame {
 
 impl Frame {
     /// Begins with the first path that is not less than `path` and `bound`.
-    fn new(dir: FileId, path: Vec<u8>, bound: &[u8]) -> Frame {
+    fn new(dir: FileId, path: Vec<u8>, bound: &[u8], step: u32) -> Frame {
         let slash = bound.iter().position(|byte| *byte == b'/');
         let (from, into) = match slash {
             Some(slash) => {
@@ -70,7 +72,7 @@ impl Frame {
             }
             None => (bound.to_vec(), None),
         };
-        Frame { dir, path, from, past: false, step: FIRST, entries: VecDeque::new(), end: false, into }
+        Frame { dir, path, from, past: false, step, entries: VecDeque::new(), end: false, into }
     }
 }
 
@@ -79,14 +81,14 @@ impl Walk {
     /// that no more entries of a directory should be looked at together.
     pub(crate) fn new(files: Files, top: FileId, value: Option<Name>, bound: &[u8], page: usize) -> Walk {
         let page = u32::try_from(page.clamp(1, READDIR_ENTRIES_MAX)).unwrap_or(1);
-        let frames = vec![Frame::new(top, Vec::new(), bound)];
-        Walk { files, top, value, page, left: page, frames, next: None }
+        let frames = vec![Frame::new(top, Vec::new(), bound, FIRST)];
+        Walk { files, top, value, page, left: page, first: FIRST, frames, next: None }
     }
 
     /// Goes on with the first path that is not less than `bound`.
     pub(crate) fn seek(&mut self, bound: &[u8]) {
         self.next = None;
-        self.frames = vec![Frame::new(self.top, Vec::new(), bound)];
+        self.frames = vec![Frame::new(self.top, Vec::new(), bound, FIRST)];
     }
 
     /// Does not go down into the directory that was given last.
@@ -109,6 +111,11 @@ impl Walk {
                     // Some may not be what is wanted.
                     let most = self.page.min(self.left.max(FIRST));
                     fill(&self.files, self.value.as_ref(), most, frame).await?;
+                    let has_directories =
+                        frame.entries.iter().any(|entry| entry.attr.kind == FileKind::Directory);
+                    frame.step =
+                        frame.step.saturating_mul(if has_directories { 2 } else { GROWTH_AMONG_FILES });
+                    self.first = if has_directories { FIRST } else { first_batch_after(frame.entries.len()) };
                 }
                 continue;
             };
@@ -123,7 +130,7 @@ impl Walk {
                 Some((into, rest)) if into == name => rest,
                 _ => Vec::new(),
             };
-            let below = Frame::new(entry.attr.file, path.clone(), &bound);
+            let below = Frame::new(entry.attr.file, path.clone(), &bound, self.first);
             if bound.is_empty() {
                 self.next = Some(below);
                 return Ok(Some(Found { path, entry }));
@@ -136,6 +143,12 @@ impl Walk {
     }
 }
 
+/// The size of a directory's first batch after a batch of so many `files`. Neighbouring directories tend to be alike, so
+/// one batch often suffices.
+fn first_batch_after(files: usize) -> u32 {
+    u32::try_from(2 * files).unwrap_or(u32::MAX).clamp(FIRST, FIRST * GROWTH_AMONG_FILES)
+}
+
 async fn fill(files: &Files, value: Option<&Name>, most: u32, frame: &mut Frame) -> S3Result<()> {
     let request = List {
         dir: frame.dir,
@@ -146,8 +159,6 @@ async fn fill(files: &Files, value: Option<&Name>, most: u32, frame: &mut Frame)
     };
     match files.list(request).await {
         Ok(reply) => {
-            let has_directories = reply.entries.iter().any(|entry| entry.attr.kind == FileKind::Directory);
-            frame.step = frame.step.saturating_mul(if has_directories { 2 } else { GROWTH_AMONG_FILES });
             frame.end = reply.end;
             if let Some(last) = reply.entries.last() {
                 frame.from = last.name.as_bytes().to_vec();
