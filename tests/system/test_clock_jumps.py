@@ -181,9 +181,30 @@ class Cluster(ClockCase):
         last.restart(-400, off_for_an_hour)
         wait_for_cluster(nodes)
         wait_for("the majority's time", lambda: abs(steady_time() - time.time()) < 600)
+        mount = self.fuse(first)
+
+        def days_ahead():
+            (path := mount / f"time-{time.monotonic()}").touch()
+            return round((path.stat().st_ctime - time.time()) / DAY)
+
+        def clocks_agree():
+            return "clock_skew" not in first.alerts()
+
+        # A wrong clock that is set right must not add its correction to the times of new files.
+        last.set_clock(0)
+        wait_for("clocks that agree", clocks_agree)
+        first.set_clock(-400)
+        wait_for("the correction", lambda: "clock of node 1 is -" in first.plexus("alert", "list") and days_ahead() == 0)
+        first.set_clock(0)
+        end = time.monotonic() + 2
+        while time.monotonic() < end:
+            self.assertEqual(days_ahead(), 0)
+        wait_for("the end of the correction", clocks_agree)
+
         for node in nodes:
             node.set_clock(4000)
         wait_for("the alerts", lambda: first.plexus("alert", "list").count("4000 days ahead") == 3)
+        wait_for("clocks that agree", lambda: days_ahead() == 4000 and clocks_agree())
         self.assertIn("locked", first.plexus("snapshot", "delete", "default", "audit", status=1))
         token = first.request("POST", "/v1/cluster/tokens").json()
         maintenance = first.request("PUT", "/v1/nodes/3/maintenance", {"seconds": 60, "force": True}).json()

@@ -53,6 +53,8 @@ pub(super) struct RemoteNode {
     nodes_up: Mutex<Vec<u32>>,
     revision: watch::Sender<u64>,
     machine: SystemClock,
+    /// The cluster's time in nanoseconds at the zero of the monotonic clock, while the machine's wall clock is wrong.
+    clock_origin: Mutex<Option<i128>>,
 }
 
 impl RemoteNode {
@@ -80,6 +82,7 @@ impl RemoteNode {
                                 nodes_up: Mutex::default(),
                                 revision: watch::Sender::new(0),
                                 machine: SystemClock::new(),
+                                clock_origin: Mutex::default(),
                             };
                             node.install(update);
                             return Ok(Arc::new(node));
@@ -106,6 +109,10 @@ impl RemoteNode {
         let Update { state, revision, documents, audited_filesystems, nodes_up, .. } = update;
         *self.nodes_up.lock() = nodes_up;
         env::steady::set_correction(state.clock_ahead_ms / 1000);
+        *self.clock_origin.lock() = (state.clock_ahead_ms != 0).then(|| {
+            let now = nanoseconds(self.machine.now()) + i128::from(state.clock_ahead_ms) * 1_000_000;
+            now - self.monotonic().as_nanos() as i128
+        });
         *self.state.lock() = (state, Instant::now());
         crate::audit::forward::collect_for(audited_filesystems);
         if !documents.is_empty() {
@@ -163,7 +170,8 @@ impl Documents for RemoteNode {
 
 impl Clock for RemoteNode {
     fn now(&self) -> Time {
-        let all = nanoseconds(self.machine.now()) + i128::from(self.state().clock_ahead_ms) * 1_000_000;
+        let Some(origin) = *self.clock_origin.lock() else { return self.machine.now() };
+        let all = origin + self.monotonic().as_nanos() as i128;
         Time {
             seconds: all.div_euclid(1_000_000_000) as i64,
             nanoseconds: all.rem_euclid(1_000_000_000) as u32,

@@ -4,16 +4,18 @@
 //! is up, and the voters of their own groups. Nothing that is safety-critical depends on that.
 
 mod availability;
+mod clock;
 mod heartbeat;
 
 pub use availability::{Availability, GroupOutage};
+pub use clock::ClusterClock;
 pub(super) use heartbeat::serve;
 
 use super::wire::{self, HeartbeatReply, NodeReport, Put, PutReply};
 use super::{ClusterNode, NodeError, groups, outdated};
 use bytes::Bytes;
 use control::topology::{Voter, node_of_voter};
-use env::{Clock, SpawnIn, SpawnOn, SystemClock, awake};
+use env::{SpawnIn, SpawnOn, awake};
 use fabric::{FabricError, Link};
 use frontend::Room;
 use futures_util::future::join_all;
@@ -27,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
-use types::{Feature, Time};
+use types::Feature;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A node that has not answered for so long is down.
@@ -38,9 +40,6 @@ const OVERLOAD_SILENCE: Duration = Duration::from_secs(10);
 const PADDING_INTERVAL: Duration = Duration::from_secs(2);
 /// A slower reply says too little about the other's clock.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
-/// A clock that is further from the median of all is corrected. A fail-over takes longer than twice this, so
-/// a new owner's time stamps are above its predecessor's.
-const SKEW_MAX_US: i64 = 500_000;
 const ROOMS: [Room; 4] = [Room::None, Room::Freeing, Room::Scarce, Room::Ample];
 
 /// The other nodes, as far as they have been called.
@@ -51,8 +50,7 @@ pub(super) struct Peers {
     all: RwLock<BTreeMap<u32, Arc<Peer>>>,
     /// The nodes that get heartbeats now.
     polled: Mutex<Arc<BTreeSet<u32>>>,
-    /// What the cluster's time is ahead of this node's clock.
-    correction_us: Arc<AtomicI64>,
+    clock: ClusterClock,
     /// How far the median of all clocks is ahead of this node's.
     median_us: AtomicI64,
     /// How far the other voters that a majority needs are below [`Room::Ample`].
@@ -80,7 +78,8 @@ struct Seen {
     last_run: Option<u64>,
     /// Why the last call failed.
     error: String,
-    clock_offset_us: Option<i64>,
+    /// The origin of its wall clock; see [`clock`].
+    clock_origin_us: Option<i64>,
     /// From its last replies.
     median_us: i64,
     runs: BTreeMap<u32, u64>,
@@ -108,51 +107,10 @@ impl Peer {
     }
 }
 
-/// This node's clock, corrected if it is far from the other nodes'.
-pub struct ClusterClock {
-    own: SystemClock,
-    correction_us: Arc<AtomicI64>,
-}
-
-impl Clock for ClusterClock {
-    fn now(&self) -> Time {
-        match self.correction_us.load(Ordering::Relaxed) {
-            0 => self.own.now(),
-            correction => {
-                let us = micros(self.own.now()).saturating_add(correction);
-                Time {
-                    seconds: us.div_euclid(1_000_000),
-                    nanoseconds: us.rem_euclid(1_000_000) as u32 * 1000,
-                }
-            }
-        }
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.own.monotonic()
-    }
-}
-
-fn micros(time: Time) -> i64 {
-    time.seconds.saturating_mul(1_000_000).saturating_add(i64::from(time.nanoseconds / 1000))
-}
-
-/// Of two middle values, the one that is nearer to zero.
-fn median(mut offsets: Vec<i64>) -> i64 {
-    offsets.sort_unstable();
-    let middles = [offsets.get(offsets.len().saturating_sub(1) / 2), offsets.get(offsets.len() / 2)];
-    middles.into_iter().flatten().copied().min_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)
-}
-
-/// The correction for a clock from which the median of all is `median` ahead.
-fn correction(median: i64) -> i64 {
-    if median.unsigned_abs() > SKEW_MAX_US.unsigned_abs() { median } else { 0 }
-}
-
 impl ClusterNode {
     /// The cluster's time.
     pub fn clock(&self) -> ClusterClock {
-        ClusterClock { own: SystemClock::new(), correction_us: self.peers.correction_us.clone() }
+        self.peers.clock.share()
     }
 
     /// Waits until a member reports that this node was removed, or that it is a copy that must not run.
@@ -274,7 +232,7 @@ impl ClusterNode {
                 report: None,
                 last_run: None,
                 error: String::new(),
-                clock_offset_us: None,
+                clock_origin_us: None,
                 median_us: 0,
                 runs: BTreeMap::new(),
                 relayed: None,
@@ -328,7 +286,7 @@ impl ClusterNode {
             Err(_) => Err(FabricError::TimedOut),
         };
         let round_trip = sent.elapsed();
-        let received_us = micros(SystemClock::new().now());
+        let received_us = self.peers.clock.monotonic_us();
         if let Err(error) = &reply {
             outdated::notice::send_after(self, id, error);
         }
@@ -342,7 +300,7 @@ impl ClusterNode {
                 }
                 if round_trip < ROUND_TRIP_MAX {
                     let own_us = received_us - round_trip.as_micros() as i64 / 2;
-                    seen.clock_offset_us = Some(clock_us.saturating_sub(own_us));
+                    seen.clock_origin_us = Some(clock_us.saturating_sub(own_us));
                 }
                 if is_padded {
                     seen.padded_at = Some(Instant::now());
@@ -374,22 +332,11 @@ impl ClusterNode {
 
     /// Derives the clock correction and the metadata space from the latest heartbeats.
     fn summarize(&self, polled: &BTreeSet<u32>) {
-        let median_us = median(clock_offsets(self, polled));
+        let own_us = self.peers.clock.own_origin_us();
+        let origins = clock_origins(self, polled, own_us);
+        let median_us = clock::median(origins.into_iter().map(|it| it.saturating_sub(own_us)).collect());
         self.peers.median_us.store(median_us, Ordering::Relaxed);
-        let new = correction(median_us);
-        let old = self.peers.correction_us.load(Ordering::Relaxed);
-        // Measurements jitter, and each change of the correction is a step of the clock.
-        if new.abs_diff(old) > SKEW_MAX_US.unsigned_abs() / 2 {
-            self.peers.correction_us.store(new, Ordering::Relaxed);
-            env::steady::set_correction(new / 1_000_000);
-            match new {
-                0 => tracing::info!("this node's clock agrees with the cluster's again"),
-                _ => tracing::warn!(
-                    "this node's clock is {:+.1} s from the cluster's; using the cluster's time until NTP corrects it",
-                    -new as f64 / 1e6
-                ),
-            }
-        }
+        self.peers.clock.correct(own_us, median_us);
         let topology = self.topology();
         let of_group = |voters: &[Voter]| {
             let reports = voters.iter().filter_map(|voter| self.peer(node_of_voter(voter.id))?.report());
@@ -467,7 +414,7 @@ fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
         let Some(peer) = node.peer(id) else { continue };
         *peer.heartbeats.lock() = None;
         let mut seen = peer.seen.lock();
-        (seen.report, seen.clock_offset_us) = (None, None);
+        (seen.report, seen.clock_origin_us) = (None, None);
         let known = seen.relayed.take();
         if let Some(run) = relayed_run(&runs, &members, id) {
             let new = || Arc::new(NodeReport { run, ..NodeReport::default() });
@@ -477,16 +424,16 @@ fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
     }
 }
 
-/// Offsets from this node's clock whose median is that of all clocks: those of all nodes if it polls them all, and
+/// Origins whose median is that of all clocks: those of all nodes if it polls them all, and
 /// otherwise the medians that the voters have found.
-fn clock_offsets(node: &ClusterNode, polled: &BTreeSet<u32>) -> Vec<i64> {
+fn clock_origins(node: &ClusterNode, polled: &BTreeSet<u32>, own_us: i64) -> Vec<i64> {
     let peers = polled.iter().filter_map(|id| node.peer(*id));
     if polled.len() + 1 >= node.topology().members().count() {
-        return peers.filter_map(|peer| peer.seen.lock().clock_offset_us).chain([0]).collect();
+        return peers.filter_map(|peer| peer.seen.lock().clock_origin_us).chain([own_us]).collect();
     }
     let median_at = |peer: Arc<Peer>| {
         let seen = peer.seen.lock();
-        Some(seen.clock_offset_us?.saturating_add(seen.median_us))
+        Some(seen.clock_origin_us?.saturating_add(seen.median_us))
     };
     voter_nodes(node).into_iter().filter_map(|id| node.peer(id)).filter_map(median_at).collect()
 }
@@ -532,17 +479,5 @@ mod tests {
         assert_eq!(shortage(vec![0], 3), 3);
         assert_eq!(shortage(vec![2, 0, 3, 1], 5), 1);
         assert_eq!(shortage(vec![], 1), 0);
-    }
-
-    #[test]
-    fn only_a_clock_that_the_majority_contradicts_is_corrected() {
-        let minutes = 300_000_000;
-        let correction = |others: Vec<i64>| super::correction(median([others, vec![0]].concat()));
-        assert_eq!(correction(vec![]), 0);
-        assert_eq!(correction(vec![minutes]), 0, "one against one");
-        assert_eq!(correction(vec![minutes, 900]), 0);
-        assert_eq!(correction(vec![minutes, minutes + 900]), minutes);
-        assert_eq!(correction(vec![-minutes, -minutes, -minutes]), -minutes);
-        assert_eq!(correction(vec![200_000, 200_000]), 0, "within the allowed skew");
     }
 }

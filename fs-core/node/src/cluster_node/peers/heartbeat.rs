@@ -1,7 +1,7 @@
 //! One heartbeat, at the caller and at the callee. With [`Feature::RelayedHeartbeats`] it carries the documents
 //! that have changed, and otherwise all or none.
 
-use super::micros;
+use super::clock::micros;
 use crate::cluster_node::wire::{self, Heartbeat, HeartbeatReply, HeartbeatReplyV1, HeartbeatV1, NodeReport};
 use crate::cluster_node::{ClusterNode, groups, outdated};
 use bytes::Bytes;
