@@ -5,12 +5,18 @@ import datetime
 import glob
 import json
 import time
+from pathlib import Path
 
 from harness import Case, Daemon, form_cluster, wait_for, wait_for_cluster
 from test_replication import report
 from test_settings import SettingsCase
 
 DAY = 86_400
+
+
+def days_ahead(mount, create=Path.touch):
+    create(path := mount / f"time-{time.monotonic()}")
+    return round((path.stat().st_ctime - time.time()) / DAY)
 
 
 class Node(Daemon):
@@ -44,13 +50,8 @@ class ClockCase(Case):
         return node
 
     def jump(self, node, mount, days):
-        def has_jumped():
-            path = mount / f"time-{time.monotonic()}"
-            path.mkdir()
-            return round((path.stat().st_ctime - time.time()) / DAY) == days
-
         node.set_clock(days)
-        wait_for("the jump", has_jumped)
+        wait_for("the jump", lambda: days_ahead(mount, Path.mkdir) == days)
 
 
 class SingleNode(ClockCase):
@@ -183,10 +184,6 @@ class Cluster(ClockCase):
         wait_for("the majority's time", lambda: abs(steady_time() - time.time()) < 600)
         mount = self.fuse(first)
 
-        def days_ahead():
-            (path := mount / f"time-{time.monotonic()}").touch()
-            return round((path.stat().st_ctime - time.time()) / DAY)
-
         def clocks_agree():
             return "clock_skew" not in first.alerts()
 
@@ -194,17 +191,17 @@ class Cluster(ClockCase):
         last.set_clock(0)
         wait_for("clocks that agree", clocks_agree)
         first.set_clock(-400)
-        wait_for("the correction", lambda: "clock of node 1 is -" in first.plexus("alert", "list") and days_ahead() == 0)
+        wait_for("the correction", lambda: "clock of node 1 is -" in first.plexus("alert", "list") and days_ahead(mount) == 0)
         first.set_clock(0)
         end = time.monotonic() + 2
         while time.monotonic() < end:
-            self.assertEqual(days_ahead(), 0)
+            self.assertEqual(days_ahead(mount), 0)
         wait_for("the end of the correction", clocks_agree)
 
         for node in nodes:
             node.set_clock(4000)
         wait_for("the alerts", lambda: first.plexus("alert", "list").count("4000 days ahead") == 3)
-        wait_for("clocks that agree", lambda: days_ahead() == 4000 and clocks_agree())
+        wait_for("clocks that agree", lambda: days_ahead(mount) == 4000 and clocks_agree())
         self.assertIn("locked", first.plexus("snapshot", "delete", "default", "audit", status=1))
         token = first.request("POST", "/v1/cluster/tokens").json()
         maintenance = first.request("PUT", "/v1/nodes/3/maintenance", {"seconds": 60, "force": True}).json()
