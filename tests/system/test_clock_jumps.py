@@ -187,7 +187,7 @@ class Cluster(ClockCase):
         def clocks_agree():
             return "clock_skew" not in first.alerts()
 
-        # A wrong clock that is set right must not add its correction to the times of new files.
+        # A wrong clock that is set right must not add its correction to the times of new files, or to reported times.
         last.set_clock(0)
         wait_for("clocks that agree", clocks_agree)
         first.set_clock(-400)
@@ -196,6 +196,8 @@ class Cluster(ClockCase):
         end = time.monotonic() + 2
         while time.monotonic() < end:
             self.assertEqual(days_ahead(mount), 0)
+            maintenance = first.request("PUT", "/v1/nodes/3/maintenance", {"seconds": 60, "force": True}).json()
+            self.assertAlmostEqual(maintenance["until"], time.time(), delta=600)
         wait_for("the end of the correction", clocks_agree)
 
         for node in nodes:
@@ -210,3 +212,11 @@ class Cluster(ClockCase):
         for node in nodes:
             node.set_clock(0)
         wait_for("their end", lambda: "clock_jump" not in first.alerts())
+
+        # Nodes that are down do not outvote a clock that is set after their last heartbeat.
+        for node in nodes[1:]:
+            node.kill()
+        first.set_clock(400)
+        # After these two seconds, the node has seen the step and has judged it.
+        time.sleep(2)
+        wait_for("the new time", lambda: first.get("/v1/performance?seconds=60")["samples"][-1]["time"] > time.time() + DAY, 20)

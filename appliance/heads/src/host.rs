@@ -6,7 +6,7 @@ use crate::data_servers::DataServerList;
 use addresses::AddressStore;
 use client::Address;
 use control::documents::Documents;
-use env::{Clock, Random};
+use env::{ClusterClock, Random};
 use node::cluster_node::{Availability, ClusterNode};
 use serde::{Deserialize, Serialize};
 use settings::tenants::Tenants;
@@ -35,8 +35,6 @@ pub trait Host: Documents {
     fn reaches_owners(&self) -> bool;
     /// Whether a node of the cluster answers heartbeats.
     fn is_node_up(&self, node: u32) -> bool;
-    /// The clock of the node or of its cluster.
-    fn shared_clock(self: Arc<Self>) -> Arc<dyn Clock>;
     /// Where a head session finds the owners.
     fn owner_address(self: Arc<Self>) -> Address;
 }
@@ -69,10 +67,6 @@ impl Host for ClusterNode {
         self.is_up(node)
     }
 
-    fn shared_clock(self: Arc<Self>) -> Arc<dyn Clock> {
-        Arc::new(self.clock())
-    }
-
     fn owner_address(self: Arc<Self>) -> Address {
         Address::Cluster(Arc::new(move || self.voter_addresses()))
     }
@@ -102,7 +96,7 @@ impl ServerIdentity {
             clients,
             node: Some(node),
             addresses,
-            clock: host.shared_clock(),
+            clock: Arc::new(ClusterClock::default()),
             random,
         }
     }

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const SERVICE: &str = concat!("heads/1/", env!("CARGO_PKG_VERSION"));
+const SERVICE: &str = concat!("heads/2/", env!("CARGO_PKG_VERSION"));
 /// How long the node holds a poll while it has no news.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long stopping servers wait for an owner.
@@ -95,11 +95,7 @@ struct NodeState {
     version: u32,
     reaches_majority: bool,
     reaches_owners: bool,
-    /// How far the cluster's clock is ahead of the machine's.
-    clock_ahead_ms: i64,
+    /// See [`env::cluster_clock::origin_us`].
+    clock_origin_us: Option<i64>,
     is_stopping: bool,
-}
-
-fn nanoseconds(time: types::Time) -> i128 {
-    i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanoseconds)
 }

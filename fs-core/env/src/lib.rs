@@ -6,6 +6,7 @@ pub mod aligned;
 pub mod awake;
 pub mod block;
 pub mod clock;
+pub mod cluster_clock;
 pub mod device;
 pub mod durable;
 pub mod local;
@@ -31,6 +32,7 @@ pub use block::{BlockError, BlockFile, Engine, IoFuture, OpenBlockFile};
 /// crate's large entry points are therefore boxed, and compiled once.
 pub use boxed::boxed;
 pub use clock::{BootClock, Clock, SystemClock};
+pub use cluster_clock::ClusterClock;
 pub use memory::pause_trimming;
 pub use process::ProcessState;
 pub use random::{Random, SeededRandom, SystemRandom};

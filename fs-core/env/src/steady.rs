@@ -6,7 +6,7 @@
 //!
 //! Times are seconds since 1970. Until a process calls [`load`], as only the daemon does, the wall clock is believed.
 
-use crate::{Clock, SystemClock, durable};
+use crate::{Clock, ClusterClock, durable};
 use parking_lot::Mutex;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,6 @@ const FILE: &str = "clock";
 const HEADER: &str = "plexus-clock 1\n";
 
 static KEEPER: OnceLock<Keeper> = OnceLock::new();
-static CORRECTION_SECONDS: AtomicI64 = AtomicI64::new(0);
 
 /// Times that the wall clock showed while it was `offset` ahead of steady time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -205,11 +204,6 @@ pub async fn keep() {
     }
 }
 
-/// Sets how far the cluster's wall clock is ahead of this machine's.
-pub fn set_correction(seconds: i64) {
-    CORRECTION_SECONDS.store(seconds, Ordering::Relaxed);
-}
-
 /// Takes over a steady time on which `quorum` of the other nodes' `times` agree, if this node's is far from it.
 pub fn adopt(times: &[i64], quorum: usize) {
     let is_shared = |time: &i64| times.iter().filter(|other| agree(**other, *time)).count() >= quorum;
@@ -222,7 +216,7 @@ pub fn adopt(times: &[i64], quorum: usize) {
 /// The cluster's wall clock.
 #[must_use]
 pub fn wall() -> i64 {
-    SystemClock::new().now().seconds + CORRECTION_SECONDS.load(Ordering::Relaxed)
+    ClusterClock::default().now().seconds
 }
 
 /// Steady time when the wall clock shows `now`. It is exactly `now` unless the clock is in doubt.

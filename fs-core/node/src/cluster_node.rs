@@ -39,7 +39,7 @@ mod workers;
 pub use local::store_scrub::scrub_stores;
 pub use locator::networks::{neighbours, serve_second_network};
 pub use ownership::Ownership;
-pub use peers::{Availability, ClusterClock, GroupOutage};
+pub use peers::{Availability, GroupOutage};
 pub use recovery::RecoveryPlan;
 pub use roles::StorageRoles;
 pub use shard_service::StoredShard;

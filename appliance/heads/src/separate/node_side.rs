@@ -2,7 +2,6 @@
 
 use super::{
     Call, DRAIN_TIMEOUT, NodeState, POLL_INTERVAL, Poll, Reply, SERVICE, ServerState, Update, limits,
-    nanoseconds,
 };
 use crate::clients::{Answer, Question};
 use crate::data_servers::{self, DOCUMENT as NFS_SERVERS, ServerTable};
@@ -12,7 +11,7 @@ use addresses::table::{AddressTable, DOCUMENT as ADDRESSES};
 use bytes::Bytes;
 use control::documents::{Document, Documents};
 use control::snapshot;
-use env::{Clock, SpawnIn, SystemClock};
+use env::SpawnIn;
 use fabric::{Access, Handler, Peer, Port, Registration};
 use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
@@ -216,15 +215,12 @@ impl HeadsSocket {
     fn update(&self, known: Option<u64>, questions: Vec<(u64, Question)>) -> Update {
         let node = &*self.node;
         let revision = *node.changes().borrow();
-        let (cluster, machine) = (node.clock(), SystemClock::new());
-        // A pause between two readings can only make the difference smaller.
-        let ahead = || nanoseconds(cluster.now()) - nanoseconds(machine.now());
         let is_stopping = !self.state.lock().is_serving;
         let state = NodeState {
             version: node.cluster_version(),
             reaches_majority: node.reaches_majority(),
             reaches_owners: node.reaches_owners(),
-            clock_ahead_ms: (ahead().max(ahead()) / 1_000_000) as i64,
+            clock_origin_us: env::cluster_clock::origin_us(),
             is_stopping,
         };
         let documents = if known == Some(revision) { BTreeMap::new() } else { self.documents() };

@@ -62,7 +62,7 @@ impl Process {
                 &mut config,
                 given,
                 Some(documents.clone()),
-                node.clone().shared_clock(),
+                Arc::new(env::ClusterClock::default()),
             )?,
             tenants: Tenants::open(&config.data, Some(documents))?,
             clients: Arc::default(),

@@ -1,10 +1,9 @@
 //! The node as the heads process sees it: a copy of what the last poll has brought.
 
-use super::{Call, NodeState, POLL_INTERVAL, Reply, SERVICE, Update, limits, nanoseconds};
+use super::{Call, NodeState, POLL_INTERVAL, Reply, SERVICE, Update, limits};
 use crate::host::{Host, NodeRun};
 use bytes::Bytes;
 use control::documents::{Document, DocumentError, Documents, PutFuture};
-use env::{Clock, SystemClock};
 use fabric::supplied::{Network, Stream};
 use fabric::{Client, FabricError};
 use parking_lot::Mutex;
@@ -16,7 +15,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
-use types::Time;
 
 /// A node that is silent for this long counts as cut off, because its floating addresses are about to move.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -52,9 +50,6 @@ pub(super) struct RemoteNode {
     documents: Mutex<BTreeMap<String, Document>>,
     nodes_up: Mutex<Vec<u32>>,
     revision: watch::Sender<u64>,
-    machine: SystemClock,
-    /// The cluster's time in nanoseconds at the zero of the monotonic clock, while the machine's wall clock is wrong.
-    clock_origin: Mutex<Option<i128>>,
 }
 
 impl RemoteNode {
@@ -81,8 +76,6 @@ impl RemoteNode {
                                 documents: Mutex::default(),
                                 nodes_up: Mutex::default(),
                                 revision: watch::Sender::new(0),
-                                machine: SystemClock::new(),
-                                clock_origin: Mutex::default(),
                             };
                             node.install(update);
                             return Ok(Arc::new(node));
@@ -108,11 +101,7 @@ impl RemoteNode {
     pub(super) fn install(&self, update: Update) {
         let Update { state, revision, documents, audited_filesystems, nodes_up, .. } = update;
         *self.nodes_up.lock() = nodes_up;
-        env::steady::set_correction(state.clock_ahead_ms / 1000);
-        *self.clock_origin.lock() = (state.clock_ahead_ms != 0).then(|| {
-            let now = nanoseconds(self.machine.now()) + i128::from(state.clock_ahead_ms) * 1_000_000;
-            now - self.monotonic().as_nanos() as i128
-        });
+        env::cluster_clock::follow(state.clock_origin_us);
         *self.state.lock() = (state, Instant::now());
         crate::audit::forward::collect_for(audited_filesystems);
         if !documents.is_empty() {
@@ -168,21 +157,6 @@ impl Documents for RemoteNode {
     }
 }
 
-impl Clock for RemoteNode {
-    fn now(&self) -> Time {
-        let Some(origin) = *self.clock_origin.lock() else { return self.machine.now() };
-        let all = origin + self.monotonic().as_nanos() as i128;
-        Time {
-            seconds: all.div_euclid(1_000_000_000) as i64,
-            nanoseconds: all.rem_euclid(1_000_000_000) as u32,
-        }
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.machine.monotonic()
-    }
-}
-
 impl Host for RemoteNode {
     fn node_run(&self) -> NodeRun {
         self.run
@@ -207,10 +181,6 @@ impl Host for RemoteNode {
 
     fn is_node_up(&self, node: u32) -> bool {
         self.nodes_up.lock().contains(&node)
-    }
-
-    fn shared_clock(self: Arc<Self>) -> Arc<dyn Clock> {
-        self
     }
 
     fn owner_address(self: Arc<Self>) -> client::Address {

@@ -8,14 +8,13 @@ mod clock;
 mod heartbeat;
 
 pub use availability::{Availability, GroupOutage};
-pub use clock::ClusterClock;
 pub(super) use heartbeat::serve;
 
 use super::wire::{self, HeartbeatReply, NodeReport, Put, PutReply};
 use super::{ClusterNode, NodeError, groups, outdated};
 use bytes::Bytes;
 use control::topology::{Voter, node_of_voter};
-use env::{SpawnIn, SpawnOn, awake};
+use env::{ClusterClock, SpawnIn, SpawnOn, awake, cluster_clock};
 use fabric::{FabricError, Link};
 use frontend::Room;
 use futures_util::future::join_all;
@@ -23,7 +22,7 @@ use heartbeat::{HeartbeatLink, Purpose};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -39,7 +38,7 @@ const OVERLOAD_SILENCE: Duration = Duration::from_secs(10);
 /// How often a heartbeat is padded.
 const PADDING_INTERVAL: Duration = Duration::from_secs(2);
 /// A slower reply says too little about the other's clock.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
+const ROUND_TRIP_MAX_US: i64 = 200_000;
 const ROOMS: [Room; 4] = [Room::None, Room::Freeing, Room::Scarce, Room::Ample];
 
 /// The other nodes, as far as they have been called.
@@ -50,9 +49,8 @@ pub(super) struct Peers {
     all: RwLock<BTreeMap<u32, Arc<Peer>>>,
     /// The nodes that get heartbeats now.
     polled: Mutex<Arc<BTreeSet<u32>>>,
-    clock: ClusterClock,
-    /// How far the median of all clocks is ahead of this node's.
-    median_us: AtomicI64,
+    /// The origin of the median of all clocks; see [`cluster_clock`].
+    median_origin_us: Mutex<Option<i64>>,
     /// How far the other voters that a majority needs are below [`Room::Ample`].
     shortage: AtomicU8,
     /// Notified when a member refuses this node as removed.
@@ -78,10 +76,9 @@ struct Seen {
     last_run: Option<u64>,
     /// Why the last call failed.
     error: String,
-    /// The origin of its wall clock; see [`clock`].
-    clock_origin_us: Option<i64>,
-    /// From its last replies.
-    median_us: i64,
+    /// From its last fast reply.
+    clock: Option<clock::Reading>,
+    /// From its last reply that had them.
     runs: BTreeMap<u32, u64>,
     /// A report with only its run, if it is not polled and answers a voter.
     relayed: Option<Arc<NodeReport>>,
@@ -110,7 +107,7 @@ impl Peer {
 impl ClusterNode {
     /// The cluster's time.
     pub fn clock(&self) -> ClusterClock {
-        self.peers.clock.share()
+        ClusterClock::default()
     }
 
     /// Waits until a member reports that this node was removed, or that it is a copy that must not run.
@@ -232,8 +229,7 @@ impl ClusterNode {
                 report: None,
                 last_run: None,
                 error: String::new(),
-                clock_origin_us: None,
-                median_us: 0,
+                clock: None,
                 runs: BTreeMap::new(),
                 relayed: None,
             }),
@@ -273,7 +269,7 @@ impl ClusterNode {
 
     async fn heartbeat(&self, id: u32, purpose: Purpose) -> Option<Arc<NodeReport>> {
         let peer = self.peer(id)?;
-        let (sent, link) = (Instant::now(), peer.heartbeat_link(self, id)?);
+        let (sent_us, link) = (cluster_clock::uptime_us(), peer.heartbeat_link(self, id)?);
         // The heartbeat that is nearest to the end of the interval is padded.
         let is_padded = self.supports(Feature::PaddedHeartbeats)
             && peer.seen.lock().padded_at.is_none_or(|at| at.elapsed() + INTERVAL / 2 >= PADDING_INTERVAL);
@@ -285,8 +281,7 @@ impl ClusterNode {
             Ok(reply) => reply.unwrap_or(Err(FabricError::Closed)),
             Err(_) => Err(FabricError::TimedOut),
         };
-        let round_trip = sent.elapsed();
-        let received_us = self.peers.clock.monotonic_us();
+        let round_trip_us = cluster_clock::uptime_us() - sent_us;
         if let Err(error) = &reply {
             outdated::notice::send_after(self, id, error);
         }
@@ -294,13 +289,12 @@ impl ClusterNode {
         let was_relayed = seen.relayed.take().is_some();
         match reply {
             Ok(HeartbeatReply { report, clock_us, median_us, runs, .. }) => {
-                (seen.median_us, seen.last_run) = (median_us, Some(report.run));
+                seen.last_run = Some(report.run);
                 if let Some(runs) = runs {
                     seen.runs = runs;
                 }
-                if round_trip < ROUND_TRIP_MAX {
-                    let own_us = received_us - round_trip.as_micros() as i64 / 2;
-                    seen.clock_origin_us = Some(clock_us.saturating_sub(own_us));
+                if round_trip_us < ROUND_TRIP_MAX_US {
+                    seen.clock = Some(clock::Reading::new(sent_us + round_trip_us / 2, clock_us, median_us));
                 }
                 if is_padded {
                     seen.padded_at = Some(Instant::now());
@@ -332,11 +326,11 @@ impl ClusterNode {
 
     /// Derives the clock correction and the metadata space from the latest heartbeats.
     fn summarize(&self, polled: &BTreeSet<u32>) {
-        let own_us = self.peers.clock.own_origin_us();
+        let own_us = clock::own_origin_us();
         let origins = clock_origins(self, polled, own_us);
         let median_us = clock::median(origins.into_iter().map(|it| it.saturating_sub(own_us)).collect());
-        self.peers.median_us.store(median_us, Ordering::Relaxed);
-        self.peers.clock.correct(own_us, median_us);
+        *self.peers.median_origin_us.lock() = Some(own_us.saturating_add(median_us));
+        clock::correct(own_us, median_us);
         let topology = self.topology();
         let of_group = |voters: &[Voter]| {
             let reports = voters.iter().filter_map(|voter| self.peer(node_of_voter(voter.id))?.report());
@@ -414,7 +408,7 @@ fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
         let Some(peer) = node.peer(id) else { continue };
         *peer.heartbeats.lock() = None;
         let mut seen = peer.seen.lock();
-        (seen.report, seen.clock_origin_us) = (None, None);
+        (seen.report, seen.clock) = (None, None);
         let known = seen.relayed.take();
         if let Some(run) = relayed_run(&runs, &members, id) {
             let new = || Arc::new(NodeReport { run, ..NodeReport::default() });
@@ -427,15 +421,16 @@ fn adopt_relayed(node: &ClusterNode, polled: &BTreeSet<u32>) {
 /// Origins whose median is that of all clocks: those of all nodes if it polls them all, and
 /// otherwise the medians that the voters have found.
 fn clock_origins(node: &ClusterNode, polled: &BTreeSet<u32>, own_us: i64) -> Vec<i64> {
-    let peers = polled.iter().filter_map(|id| node.peer(*id));
-    if polled.len() + 1 >= node.topology().members().count() {
-        return peers.filter_map(|peer| peer.seen.lock().clock_origin_us).chain([own_us]).collect();
-    }
-    let median_at = |peer: Arc<Peer>| {
+    let reading = |id: u32| {
+        let peer = node.peer(id)?;
         let seen = peer.seen.lock();
-        Some(seen.clock_origin_us?.saturating_add(seen.median_us))
+        // A node that is down cannot judge a later step of this node's clock.
+        seen.clock.filter(|reading| seen.report.is_some() || !reading.precedes_step_to(own_us))
     };
-    voter_nodes(node).into_iter().filter_map(|id| node.peer(id)).filter_map(median_at).collect()
+    if polled.len() + 1 >= node.topology().members().count() {
+        return polled.iter().filter_map(|id| reading(*id)).map(|it| it.origin_us).chain([own_us]).collect();
+    }
+    voter_nodes(node).into_iter().filter_map(reading).map(|it| it.median_origin_us).collect()
 }
 
 /// Sends heartbeats, until the task is aborted.

@@ -1,92 +1,65 @@
-//! The cluster's time: this node's wall clock, or the median of all clocks if the two are far apart.
-//!
-//! Clocks are compared by their origins. A clock's origin is its time at the zero of this node's monotonic clock. So a
-//! step of this node's wall clock, as when NTP corrects it, changes neither the other origins nor the corrected time.
+//! Chooses [the cluster's time](env::cluster_clock): this node's wall clock, or the median of all clocks if the two are
+//! far apart.
 
-use env::{Clock, SystemClock};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
+use env::{Clock, SystemClock, cluster_clock};
 use types::Time;
 
 /// A clock that is further from the median of all is corrected. A fail-over takes longer than twice this, so
 /// a new owner's time stamps are above its predecessor's.
 const SKEW_MAX_US: i64 = 500_000;
 
-/// This node's clock, corrected if it is far from the other nodes'.
-#[derive(Default)]
-pub struct ClusterClock {
-    own: SystemClock,
-    shared: Arc<Correction>,
+/// What a heartbeat has shown of another node's clock.
+#[derive(Clone, Copy)]
+pub(super) struct Reading {
+    /// The origin of its wall clock.
+    pub(super) origin_us: i64,
+    /// The origin of the median that it has found.
+    pub(super) median_origin_us: i64,
+    /// The origin of this node's wall clock at that time.
+    own_origin_us: i64,
 }
 
-#[derive(Default)]
-struct Correction {
-    /// Its monotonic time is the one that origins refer to.
-    reference: SystemClock,
-    /// How far the cluster's time was ahead of this node's wall clock at the last change.
-    correction_us: AtomicI64,
-    /// The origin of the cluster's time, or 0 while the wall clock needs no correction.
-    origin_us: AtomicI64,
+impl Reading {
+    /// At this node's `uptime_us`, the other wall clock showed `clock_us`, and its median was `median_us` ahead of it.
+    pub(super) fn new(uptime_us: i64, clock_us: i64, median_us: i64) -> Reading {
+        let origin_us = clock_us.saturating_sub(uptime_us);
+        Reading {
+            origin_us,
+            median_origin_us: origin_us.saturating_add(median_us),
+            own_origin_us: own_origin_us(),
+        }
+    }
+
+    /// Whether this node's wall clock, whose origin is now `own_us`, has been stepped since.
+    pub(super) fn precedes_step_to(&self, own_us: i64) -> bool {
+        self.own_origin_us.abs_diff(own_us) > SKEW_MAX_US.unsigned_abs()
+    }
 }
 
-impl ClusterClock {
-    /// A clock with the same wall time, whose monotonic time counts from now.
-    pub(super) fn share(&self) -> ClusterClock {
-        ClusterClock { own: SystemClock::new(), shared: self.shared.clone() }
-    }
+/// How far the clock with `origin_us` is ahead of a wall clock that now shows `clock_us`.
+pub(super) fn ahead_us(origin_us: i64, clock_us: i64) -> i64 {
+    origin_us.saturating_add(cluster_clock::uptime_us()).saturating_sub(clock_us)
+}
 
-    pub(super) fn monotonic_us(&self) -> i64 {
-        self.shared.reference.monotonic().as_micros() as i64
-    }
+/// The origin of this node's wall clock.
+pub(super) fn own_origin_us() -> i64 {
+    micros(SystemClock::new().now()).saturating_sub(cluster_clock::uptime_us())
+}
 
-    /// The origin of this node's wall clock.
-    pub(super) fn own_origin_us(&self) -> i64 {
-        micros(self.own.now()).saturating_sub(self.monotonic_us())
-    }
-
-    /// Follows the median of all origins, which is `median_us` ahead of this node's origin `own_us`.
-    pub(super) fn correct(&self, own_us: i64, median_us: i64) {
-        let new = correction(median_us);
-        let origin = if new == 0 { 0 } else { own_us.saturating_add(new) };
+/// Follows the median of all origins, which is `median_us` ahead of this node's origin `own_us`.
+pub(super) fn correct(own_us: i64, median_us: i64) {
+    let origin = (correction(median_us) != 0).then(|| own_us.saturating_add(median_us));
+    match (cluster_clock::origin_us(), origin) {
+        (None, None) => return,
         // Measurements jitter, and each change is a step of the clock.
-        let replace = |stored: &AtomicI64, value: i64| {
-            let differs = |old: i64| value.abs_diff(old) > SKEW_MAX_US.unsigned_abs() / 2;
-            stored
-                .try_update(Ordering::Relaxed, Ordering::Relaxed, |old| differs(old).then_some(value))
-                .is_ok()
-        };
-        replace(&self.shared.origin_us, origin);
-        if replace(&self.shared.correction_us, new) {
-            env::steady::set_correction(new / 1_000_000);
-            match new {
-                0 => tracing::info!("this node's clock agrees with the cluster's again"),
-                _ => tracing::warn!(
-                    "this node's clock is {:+.1} s from the cluster's; using the cluster's time until NTP corrects it",
-                    -new as f64 / 1e6
-                ),
-            }
-        }
+        (Some(old), Some(new)) if old.abs_diff(new) <= SKEW_MAX_US.unsigned_abs() / 2 => return,
+        (_, None) => tracing::info!("this node's clock agrees with the cluster's again"),
+        (_, Some(_)) => tracing::warn!(
+            "this node's clock is {:+.1} s from the cluster's; using the cluster's time until NTP corrects it",
+            -(median_us as f64) / 1e6
+        ),
     }
-}
-
-impl Clock for ClusterClock {
-    fn now(&self) -> Time {
-        match self.shared.origin_us.load(Ordering::Relaxed) {
-            0 => self.own.now(),
-            origin => {
-                let us = origin.saturating_add(self.monotonic_us());
-                Time {
-                    seconds: us.div_euclid(1_000_000),
-                    nanoseconds: us.rem_euclid(1_000_000) as u32 * 1000,
-                }
-            }
-        }
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.own.monotonic()
-    }
+    cluster_clock::follow(origin);
 }
 
 pub(super) fn micros(time: Time) -> i64 {

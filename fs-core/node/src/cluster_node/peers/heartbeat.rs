@@ -1,7 +1,7 @@
 //! One heartbeat, at the caller and at the callee. With [`Feature::RelayedHeartbeats`] it carries the documents
 //! that have changed, and otherwise all or none.
 
-use super::clock::micros;
+use super::clock::{ahead_us, micros};
 use crate::cluster_node::wire::{self, Heartbeat, HeartbeatReply, HeartbeatReplyV1, HeartbeatV1, NodeReport};
 use crate::cluster_node::{ClusterNode, groups, outdated};
 use bytes::Bytes;
@@ -147,14 +147,19 @@ impl Handler<Heartbeat, HeartbeatReply> for Service {
             node.peers.all.read().iter().filter_map(|(id, peer)| Some((*id, peer.report()?.run))).collect()
         });
         let own = documents_of(node);
+        let clock_us = micros(SystemClock::new().now());
         let reply = HeartbeatReply {
             serving: report.serving.clone(),
             unreached: report.unreached.clone(),
             report,
             revision: own.revision,
             newer: Delta::since(&own, heartbeat.revision),
-            clock_us: micros(SystemClock::new().now()),
-            median_us: node.peers.median_us.load(Ordering::Relaxed),
+            clock_us,
+            median_us: node
+                .peers
+                .median_origin_us
+                .lock()
+                .map_or(0, |origin_us| ahead_us(origin_us, clock_us)),
             runs,
         };
         (reply, padding)
