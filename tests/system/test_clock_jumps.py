@@ -219,4 +219,9 @@ class Cluster(ClockCase):
         first.set_clock(400)
         # After these two seconds, the node has seen the step and has judged it.
         time.sleep(2)
-        wait_for("the new time", lambda: first.get("/v1/performance?seconds=60")["samples"][-1]["time"] > time.time() + DAY, 20)
+
+        def shows_the_new_time():
+            now = first.get("/v1/performance?seconds=60")["samples"][-1]["time"]
+            return round((now - time.time()) / DAY) == 400
+
+        wait_for("the new time", shows_the_new_time, 20)
