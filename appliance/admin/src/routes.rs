@@ -13,11 +13,12 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method};
 use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, get, on};
+use axum::routing::{MethodFilter, MethodRouter, get, on};
 use axum::{Json, Router};
 use serde_json::Value;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+use utoipa::openapi::OpenApi;
 
 /// Largest body of a request.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
@@ -39,11 +40,10 @@ pub(crate) fn router(
     control: Arc<dyn Control>,
     guard: Guard,
     added: Vec<(Access, Open, Router)>,
-    document: Value,
+    described: Vec<OpenApi>,
 ) -> Router {
-    let document = Arc::new(document);
     let own = Router::new()
-        .route(openapi::PATH, get(move || std::future::ready(Json(document.clone()))))
+        .route(openapi::PATH, document_route(described))
         .fallback(async || ControlError::new(ErrorKind::NotFound, "there is no such route"));
     let mut router =
         own.layer(from_fn_with_state((guard.clone(), Access::ReadOnly, Open::ToItsAdministrators), guarded));
@@ -63,6 +63,21 @@ pub(crate) fn router(
         router = router.merge(routes.route_layer(from_fn_with_state((guard.clone(), access, open), guarded)));
     }
     router.layer(map_response(with_default_headers)).with_state(())
+}
+
+/// The OpenAPI document is built when it is first requested, because building it would be a large part of a start.
+fn document_route(described: Vec<OpenApi>) -> MethodRouter {
+    let document = Arc::new(LazyLock::new(move || {
+        let mut document = openapi();
+        for added in described {
+            openapi::merge(&mut document, &serde_json::json!(added));
+        }
+        document
+    }));
+    get(move || async move {
+        let reply = tokio::task::spawn_blocking(move || Json(LazyLock::force(&document)).into_response());
+        reply.await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
+    })
 }
 
 async fn with_default_headers(mut response: Response) -> Response {

@@ -5,7 +5,7 @@ use crate::routes::router;
 use crate::socket::short_path;
 use crate::tenancy::{Open, TenantServers};
 use crate::token::Token;
-use crate::{Access, Control, openapi};
+use crate::{Access, Control};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -17,7 +17,6 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use serde_json::{Value, json};
 use serve::{Limits, Port, Shutdown};
 use std::io;
 use std::net::SocketAddr;
@@ -30,6 +29,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+use utoipa::openapi::OpenApi;
 
 /// Connections that each listener holds at once; further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 128;
@@ -69,7 +69,8 @@ pub struct AdminListeners {
     tls: Option<(Port, Acceptor)>,
     guard: Guard,
     added: Vec<(Access, Open, Router)>,
-    document: Value,
+    /// The descriptions of the added routes.
+    described: Vec<OpenApi>,
     /// Whether the network gets the API with the console, and the metrics.
     offered: (bool, bool),
 }
@@ -99,7 +100,7 @@ impl AdminListeners {
             tls: None,
             guard,
             added: Vec::new(),
-            document: openapi(),
+            described: Vec::new(),
             offered: (true, true),
         })
     }
@@ -158,8 +159,8 @@ impl AdminListeners {
 
     /// Adds the description of such routes to the OpenAPI document.
     #[must_use]
-    pub fn with_openapi(mut self, document: utoipa::openapi::OpenApi) -> AdminListeners {
-        openapi::merge(&mut self.document, &json!(document));
+    pub fn with_openapi(mut self, document: OpenApi) -> AdminListeners {
+        self.described.push(document);
         self
     }
 
@@ -184,7 +185,7 @@ impl AdminListeners {
     }
 
     fn start(self, control: Arc<dyn Control>, end: &Shutdown) -> io::Result<JoinSet<()>> {
-        let routes = router(control, self.guard, self.added, self.document);
+        let routes = router(control, self.guard, self.added, self.described);
         let mut listeners = JoinSet::new();
         listeners.spawn(accept(self.unix, |_| Peer::Socket, routes.clone(), end.clone()));
         let routes = match self.offered {
